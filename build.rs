@@ -5,11 +5,11 @@ use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    let commit = commit().unwrap_or_else(|| "unknown".to_owned());
+    let commit = git_commit().unwrap_or_else(|| "unknown".to_owned());
     println!("cargo::rustc-env=CRYPTORUN_COMMIT={commit}");
 }
 
-fn commit() -> Option<String> {
+fn git_commit() -> Option<String> {
     // Ignore Git unless this folder is the repository's root, because a source archive may be unpacked inside an
     // unrelated repository.
     git(&["rev-parse", "--show-prefix"]).filter(String::is_empty)?;

@@ -23,7 +23,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-const KIND: u8 = 1;
+const AUDIT_RECORD_KIND: u8 = 1;
 const VERSION: u16 = 1;
 /// The in-memory index stores the file offset of one entry in this many. A read starts at an indexed entry and skips
 /// forward.
@@ -33,10 +33,10 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 /// Approximate size of an audit entry on disk.
 const ENTRY_BYTES: usize = 256;
 /// Maximum size of one disk read.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of entries held in memory while earlier entries are missing. Further entries are dropped and fetched
 /// again later.
-const BUFFERED_MAX: usize = 20_000;
+const BUFFERED_ENTRIES_MAX: usize = 20_000;
 
 /// A handle to the audit log. Clones share the same log.
 #[derive(Clone)]
@@ -48,9 +48,9 @@ pub struct AuditLog {
 #[derive(Default)]
 struct State {
     /// Sequence number of the last entry that was appended or pruned.
-    last: u64,
+    last_seq: u64,
     /// Sequence number of the first entry on this disk.
-    first: u64,
+    first_seq: u64,
     /// The log offset of every [`INDEX_STRIDE`]th durable entry, by sequence number. If a segment was not fully read at
     /// startup, only its start is indexed until a later read covers the segment.
     offsets: BTreeMap<u64, LogOffset>,
@@ -93,16 +93,16 @@ impl AuditLog {
     }
 
     /// Returns the sequence number of the last entry that has no gap before it.
-    pub fn last(&self) -> u64 {
-        lock(&self.state).last
+    pub fn last_contiguous_seq(&self) -> u64 {
+        lock(&self.state).last_seq
     }
 
     /// Adds entries in any order, skipping those that the log already has.
     pub fn put(&self, entries: impl IntoIterator<Item = AuditEntry>) {
         let mut state = lock(&self.state);
         for entry in entries {
-            if entry.seq > state.last
-                && (state.buffered.len() < BUFFERED_MAX || entry.seq == state.last + 1)
+            if entry.seq > state.last_seq
+                && (state.buffered.len() < BUFFERED_ENTRIES_MAX || entry.seq == state.last_seq + 1)
             {
                 state.buffered.insert(entry.seq, entry);
             }
@@ -116,7 +116,7 @@ impl AuditLog {
     pub fn mark_pruned_through(&self, pruned_through: u64) {
         let mut state = lock(&self.state);
         state.pruned_through = state.pruned_through.max(pruned_through);
-        state.last = state.last.max(pruned_through);
+        state.last_seq = state.last_seq.max(pruned_through);
     }
 
     /// Removes the segments that contain only pruned entries, and returns their number. Blocks on disk I/O.
@@ -140,10 +140,10 @@ impl AuditLog {
 
     /// Returns the range of sequence numbers that this log must fetch next, if any. The range ends before the first
     /// entry that waits in memory. If no entry waits, the range includes `head`, the state machine's last audit entry.
-    pub fn missing(&self, head: u64) -> Option<Range<u64>> {
+    pub fn missing_range(&self, head: u64) -> Option<Range<u64>> {
         let state = lock(&self.state);
         let next = state.buffered.keys().next().copied().unwrap_or(head + 1);
-        (state.last + 1 < next).then(|| state.last + 1..next)
+        (state.last_seq + 1 < next).then(|| state.last_seq + 1..next)
     }
 
     /// Waits until all appended entries are durable. Entries buffered after a gap are not covered: they came with a
@@ -156,14 +156,14 @@ impl AuditLog {
     pub fn read(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
         let (mut at, last) = {
             let state = lock(&self.state);
-            let from = from.max(state.first);
+            let from = from.max(state.first_seq);
             let place = state.offsets.range(..=from).next_back();
-            (place.map_or(LogOffset::default(), |(_, at)| *at), state.last)
+            (place.map_or(LogOffset::default(), |(_, at)| *at), state.last_seq)
         };
         let mut entries = Vec::new();
         while entries.len() < max {
             let wanted = INDEX_STRIDE as usize + max - entries.len();
-            let bytes = wanted.saturating_mul(ENTRY_BYTES).min(READ_BYTES);
+            let bytes = wanted.saturating_mul(ENTRY_BYTES).min(READ_BYTES_MAX);
             let records = self.log.read(at, bytes).map_err(io::Error::other)?;
             let Some(end) = records.last().map(|record| record.next) else { break };
             for SegmentRecord { at, body, .. } in records {
@@ -196,32 +196,32 @@ impl AuditLog {
                     lock(&shared).offsets.insert(seq, at);
                 }
             });
-            self.log.append_with_offset(KIND, fill, placed);
+            self.log.append_with_offset(AUDIT_RECORD_KIND, fill, placed);
         } else {
-            self.log.append(KIND, fill, None);
+            self.log.append(AUDIT_RECORD_KIND, fill, None);
         }
-        if state.first == 0 {
-            state.first = seq;
+        if state.first_seq == 0 {
+            state.first_seq = seq;
         }
-        state.last = seq;
+        state.last_seq = seq;
     }
 }
 
 impl State {
     fn record_replayed(&mut self, seq: u64, at: LogOffset) {
-        if self.first == 0 {
-            self.first = seq;
+        if self.first_seq == 0 {
+            self.first_seq = seq;
         }
         let newest = self.offsets.last_key_value();
         let is_first = newest.is_none_or(|(_, newest)| newest.segment < at.segment);
         if is_first || seq.is_multiple_of(INDEX_STRIDE) {
             self.offsets.insert(seq, at);
         }
-        self.last = seq;
+        self.last_seq = seq;
     }
 
     fn take_next(&mut self) -> Option<AuditEntry> {
-        let next = self.last + 1;
+        let next = self.last_seq + 1;
         self.buffered.retain(|seq, _| *seq >= next);
         self.buffered.remove(&next)
     }

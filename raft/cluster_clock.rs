@@ -23,15 +23,15 @@ pub struct ClusterClock {
 #[derive(Default)]
 struct PeerClocks {
     /// The last clock reading of each peer. A reading stays valid while its peer is unreachable.
-    readings: BTreeMap<u64, Reading>,
+    readings: BTreeMap<u64, PeerClockReading>,
     /// The number of peers needed to outvote this host's clock.
     majority: usize,
 }
 
-struct Reading {
+struct PeerClockReading {
     wall: WallTime,
     at: BootTime,
-    within_ms: u64,
+    uncertainty_ms: u64,
 }
 
 impl ClusterClock {
@@ -53,7 +53,11 @@ impl ClusterClock {
     /// Records a peer's wall time from a response that has just arrived.
     pub fn record(&self, node: u64, wall: WallTime, round_trip: Duration) {
         let one_way = Millis::from(round_trip / 2);
-        let reading = Reading { wall: wall + one_way, at: self.host.boot(), within_ms: one_way.0 };
+        let reading = PeerClockReading {
+            wall: wall + one_way,
+            at: self.host.boot(),
+            uncertainty_ms: one_way.0,
+        };
         lock(&self.peers).readings.insert(node, reading);
     }
 
@@ -64,7 +68,7 @@ impl ClusterClock {
 
     /// Returns whether a peer's clock is good enough to lead. The bound is tighter than that of
     /// [`Self::is_host_wrong`], so that a clock near the limit does not pass leadership back and forth.
-    pub fn is_peer_right(&self, node: u64) -> bool {
+    pub fn is_peer_clock_accurate(&self, node: u64) -> bool {
         let (wall, now) = (self.wall(), self.host.boot());
         let offset = lock(&self.peers).readings.get(&node).map(|it| it.offset(wall, now));
         offset.is_none_or(|it| it.lower_bound_ms() <= CLOCK_WARN_MS)
@@ -100,11 +104,11 @@ impl Clock for ClusterClock {
     }
 }
 
-impl Reading {
+impl PeerClockReading {
     /// Returns the peer's clock minus `wall`.
     fn offset(&self, wall: WallTime, now: BootTime) -> Offset {
         let theirs = self.wall + Millis::from(now - self.at);
-        Offset { ms: theirs.0.wrapping_sub(wall.0).cast_signed(), within_ms: self.within_ms }
+        Offset { ms: theirs.0.wrapping_sub(wall.0).cast_signed(), within_ms: self.uncertainty_ms }
     }
 }
 
@@ -113,20 +117,20 @@ mod tests {
     use super::*;
     use cryptorun_platform::clock::ManualClock;
 
-    const TRUE_MS: u64 = 1_735_689_600_000;
-    const HOURS_8: i64 = 28_800_000;
+    const TRUE_TIME_MS: u64 = 1_735_689_600_000;
+    const EIGHT_HOURS_MS: i64 = 28_800_000;
 
-    fn off_by(ms: i64) -> WallTime {
-        WallTime(TRUE_MS.saturating_add_signed(ms))
+    fn wall_time_off_by(ms: i64) -> WallTime {
+        WallTime(TRUE_TIME_MS.saturating_add_signed(ms))
     }
 
     /// Returns a host clock and a cluster clock with peers 2 and 3. The arguments are clock errors in milliseconds: one
     /// for the host, and one for each peer that has responded.
     fn clock(host: i64, peers: &[i64]) -> (Arc<ManualClock>, ClusterClock) {
-        let host = Arc::new(ManualClock::new(off_by(host)));
+        let host = Arc::new(ManualClock::new(wall_time_off_by(host)));
         let clock = ClusterClock::new(host.clone());
         for (node, ms) in (2..).zip(peers) {
-            clock.record(node, off_by(ms - 35), Duration::from_millis(70));
+            clock.record(node, wall_time_off_by(ms - 35), Duration::from_millis(70));
         }
         clock.set_peers(&[2, 3], false);
         (host, clock)
@@ -134,36 +138,56 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_does_not_move_the_time_on_any_node() {
-        for ms in [3_000, -3_000, HOURS_8, -HOURS_8] {
+        for ms in [3_000, -3_000, EIGHT_HOURS_MS, -EIGHT_HOURS_MS] {
             let ((_, wrong), (_, right)) = (clock(ms, &[0, 0]), clock(0, &[ms, 0]));
-            assert_eq!((wrong.wall(), right.wall()), (off_by(0), off_by(0)), "{ms}");
-            assert!(wrong.is_host_wrong() && wrong.is_peer_right(2) && wrong.is_peer_right(3));
-            assert!(!right.is_host_wrong() && !right.is_peer_right(2) && right.is_peer_right(3));
+            assert_eq!(
+                (wrong.wall(), right.wall()),
+                (wall_time_off_by(0), wall_time_off_by(0)),
+                "{ms}"
+            );
+            assert!(
+                wrong.is_host_wrong()
+                    && wrong.is_peer_clock_accurate(2)
+                    && wrong.is_peer_clock_accurate(3)
+            );
+            assert!(
+                !right.is_host_wrong()
+                    && !right.is_peer_clock_accurate(2)
+                    && right.is_peer_clock_accurate(3)
+            );
         }
     }
 
     #[test]
-    fn a_step_of_the_host_needs_no_new_reading() {
+    fn host_clock_jump_is_corrected_without_new_peer_readings() {
         let (host, clock) = clock(0, &[0, 0]);
-        host.set_wall(off_by(-HOURS_8));
+        host.set_wall(wall_time_off_by(-EIGHT_HOURS_MS));
         host.advance(Duration::from_secs(600));
-        assert_eq!(clock.wall(), off_by(600_000));
-        host.set_wall(off_by(600_020));
-        assert_eq!(clock.wall(), off_by(600_020), "a clock within its target is not corrected");
+        assert_eq!(clock.wall(), wall_time_off_by(600_000));
+        host.set_wall(wall_time_off_by(600_020));
+        assert_eq!(
+            clock.wall(),
+            wall_time_off_by(600_020),
+            "a clock within its target is not corrected"
+        );
     }
 
     #[test]
     fn three_different_clocks_agree_on_their_median() {
-        for (host, peers) in [(0, [3_000, HOURS_8]), (3_000, [0, HOURS_8]), (HOURS_8, [0, 3_000])] {
-            assert_eq!(clock(host, &peers).1.wall(), off_by(3_000), "{host}");
+        for (host, peers) in [
+            (0, [3_000, EIGHT_HOURS_MS]),
+            (3_000, [0, EIGHT_HOURS_MS]),
+            (EIGHT_HOURS_MS, [0, 3_000]),
+        ] {
+            assert_eq!(clock(host, &peers).1.wall(), wall_time_off_by(3_000), "{host}");
         }
     }
 
     #[test]
-    fn one_peer_outvotes_the_host_only_after_a_diagnosis() {
-        let (_, clock) = clock(HOURS_8, &[0]);
-        assert_eq!(clock.wall(), off_by(HOURS_8));
+    fn one_peer_overrides_the_host_clock_only_if_that_clock_is_diagnosed_as_wrong() {
+        let (_, clock) = clock(EIGHT_HOURS_MS, &[0]);
+        assert_eq!(clock.wall(), wall_time_off_by(EIGHT_HOURS_MS));
         clock.set_peers(&[2, 3], true);
-        assert_eq!(clock.wall(), off_by(0));
+        assert_eq!(clock.wall(), wall_time_off_by(0));
     }
 }

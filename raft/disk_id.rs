@@ -59,12 +59,12 @@ pub(crate) enum WrongDisk {
     #[error("the message has no disk ids")]
     NoEnvelope,
     #[error(
-        "node {node} has disk {shown} but joined with {joined}; a node that lost its disk must join under \
+        "node {node} has disk {presented} but joined with {joined}; a node that lost its disk must join under \
          a new number"
     )]
-    Sender { node: u64, shown: DiskId, joined: DiskId },
-    #[error("the message is for disk {meant}, but this node has disk {own}")]
-    Receiver { own: DiskId, meant: DiskId },
+    Sender { node: u64, presented: DiskId, joined: DiskId },
+    #[error("the message is for disk {addressed_to}, but this node has disk {own}")]
+    Receiver { own: DiskId, addressed_to: DiskId },
 }
 
 impl MemberDisks {
@@ -83,7 +83,7 @@ impl MemberDisks {
     }
 
     /// Returns the id of the disk that a member joined with.
-    pub fn joined_with(&self, node: u64) -> Option<DiskId> {
+    pub fn disk_id_at_join(&self, node: u64) -> Option<DiskId> {
         self.members.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
@@ -91,7 +91,7 @@ impl MemberDisks {
     pub fn add_envelope(&self, to: u64, body: &[u8]) -> Bytes {
         let mut message = BytesMut::with_capacity(ENVELOPE_BYTES + body.len());
         message.put_u64(self.own.0);
-        message.put_u64(self.joined_with(to).map_or(0, DiskId::number));
+        message.put_u64(self.disk_id_at_join(to).map_or(0, DiskId::number));
         message.put_slice(body);
         message.freeze()
     }
@@ -102,24 +102,26 @@ impl MemberDisks {
             return Err(WrongDisk::NoEnvelope);
         }
         let shown = DiskId::new(message.get_u64()).ok_or(WrongDisk::NoEnvelope)?;
-        if let Some(joined) = self.joined_with(node).filter(|joined| *joined != shown) {
-            return Err(WrongDisk::Sender { node, shown, joined });
+        if let Some(joined) = self.disk_id_at_join(node).filter(|joined| *joined != shown) {
+            return Err(WrongDisk::Sender { node, presented: shown, joined });
         }
         match DiskId::new(message.get_u64()) {
-            Some(meant) if meant != self.own => Err(WrongDisk::Receiver { own: self.own, meant }),
+            Some(meant) if meant != self.own => {
+                Err(WrongDisk::Receiver { own: self.own, addressed_to: meant })
+            }
             _ => Ok(message),
         }
     }
 }
 
 /// A [`Peers`] wrapper that adds the disk ids to every call and stream.
-pub(crate) struct DiskPeers {
+pub(crate) struct PeersWithDiskIds {
     pub peers: Arc<dyn Peers>,
     pub disks: Arc<MemberDisks>,
 }
 
 #[async_trait]
-impl Peers for DiskPeers {
+impl Peers for PeersWithDiskIds {
     async fn call(
         &self,
         to: u64,
@@ -177,9 +179,9 @@ mod tests {
     fn messages_from_and_to_a_wiped_member_are_rejected() {
         let (member, wiped) = (disks(OWN, &[(1, OWN), (2, OTHER)]), MemberDisks::new(DiskId(99)));
         let vote = member.open_envelope(2, wiped.add_envelope(1, b"vote"));
-        assert_eq!(vote, Err(WrongDisk::Sender { node: 2, shown: DiskId(99), joined: OTHER }));
+        assert_eq!(vote, Err(WrongDisk::Sender { node: 2, presented: DiskId(99), joined: OTHER }));
         let append = wiped.open_envelope(1, member.add_envelope(2, b"append"));
-        assert_eq!(append, Err(WrongDisk::Receiver { own: DiskId(99), meant: OTHER }));
+        assert_eq!(append, Err(WrongDisk::Receiver { own: DiskId(99), addressed_to: OTHER }));
         assert_eq!(
             wiped.open_envelope(1, Bytes::from_static(b"short")),
             Err(WrongDisk::NoEnvelope)

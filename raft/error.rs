@@ -23,7 +23,7 @@ pub enum RaftStartError {
     Undecodable { path: PathBuf, segment: u64, offset: u64, source: RaftCodecError },
     /// The log has a gap in its entries.
     #[error("{path}: entry {index} is missing from the log; restore this disk from a peer")]
-    Hole { path: PathBuf, index: u64 },
+    MissingEntry { path: PathBuf, index: u64 },
     /// No readable snapshot reaches the start of the log.
     #[error(
         "{path}: no readable snapshot reaches entry {needed}, where the log starts; wipe this disk and \
@@ -54,14 +54,14 @@ pub enum RaftStartError {
 /// differently from the other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at cluster version {cluster}, and this program supports up to {program}; install the \
+    "the cluster is at cluster version {cluster}, and this program supports up to {highest_supported}; install the \
      newer program"
 )]
 pub struct Outdated {
     /// The cluster's version.
     pub cluster: u32,
     /// The highest cluster version that this program supports.
-    pub program: u32,
+    pub highest_supported: u32,
 }
 
 impl Outdated {
@@ -93,7 +93,7 @@ impl Outdated {
 
     fn check_version(cluster: u32) -> Result<(), Self> {
         match cluster > CLUSTER_VERSION {
-            true => Err(Self { cluster, program: CLUSTER_VERSION }),
+            true => Err(Self { cluster, highest_supported: CLUSTER_VERSION }),
             false => Ok(()),
         }
     }

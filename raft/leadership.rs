@@ -19,13 +19,13 @@ use std::time::Duration;
 
 /// The `LogTime` from which a leader counts, and the boot clock reading that corresponds to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Anchor {
+pub(crate) struct LogTimeAnchor {
     pub leader: LeaderId,
     pub base: LogTime,
     pub at: BootTime,
 }
 
-impl Anchor {
+impl LogTimeAnchor {
     pub fn stamp(&self, clock: &dyn Clock) -> Stamp {
         let since = (clock.boot() - self.at).as_millis();
         let since = Millis(u64::try_from(since).unwrap_or(u64::MAX));
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn log_time_counts_from_the_base_and_ignores_the_wall_clock() {
         let clock = ManualClock::new(WallTime(1_000_000));
-        let anchor = Anchor {
+        let anchor = LogTimeAnchor {
             leader: LeaderId { term: 1, node_id: 1 },
             base: LogTime(7_000),
             at: clock.boot(),

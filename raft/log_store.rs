@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 /// The only segment record kind that this log writes. The frame inside the record identifies its content.
-const KIND: u8 = 1;
+const RAFT_RECORD_KIND: u8 = 1;
 
 /// Maximum number of entries in one append request.
 pub const APPEND_ENTRIES_MAX: u64 = 256;
@@ -49,10 +49,10 @@ pub trait PurgeGate: Send + Sync {
 
 /// A [`PurgeGate`] that allows every purge, for testing the log on its own.
 #[derive(Debug)]
-pub struct NoGate;
+pub struct AllowAllPurges;
 
 #[async_trait]
-impl PurgeGate for NoGate {
+impl PurgeGate for AllowAllPurges {
     async fn prepare_purge(&self, _id: LogId) -> io::Result<()> {
         Ok(())
     }
@@ -63,7 +63,7 @@ impl PurgeGate for NoGate {
 pub struct LogStore {
     log: SegmentedLog,
     cache: Arc<Mutex<LogCache>>,
-    gate: Arc<dyn PurgeGate>,
+    purge_gate: Arc<dyn PurgeGate>,
     clock: Option<Arc<dyn Clock>>,
 }
 
@@ -78,7 +78,7 @@ impl AppendTimes {
 }
 
 struct LogCache {
-    disk: DiskId,
+    disk_id: DiskId,
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -101,12 +101,12 @@ impl LogStore {
     /// # Errors
     /// The log is another node's, damaged, locked or inaccessible, the disk is full, or a record does not decode.
     pub fn open(
-        disk: Arc<dyn Disk>,
+        disk_id: Arc<dyn Disk>,
         dir: &Path,
         owner: Owner,
         segment_bytes: Option<u64>,
         writer_mode: WriterMode,
-        gate: Arc<dyn PurgeGate>,
+        purge_gate: Arc<dyn PurgeGate>,
         new_disk_id: DiskId,
     ) -> Result<Self, RaftStartError> {
         let cache = Arc::new(Mutex::new(LogCache::new(new_disk_id)));
@@ -119,13 +119,13 @@ impl LogStore {
             for record in lock(&shared_cache).segment_preamble() {
                 let mut body = Vec::with_capacity(64);
                 encode_record(&mut body, &record);
-                batch.push(KIND, &body);
+                batch.push(RAFT_RECORD_KIND, &body);
             }
         }));
-        let display_path = disk.display_path(dir);
-        let (log, records) = SegmentedLog::open(disk, dir, settings, writer_mode)?;
+        let display_path = disk_id.display_path(dir);
+        let (log, records) = SegmentedLog::open(disk_id, dir, settings, writer_mode)?;
         let has_disk_id = lock(&cache).replay(&records, &display_path)?;
-        let store = Self { log, cache, gate, clock: None };
+        let store = Self { log, cache, purge_gate, clock: None };
         if !has_disk_id {
             store.append_unsynced(&LogRecord::Disk(new_disk_id)); // Written before any vote or entry.
         }
@@ -133,8 +133,8 @@ impl LogStore {
     }
 
     /// Returns the disk id, which was assigned when the log was created.
-    pub fn disk(&self) -> DiskId {
-        lock(&self.cache).disk
+    pub fn disk_id(&self) -> DiskId {
+        lock(&self.cache).disk_id
     }
 
     /// Returns the last saved vote.
@@ -192,18 +192,18 @@ impl LogStore {
     async fn append_durable(&self, record: &LogRecord) -> io::Result<()> {
         let mut body = Vec::with_capacity(64);
         encode_record(&mut body, record);
-        self.log.append_durable(KIND, &body).await.map(drop)
+        self.log.append_durable(RAFT_RECORD_KIND, &body).await.map(drop)
     }
 
     fn append_unsynced(&self, record: &LogRecord) {
-        self.log.append(KIND, |out| encode_record(out, record), None);
+        self.log.append(RAFT_RECORD_KIND, |out| encode_record(out, record), None);
     }
 }
 
 impl LogCache {
-    fn new(disk: DiskId) -> Self {
+    fn new(disk_id: DiskId) -> Self {
         let (peer_batches, entries) = Default::default();
-        Self { disk, vote: None, committed: None, purged: None, peer_batches, entries }
+        Self { disk_id, vote: None, committed: None, purged: None, peer_batches, entries }
     }
 
     fn last(&self) -> Option<LogId> {
@@ -211,20 +211,20 @@ impl LogCache {
     }
 
     /// Returns the log index of the first cached entry.
-    fn first(&self) -> u64 {
+    fn first_index(&self) -> u64 {
         let first = self.entries.front().map(|cached| cached.entry.log_id.index);
         first.or(self.purged.map(|id| id.index + 1)).unwrap_or(0)
     }
 
     fn entry(&self, index: u64) -> Option<&CachedEntry> {
-        let at = index.checked_sub(self.first())?;
+        let at = index.checked_sub(self.first_index())?;
         self.entries.get(usize::try_from(at).ok()?)
     }
 
     /// Returns the records that are written at the start of each segment: the disk id, vote, purge position, commit
     /// position and peers' batch counts. These may be newer than the entries that follow them, which is harmless.
     fn segment_preamble(&self) -> Vec<LogRecord> {
-        let disk = Some(LogRecord::Disk(self.disk));
+        let disk = Some(LogRecord::Disk(self.disk_id));
         let vote = self.vote.map(LogRecord::Vote);
         let purged = self.purged.map(LogRecord::Purge);
         let committed = self.committed.map(|id| LogRecord::Committed(Some(id)));
@@ -250,7 +250,7 @@ impl LogCache {
             let undecodable =
                 |source| RaftStartError::Undecodable { path: path.into(), segment, offset, source };
             match decode_record(&record.body).map_err(undecodable)? {
-                LogRecord::Disk(id) => (self.disk, has_disk_id) = (id, true),
+                LogRecord::Disk(id) => (self.disk_id, has_disk_id) = (id, true),
                 LogRecord::Peer { node, batches } => drop(self.peer_batches.insert(node, batches)),
                 LogRecord::Vote(vote) => self.vote = Some(vote),
                 LogRecord::Committed(id) => self.committed = id,
@@ -276,7 +276,7 @@ impl LogCache {
         let start = self.purged.map_or(0, |id| id.index + 1);
         let indices = self.entries.iter().map(|cached| cached.entry.log_id.index);
         if let Some((want, _)) = (start..).zip(indices).find(|(want, got)| want != got) {
-            return Err(RaftStartError::Hole { path: PathBuf::from(path), index: want });
+            return Err(RaftStartError::MissingEntry { path: PathBuf::from(path), index: want });
         }
         // The stored commit position can be ahead of the last entry: it is written lazily and repeated at the start of
         // each segment, so it may survive a crash that loses the entries.
@@ -289,7 +289,7 @@ impl LogCache {
 
     /// Returns the cached entries in `from..to`.
     fn range(&self, from: u64, to: u64) -> Vec<LogEntry> {
-        let first = self.first();
+        let first = self.first_index();
         let (from, to) = (from.max(first), to.min(first + self.entries.len() as u64));
         if from >= to {
             return Vec::new();
@@ -300,7 +300,7 @@ impl LogCache {
 
     fn truncate_after(&mut self, id: Option<LogId>) {
         let keep_below = id.map_or(0, |id| id.index + 1);
-        let keep = keep_below.saturating_sub(self.first());
+        let keep = keep_below.saturating_sub(self.first_index());
         self.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
     }
 
@@ -382,7 +382,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             lock(&self.cache).entries.extend(cached);
         }
         let done = Box::new(move |result| done.io_completed(result));
-        self.log.append(KIND, |out| *out = body, Some(done));
+        self.log.append(RAFT_RECORD_KIND, |out| *out = body, Some(done));
         Ok(())
     }
 
@@ -392,7 +392,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        self.gate.prepare_purge(id).await?;
+        self.purge_gate.prepare_purge(id).await?;
         lock(&self.cache).purge(id);
         self.append_durable(&LogRecord::Purge(id)).await?;
         let oldest = lock(&self.cache).entries.front().map(|cached| cached.segment);

@@ -68,10 +68,10 @@ impl Node {
     #[boxed]
     pub async fn finish_membership_change(&self) -> Result<bool, MemberError> {
         let members = self.members();
-        if members.joint {
+        if members.is_joint_consensus {
             self.change_membership(ChangeMembers::ReplaceAllVoters(members.next_voters)).await?;
         }
-        Ok(members.joint)
+        Ok(members.is_joint_consensus)
     }
 
     /// Removes a voter or learner. A removed leader transfers its leadership before it steps down.
@@ -170,7 +170,7 @@ impl Inner {
         peers
             .filter(|(id, _)| **id != self.id && voters_up.contains(id))
             .max_by_key(|(id, matched)| {
-                (self.clock.is_peer_right(**id), matched.as_ref().map(|id| id.index))
+                (self.clock.is_peer_clock_accurate(**id), matched.as_ref().map(|id| id.index))
             })
             .map(|(id, _)| *id)
     }
@@ -194,7 +194,7 @@ fn members_of(stored: &StoredMembership) -> Members {
         nodes: stored.nodes().map(|(id, member)| (*id, member.clone())).collect(),
         voters: stored.voter_ids().collect(),
         next_voters: configs.last().cloned().unwrap_or_default(),
-        joint: configs.len() > 1,
+        is_joint_consensus: configs.len() > 1,
     }
 }
 

@@ -115,7 +115,7 @@ impl Connection {
             let next_chunk = Chunk {
                 vote,
                 meta: meta.clone(),
-                total: whole.len() as u64,
+                total_bytes: whole.len() as u64,
                 offset: at as u64,
                 bytes: whole[at..end].to_vec(),
             };
@@ -177,8 +177,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 pending: VecDeque::new(),
                 deferred: None,
                 timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
-                is_armed: false,
-                original_last: None,
+                is_timer_armed: false,
+                original_last_log_id: None,
                 input_ended: false,
                 idle_timeout: option.soft_ttl(),
             };
@@ -245,7 +245,7 @@ impl Connection {
         request: &RequestVote,
         option: RPCOption,
     ) -> Rpc<VoteReply> {
-        if !(self.recovery.check_with(self.to).await && self.recovery.may_vote()) {
+        if !(self.recovery.check_for_restore_with(self.to).await && self.recovery.may_vote()) {
             return Err(to_rpc_error(CallError::Unreachable));
         }
         let body = rpc::encode_vote_request(request).map_err(codec_rpc_error)?;
@@ -271,10 +271,10 @@ struct AppendPipeline<S> {
     /// Fires when the deferred request is due. It is not cancelled if the request is sent or superseded earlier,
     /// because resetting the timer for every request would wake the runtime each time.
     timer: Pin<Box<Sleep>>,
-    is_armed: bool,
+    is_timer_armed: bool,
     /// The last log id of openraft's original request, if [`NextIndex`] replaced that request with one that starts
     /// later in the log. Debug builds of openraft assert that a response does not acknowledge entries beyond this id.
-    original_last: Option<LogId>,
+    original_last_log_id: Option<LogId>,
     input_ended: bool,
     /// How long the stream may be idle while responses are outstanding.
     idle_timeout: Duration,
@@ -313,7 +313,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
                         }
                     }
                 },
-                () = self.timer.as_mut(), if self.is_armed => {
+                () = self.timer.as_mut(), if self.is_timer_armed => {
                     if let Err(error) = self.on_timer().await {
                         return Some(Err(error));
                     }
@@ -336,7 +336,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         *messages -= 1;
         if *messages == 0 || response.is_err() {
             self.pending.pop_front();
-            let original_last = self.original_last.take().filter(|_| cfg!(debug_assertions));
+            let original_last = self.original_last_log_id.take().filter(|_| cfg!(debug_assertions));
             let limit = |matched: Option<LogId>| matched.min(original_last.or(matched));
             return Some(response.map(limit));
         }
@@ -348,7 +348,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         else {
             return request;
         };
-        self.original_last = last_log_id_of(&request);
+        self.original_last_log_id = last_log_id_of(&request);
         rewritten
     }
 
@@ -358,22 +358,22 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         let deadline =
             self.deferred.as_ref().map_or(Instant::now() + COMMIT_INDEX_DELAY, |it| it.1);
         self.deferred = Some((request, deadline));
-        self.arm(deadline);
+        self.arm_timer(deadline);
     }
 
-    fn arm(&mut self, at: Instant) {
-        if !self.is_armed {
+    fn arm_timer(&mut self, at: Instant) {
+        if !self.is_timer_armed {
             self.timer.as_mut().reset(at);
-            self.is_armed = true;
+            self.is_timer_armed = true;
         }
     }
 
     async fn on_timer(&mut self) -> Rpc<()> {
-        self.is_armed = false;
+        self.is_timer_armed = false;
         match &self.deferred {
             Some((_, deadline)) if *deadline > Instant::now() => {
                 let deadline = *deadline;
-                self.arm(deadline);
+                self.arm_timer(deadline);
                 Ok(())
             }
             _ => self.send_deferred().await,
@@ -420,13 +420,13 @@ async fn receive(duplex: &mut Option<Duplex>) -> Option<Bytes> {
 
 /// Splits a request so that each message stays below the transport's size limit.
 fn split_request(request: AppendRequest) -> Vec<AppendRequest> {
-    const FULL: usize = MESSAGE_MAX / 2;
+    const SPLIT_THRESHOLD_BYTES: usize = MESSAGE_MAX / 2;
     let AppendRequest { vote, mut prev_log_id, entries, leader_commit } = request;
     let mut parts = Vec::with_capacity(1);
     let (mut part, mut size) = (Vec::new(), 0);
     for entry in entries {
         let bytes = entry_size(&entry);
-        if size + bytes > FULL && !part.is_empty() {
+        if size + bytes > SPLIT_THRESHOLD_BYTES && !part.is_empty() {
             let last: Option<LogId> =
                 part.last().map(|entry: &crate::types::LogEntry| entry.log_id);
             let entries = std::mem::take(&mut part);

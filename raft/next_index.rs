@@ -21,19 +21,19 @@ use std::sync::{Arc, Mutex};
 pub(crate) struct NextIndex {
     log: LogStore,
     /// For each voter: the candidate that it voted for, and its last log id at that time.
-    ends: Arc<Mutex<BTreeMap<u64, (LeaderId, LogId)>>>,
+    voter_last_log_ids: Arc<Mutex<BTreeMap<u64, (LeaderId, LogId)>>>,
 }
 
 impl NextIndex {
     pub fn new(log: LogStore) -> Self {
-        Self { log, ends: Arc::default() }
+        Self { log, voter_last_log_ids: Arc::default() }
     }
 
     /// Records the end of a voter's log if it granted the vote, and forgets it otherwise.
     pub fn record_vote(&self, by: u64, request: &RequestVote, response: &VoteReply) {
         match response.last_log_id.filter(|_| response.vote_granted) {
-            Some(end) => lock(&self.ends).insert(by, (request.vote.leader_id, end)),
-            None => lock(&self.ends).remove(&by),
+            Some(end) => lock(&self.voter_last_log_ids).insert(by, (request.vote.leader_id, end)),
+            None => lock(&self.voter_last_log_ids).remove(&by),
         };
     }
 
@@ -43,7 +43,7 @@ impl NextIndex {
     pub fn skip_ahead(&self, to: u64, append: &AppendRequest) -> Option<AppendRequest> {
         let AppendRequest { vote, prev_log_id, leader_commit, .. } = *append;
         let leader = vote.leader_id;
-        let known = lock(&self.ends).get(&to).copied();
+        let known = lock(&self.voter_last_log_ids).get(&to).copied();
         let (_, end) = known.filter(|(voted_for, _)| *voted_for == leader)?;
         // Do not replace an append that has no previous entry. A follower with a restored disk may lack `end` and
         // report a conflict, and openraft panics on a conflict for such an append.
@@ -59,7 +59,7 @@ impl NextIndex {
 
     /// Forgets a follower's recorded last log id if the follower reported a conflict at that same entry.
     pub fn record_conflict(&self, follower: u64, at: LogId) {
-        let mut ends = lock(&self.ends);
+        let mut ends = lock(&self.voter_last_log_ids);
         if ends.get(&follower).is_some_and(|(_, end)| *end == at) {
             ends.remove(&follower);
         }

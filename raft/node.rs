@@ -9,9 +9,9 @@
 use crate::audit_log::AuditLog;
 use crate::cluster_clock::ClusterClock;
 use crate::codec::{FrameKind, RaftCodecError, rpc};
-use crate::disk_id::{DiskId, DiskPeers, MemberDisks};
+use crate::disk_id::{DiskId, MemberDisks, PeersWithDiskIds};
 use crate::error::{MemberError, RaftStartError};
-use crate::leadership::{Anchor, Leadership};
+use crate::leadership::{Leadership, LogTimeAnchor};
 use crate::log_store::{LogStore, PurgeGate};
 use crate::network::{Network, lane};
 use crate::next_index::NextIndex;
@@ -64,21 +64,21 @@ pub(crate) struct Inner {
     pub log: LogStore,
     pub peers: Arc<dyn Peers>,
     pub disks: Arc<MemberDisks>,
-    pub configured: BTreeMap<u64, Member>,
-    pub promise: VotePromise,
+    pub configured_nodes: BTreeMap<u64, Member>,
+    pub vote_promise: VotePromise,
     pub recovery: Arc<Recovery>,
     pub proposals: ProposalQueues,
-    pub anchor: watch::Receiver<Option<Anchor>>,
+    pub log_time_anchor: watch::Receiver<Option<LogTimeAnchor>>,
     pub leadership: watch::Sender<Leadership>,
     /// When the last append from each peer arrived.
-    last_appends: Mutex<BTreeMap<u64, BootTime>>,
-    pub quorum_lost: Mutex<Option<BootTime>>,
+    last_append_times: Mutex<BTreeMap<u64, BootTime>>,
+    pub quorum_lost_since: Mutex<Option<BootTime>>,
     /// Set while this node is the leader and its pending entries have not committed for a whole lease TTL.
     pub is_stalled: AtomicBool,
     pub members: watch::Sender<Members>,
     /// The reason why this program is too old for the cluster, once that is detected.
-    outdated: watch::Sender<Option<String>>,
-    forward: watch::Sender<Option<Arc<dyn ForwardHandler>>>,
+    outdated_reason: watch::Sender<Option<String>>,
+    forward_handler: watch::Sender<Option<Arc<dyn ForwardHandler>>>,
     tasks: Mutex<Vec<Task>>,
 }
 
@@ -125,7 +125,7 @@ pub struct Members {
     /// The voters after the membership change in progress completes.
     pub next_voters: BTreeSet<u64>,
     /// Whether a change is in joint consensus, where both the old and the new voters must form a quorum.
-    pub joint: bool,
+    pub is_joint_consensus: bool,
 }
 
 /// A purge check that is filled in later, because the log is opened before the state machine that performs the check.
@@ -170,15 +170,16 @@ impl Node {
         // promotions, and the logs grow with the number of entries.
         let held = store.clone();
         let load = settings.blocking().run(move || Ok(state_store::load(held.as_ref())));
-        let (stored, logs) = tokio::join!(load, async { open_logs() });
+        let (loaded_state, logs) = tokio::join!(load, async { open_logs() });
         let (log, audit) = logs?;
-        let stored = stored.unwrap_or_else(|error| Err(StateStoreError::Engine(error.to_string())));
-        let disks = Arc::new(MemberDisks::new(log.disk()));
+        let loaded_state =
+            loaded_state.unwrap_or_else(|error| Err(StateStoreError::Engine(error.to_string())));
+        let disks = Arc::new(MemberDisks::new(log.disk_id()));
         let parts = StateMachineConfig {
             id: settings.id,
             clock: platform.clock.clone(),
             store,
-            stored,
+            loaded_state,
             snapshots: Snapshots::open(disk.clone(), &dir.join("snapshots"))?,
             audit,
             blocking: settings.blocking(),
@@ -186,14 +187,15 @@ impl Node {
             probe: settings.probe.clone(),
         };
         let machine = StateMachine::open(parts, &log)?;
-        if let Some(joined) = disks.joined_with(settings.id).filter(|joined| *joined != disks.own())
+        if let Some(joined) =
+            disks.disk_id_at_join(settings.id).filter(|joined| *joined != disks.own())
         {
             let own = disks.own();
             return Err(RaftStartError::OtherDisk { node: settings.id, own, joined });
         }
-        let peers: Arc<dyn Peers> = Arc::new(DiskPeers { peers, disks: disks.clone() });
-        drop(gate.0.set(machine.gate()));
-        let promise = VotePromise::at_start(settings.id, log.vote(), &settings.timing);
+        let peers: Arc<dyn Peers> = Arc::new(PeersWithDiskIds { peers, disks: disks.clone() });
+        drop(gate.0.set(machine.purge_gate()));
+        let vote_promise = VotePromise::at_start(settings.id, log.vote(), &settings.timing);
         let applied = machine.inner().applied.subscribe();
         let recovery =
             Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);
@@ -212,22 +214,22 @@ impl Node {
             clock: ClusterClock::new(platform.clock.clone()),
             platform,
             raft,
-            anchor: machine.inner().anchor.subscribe(),
+            log_time_anchor: machine.inner().log_time_anchor.subscribe(),
             machine,
             log,
             peers,
             disks,
-            configured: settings.configured,
-            promise,
+            configured_nodes: settings.configured_nodes,
+            vote_promise,
             recovery,
             proposals: ProposalQueues::default(),
             leadership: watch::Sender::new(Leadership::default()),
-            last_appends: Mutex::default(),
-            quorum_lost: Mutex::default(),
+            last_append_times: Mutex::default(),
+            quorum_lost_since: Mutex::default(),
             is_stalled: AtomicBool::default(),
             members: watch::Sender::new(Members::default()),
-            outdated: watch::Sender::new(None),
-            forward: watch::Sender::default(),
+            outdated_reason: watch::Sender::new(None),
+            forward_handler: watch::Sender::default(),
             tasks: Mutex::default(),
         });
         crate::tasks::start(&inner);
@@ -244,7 +246,7 @@ impl Node {
     }
 
     /// Returns the id of this node's disk, with which it joins a cluster.
-    pub fn disk(&self) -> DiskId {
+    pub fn disk_id(&self) -> DiskId {
         self.0.disks.own()
     }
 
@@ -300,7 +302,7 @@ impl Node {
 
     /// Returns how long this node has been without a quorum (partition mode), or `None` if it has one.
     pub fn quorum_lost_for(&self) -> Option<Millis> {
-        let since = (*lock(&self.0.quorum_lost))?;
+        let since = (*lock(&self.0.quorum_lost_since))?;
         Some(Millis::from(self.0.platform.clock.boot() - since))
     }
 
@@ -311,7 +313,7 @@ impl Node {
 
     /// Returns the nodes, possibly including this one, that are reachable but do not count as voters because they are
     /// behind or their disk was wiped or restored.
-    pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+    pub fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
         self.0.recovery.conditions()
     }
 
@@ -364,13 +366,13 @@ impl Node {
             biased;
             failure = log => failure.to_string(),
             failure = audit => failure.to_string(),
-            why = self.outdated() => why,
+            why = self.wait_until_outdated() => why,
             failure = self.core_failed() => failure,
         }
     }
 
-    async fn outdated(&self) -> String {
-        let mut outdated = self.0.outdated.subscribe();
+    async fn wait_until_outdated(&self) -> String {
+        let mut outdated = self.0.outdated_reason.subscribe();
         match outdated.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
             Ok(Some(reason)) => reason,
             _ => std::future::pending().await,
@@ -396,7 +398,7 @@ impl Node {
 
     /// Sets the handler for requests that other nodes forward to this one.
     pub fn set_forward_handler(&self, handler: Arc<dyn ForwardHandler>) {
-        self.0.forward.send_replace(Some(handler));
+        self.0.forward_handler.send_replace(Some(handler));
     }
 
     /// Forwards a request to the control layer of node `to`, and returns its response.
@@ -465,13 +467,13 @@ impl Inner {
             now.membership_config.nodes().any(|(id, _)| *id == self.id)
         };
         let is_catch_up_traffic = || lane::is_raft_traffic(lane) && self.has_lost_quorum();
-        let known = self.configured.iter().find(|(_, member)| is(member)).map(|(id, _)| *id);
+        let known = self.configured_nodes.iter().find(|(_, member)| is(member)).map(|(id, _)| *id);
         known.filter(|_| !joined || is_catch_up_traffic())
     }
 
     /// Returns the forward handler, waiting briefly for it: a node may become leader just before the handler is set.
     pub async fn forward_handler(&self) -> Option<Arc<dyn ForwardHandler>> {
-        let mut handler = self.forward.subscribe();
+        let mut handler = self.forward_handler.subscribe();
         let known =
             tokio::time::timeout(FORWARD_HANDLER_TIMEOUT, handler.wait_for(Option::is_some)).await;
         known.ok()?.ok()?.clone()
@@ -483,7 +485,7 @@ impl Inner {
         if !error.is_newer() {
             return;
         }
-        self.outdated.send_replace(Some(format!(
+        self.outdated_reason.send_replace(Some(format!(
             "cannot decode a message from node {from} ({error}); this program supports up to cluster \
              version {CLUSTER_VERSION}; install the newer program"
         )));
@@ -498,15 +500,15 @@ impl Inner {
     }
 
     pub fn has_lost_quorum(&self) -> bool {
-        lock(&self.quorum_lost).is_some()
+        lock(&self.quorum_lost_since).is_some()
     }
 
     pub fn record_append_from(&self, peer: u64) {
-        lock(&self.last_appends).insert(peer, self.platform.clock.boot());
+        lock(&self.last_append_times).insert(peer, self.platform.clock.boot());
     }
 
     pub fn last_append_from(&self, peer: u64) -> Option<BootTime> {
-        lock(&self.last_appends).get(&peer).copied()
+        lock(&self.last_append_times).get(&peer).copied()
     }
 
     pub async fn read_audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
@@ -525,7 +527,7 @@ impl Inner {
             task.abort();
         }
         // The handler holds a handle to this node. Break the reference cycle, which would leak both.
-        self.forward.send_replace(None);
+        self.forward_handler.send_replace(None);
     }
 }
 

@@ -4,7 +4,7 @@ use crate::codec::rpc;
 use crate::codec::snapshot::decode_snapshot_header;
 use crate::disk_id::DiskId;
 use crate::error::RaftStartError;
-use crate::log_store::{LogStore, NoGate};
+use crate::log_store::{AllowAllPurges, LogStore};
 use crate::snapshot::Snapshots;
 use crate::types::{LogEntry, LogId, Vote};
 use cryptorun_core::machine::Machine;
@@ -91,7 +91,7 @@ pub async fn is_claim_durable(
 ///
 /// # Errors
 /// A node would not start from this disk.
-pub fn remembered_batches(
+pub fn recorded_peer_batch_count(
     peer: u64,
     disk: Arc<dyn Disk>,
     dir: &Path,
@@ -109,6 +109,6 @@ fn open_log(
 ) -> Result<LogStore, RaftStartError> {
     // `LogStore::open` needs an id for a new disk, but ignores it here because an initialized disk already has one.
     let new_disk_id = DiskId::generate(&SeededRandom::new(0));
-    let (dir, gate) = (dir.join("log"), Arc::new(NoGate));
+    let (dir, gate) = (dir.join("log"), Arc::new(AllowAllPurges));
     LogStore::open(disk, &dir, owner, Some(256 << 10), writer_mode, gate, new_disk_id)
 }

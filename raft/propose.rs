@@ -26,16 +26,16 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, watch};
 
 /// Maximum number of user and controller commands in flight. At 70 ms per commit, this allows 14 000 per second.
-pub const ADMISSIONS_MAX: usize = 1024;
+pub const ORDINARY_COMMANDS_IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of renewals and other session commands in flight. Each session has one command in flight at a time,
 /// and there are far fewer sessions than this limit.
-pub const RENEWALS_MAX: usize = 1024;
+pub const SESSION_COMMANDS_IN_FLIGHT_MAX: usize = 1024;
 
 /// The state of pending proposals: separate concurrency limits for session commands and other commands, the lock that
 /// orders appends, and the entries that await a result.
 pub(crate) struct ProposalQueues {
-    admissions: Semaphore,
-    renewals: Semaphore,
+    ordinary_command_permits: Semaphore,
+    session_command_permits: Semaphore,
     append_lock: Mutex<()>,
     in_flight: std::sync::Mutex<InFlight>,
     /// Sequence number of the last appended proposal.
@@ -61,8 +61,8 @@ impl Drop for InFlightGuard<'_> {
 impl Default for ProposalQueues {
     fn default() -> Self {
         Self {
-            admissions: Semaphore::new(ADMISSIONS_MAX),
-            renewals: Semaphore::new(RENEWALS_MAX),
+            ordinary_command_permits: Semaphore::new(ORDINARY_COMMANDS_IN_FLIGHT_MAX),
+            session_command_permits: Semaphore::new(SESSION_COMMANDS_IN_FLIGHT_MAX),
             append_lock: Mutex::new(()),
             in_flight: std::sync::Mutex::default(),
             appended: watch::Sender::default(),
@@ -72,7 +72,11 @@ impl Default for ProposalQueues {
 
 impl ProposalQueues {
     fn semaphore_for(&self, command: &Command) -> &Semaphore {
-        if is_session_command(command) { &self.renewals } else { &self.admissions }
+        if is_session_command(command) {
+            &self.session_command_permits
+        } else {
+            &self.ordinary_command_permits
+        }
     }
 
     /// Adds an entry to the in-flight set. Must be called in append order.
@@ -138,8 +142,8 @@ impl Node {
 
     /// Returns the time that an entry would be stamped with now, or `None` unless this node is the leader.
     pub fn log_time(&self) -> Option<LogTime> {
-        let anchor =
-            (*self.0.anchor.borrow()).filter(|_| self.0.leadership.borrow().may_propose)?;
+        let anchor = (*self.0.log_time_anchor.borrow())
+            .filter(|_| self.0.leadership.borrow().may_propose)?;
         Some(anchor.stamp(&self.0.clock).log)
     }
 
@@ -167,7 +171,7 @@ impl Inner {
         let (responder, answer) = ProgressResponder::complete_only();
         let (stamp, _flight) = {
             let _order = self.proposals.append_lock.lock().await;
-            let anchor = *self.anchor.borrow();
+            let anchor = *self.log_time_anchor.borrow();
             let Some(anchor) = anchor.filter(|_| self.leadership.borrow().may_propose) else {
                 return Err(not_leader_error(&self.leadership.borrow()));
             };
@@ -196,7 +200,7 @@ impl Inner {
     /// anchor, before `may_propose` is published.
     pub async fn append_tick(&self) {
         let _order = self.proposals.append_lock.lock().await;
-        let Some(anchor) = *self.anchor.borrow() else { return };
+        let Some(anchor) = *self.log_time_anchor.borrow() else { return };
         let entry = Entry {
             stamp: anchor.stamp(&self.clock),
             actor: Actor::Node(self.id),

@@ -94,7 +94,7 @@ impl Node {
         let now = *self.0.leadership.borrow();
         let boot = self.0.platform.clock.boot();
         let since_contact = match now.leader {
-            Some(leader) if leader == self.0.id => self.0.quorum_age().map(Millis::from),
+            Some(leader) if leader == self.0.id => self.0.time_since_quorum_ack().map(Millis::from),
             Some(leader) => self.0.last_append_from(leader).map(|at| Millis::from(boot - at)),
             None => self.quorum_lost_for(),
         };

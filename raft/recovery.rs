@@ -9,7 +9,7 @@
 //!  2. A restored node neither votes nor campaigns until it has the log and the vote of a leader that a quorum
 //!     confirmed without it. That log has every entry that the node once acknowledged and that was committed.
 
-use crate::codec::rpc::{self, Floor, Progress};
+use crate::codec::rpc::{self, CatchUpTarget, Progress};
 use crate::log_store::LogStore;
 use crate::network::lane;
 use crate::node::Inner;
@@ -26,15 +26,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The first cluster version whose programs can read the peers' batch counts from the log.
-const RECORDED_SINCE: u32 = 5;
+const BATCH_COUNTS_SINCE_VERSION: u32 = 5;
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// A node counts as lagging if it has still not applied an entry that a peer had applied this long ago.
-const BEHIND_AFTER: Duration = Duration::from_secs(10);
+const LAG_THRESHOLD: Duration = Duration::from_secs(10);
 /// A peer's reported problem (lagging, wiped or restored) is forgotten if it is not reported again within this time.
-const CONDITION_TTL: Duration = Duration::from_secs(10);
+const PEER_CONDITION_TTL: Duration = Duration::from_secs(10);
 /// A sentinel that a node stores as its own synced-batch count while it recovers from a restored disk, so that a
 /// restart does not end the recovery.
-const RECOVERING: u64 = u64::MAX;
+const RECOVERING_SENTINEL: u64 = u64::MAX;
 
 pub(crate) struct Recovery {
     id: u64,
@@ -43,20 +43,20 @@ pub(crate) struct Recovery {
     applied: tokio::sync::watch::Receiver<u64>,
     election_max: Duration,
     started: Instant,
-    batches_at_start: u64,
+    synced_batches_at_start: u64,
     state: Mutex<State>,
 }
 
 struct State {
     phase: Phase,
     /// The peers that have told this node, since it started, how many synced batches they remember for its log.
-    checked: BTreeSet<u64>,
+    checked_peers: BTreeSet<u64>,
     /// Each peer's number of synced batches.
-    batches: BTreeMap<u64, u64>,
+    peer_synced_batches: BTreeMap<u64, u64>,
     conditions: BTreeMap<u64, (NodeCondition, Instant)>,
     /// A log index that a peer had applied before this node, and when the peer reported it. Used to detect that this
     /// node lags.
-    target: Option<(u64, Instant)>,
+    peer_applied_ahead: Option<(u64, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -65,7 +65,7 @@ enum Phase {
     /// The disk was restored from a backup, and no quorum-confirmed leader is known yet. The node neither votes nor
     /// follows.
     Fenced,
-    CatchingUp(Floor),
+    CatchingUp(CatchUpTarget),
     /// The recovery is complete. Peers that were offline may still remember a batch count from before the restore.
     Recovered,
 }
@@ -78,31 +78,37 @@ impl Recovery {
         applied: tokio::sync::watch::Receiver<u64>,
         timing: &Timing,
     ) -> Self {
-        let mut batches = log.peer_batches();
-        let phase = match batches.remove(&id) {
-            Some(RECOVERING) => Phase::Fenced,
+        let mut peer_synced_batches = log.peer_batches();
+        let phase = match peer_synced_batches.remove(&id) {
+            Some(RECOVERING_SENTINEL) => Phase::Fenced,
             _ => Phase::Normal,
         };
-        let (checked, conditions) = Default::default();
+        let (checked_peers, conditions) = Default::default();
         Self {
             id,
-            batches_at_start: log.segments().synced_batches(),
+            synced_batches_at_start: log.segments().synced_batches(),
             log,
             peers,
             applied,
             election_max: timing.election_max.to_duration(),
             started: Instant::now(),
-            state: Mutex::new(State { phase, checked, batches, conditions, target: None }),
+            state: Mutex::new(State {
+                phase,
+                checked_peers,
+                peer_synced_batches,
+                conditions,
+                peer_applied_ahead: None,
+            }),
         }
     }
 
     /// Checks whether this node's disk was restored, by comparing its count of synced log batches with the count that
     /// `peer` remembers. Runs once per peer after each start. Returns whether the check is done.
-    pub async fn check_with(&self, peer: u64) -> bool {
-        if !self.is_checked(peer) {
+    pub async fn check_for_restore_with(&self, peer: u64) -> bool {
+        if !self.is_peer_checked(peer) {
             self.exchange(peer, false).await;
         }
-        self.is_checked(peer)
+        self.is_peer_checked(peer)
     }
 
     /// Returns whether this node may vote, campaign or take over the leadership.
@@ -123,7 +129,8 @@ impl Recovery {
     /// behind or their disk was wiped or restored.
     pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
         let state = lock(&self.state);
-        let recent = state.conditions.iter().filter(|(_, (_, at))| at.elapsed() < CONDITION_TTL);
+        let recent =
+            state.conditions.iter().filter(|(_, (_, at))| at.elapsed() < PEER_CONDITION_TTL);
         let own = self.own_condition(&state).map(|condition| (self.id, condition));
         recent.map(|(node, (condition, _))| (*node, *condition)).chain(own).collect()
     }
@@ -136,77 +143,91 @@ impl Recovery {
     /// Processes a peer's [`Progress`] message, and returns this node's own.
     pub async fn respond(&self, node: &Inner, peer: u64, request: &Progress) -> Progress {
         self.receive(peer, request);
-        let floor = if request.wants_floor { confirmed_floor(node).await } else { None };
-        Progress { floor, ..self.message(peer) }
+        let catch_up_target =
+            if request.wants_catch_up_target { confirm_catch_up_target(node).await } else { None };
+        Progress { catch_up_target, ..self.progress_message_for(peer) }
     }
 
     /// Exchanges [`Progress`] messages with a peer. Returns the peer's vote and last log id if they were requested and
     /// the peer is the leader.
-    async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
-        let request = rpc::encode_progress(&Progress { wants_floor, ..self.message(peer) }).ok()?;
+    async fn exchange(&self, peer: u64, wants_catch_up_target: bool) -> Option<CatchUpTarget> {
+        let request = rpc::encode_progress(&Progress {
+            wants_catch_up_target,
+            ..self.progress_message_for(peer)
+        })
+        .ok()?;
         match self.peers.call(peer, lane::PROGRESS, request.into(), self.election_max * 2).await {
             Ok(response) => {
                 let response = rpc::decode_progress(&response).ok()?;
                 self.receive(peer, &response);
-                response.floor
+                response.catch_up_target
             }
             // A peer that runs an older program, or does not know this node, remembers no batch count for it.
             Err(CallError::Refused(_)) => {
-                lock(&self.state).checked.insert(peer);
+                lock(&self.state).checked_peers.insert(peer);
                 None
             }
             Err(CallError::Unreachable | CallError::TimedOut) => None,
         }
     }
 
-    fn message(&self, peer: u64) -> Progress {
+    fn progress_message_for(&self, peer: u64) -> Progress {
         let state = lock(&self.state);
-        let is_valid = state.checked.contains(&peer)
+        let is_valid = state.checked_peers.contains(&peer)
             && matches!(state.phase, Phase::Normal | Phase::Recovered);
         Progress {
-            own_batches: is_valid.then(|| self.log.segments().synced_batches()),
-            peer_batches: state.batches.get(&peer).copied().unwrap_or_default(),
+            sender_synced_batches: is_valid.then(|| self.log.segments().synced_batches()),
+            receiver_synced_batches: state
+                .peer_synced_batches
+                .get(&peer)
+                .copied()
+                .unwrap_or_default(),
             applied: *self.applied.borrow(),
             condition: self.own_condition(&state),
-            wants_floor: false,
-            floor: None,
+            wants_catch_up_target: false,
+            catch_up_target: None,
         }
     }
 
     fn receive(&self, peer: u64, message: &Progress) {
         let (mut state, now) = (lock(&self.state), Instant::now());
-        let is_first = state.checked.insert(peer);
-        if is_first && state.phase == Phase::Normal && message.peer_batches > self.batches_at_start
+        let is_first = state.checked_peers.insert(peer);
+        if is_first
+            && state.phase == Phase::Normal
+            && message.receiver_synced_batches > self.synced_batches_at_start
         {
             tracing::warn!(
                 peer,
-                batches = self.batches_at_start,
-                remembered = message.peer_batches,
+                batches = self.synced_batches_at_start,
+                remembered = message.receiver_synced_batches,
                 "the disk was restored to an earlier state; not voting until this node has caught up"
             );
             state.phase = Phase::Fenced;
         }
-        state.batches.extend(message.own_batches.map(|batches| (peer, batches)));
+        state
+            .peer_synced_batches
+            .extend(message.sender_synced_batches.map(|batches| (peer, batches)));
         match message.condition {
             Some(condition) => state.conditions.insert(peer, (condition, now)),
             None => state.conditions.remove(&peer),
         };
         let applied = *self.applied.borrow();
         let ahead = (message.applied > applied).then_some((message.applied, now));
-        state.target = state.target.filter(|(index, _)| *index > applied).or(ahead);
+        state.peer_applied_ahead =
+            state.peer_applied_ahead.filter(|(index, _)| *index > applied).or(ahead);
     }
 
     fn own_condition(&self, state: &State) -> Option<NodeCondition> {
         if matches!(state.phase, Phase::Fenced | Phase::CatchingUp(_)) {
             return Some(NodeCondition::Restored);
         }
-        let (index, since) = state.target?;
-        (*self.applied.borrow() < index && since.elapsed() > BEHIND_AFTER)
+        let (index, since) = state.peer_applied_ahead?;
+        (*self.applied.borrow() < index && since.elapsed() > LAG_THRESHOLD)
             .then_some(NodeCondition::Behind)
     }
 
     /// Ends the recovery once this node's disk has caught up with the leader's vote and last log id, given in `floor`.
-    async fn finish(&self, floor: Floor) {
+    async fn finish_if_caught_up(&self, floor: CatchUpTarget) {
         let has_vote = self.log.vote().is_some_and(|vote| vote.leader_id >= floor.vote.leader_id);
         // Wait one election timeout: before the restore, this node may have promised a leader not to vote for that
         // long.
@@ -222,15 +243,15 @@ impl Recovery {
     }
 
     fn persist_batch_counts(&self) {
-        let own = if self.may_vote() { 0 } else { RECOVERING };
-        let batches = lock(&self.state).batches.clone();
+        let own = if self.may_vote() { 0 } else { RECOVERING_SENTINEL };
+        let batches = lock(&self.state).peer_synced_batches.clone();
         for (node, batches) in batches.into_iter().chain([(self.id, own)]) {
             self.log.set_peer_batches(node, batches);
         }
     }
 
-    fn is_checked(&self, peer: u64) -> bool {
-        lock(&self.state).checked.contains(&peer)
+    fn is_peer_checked(&self, peer: u64) -> bool {
+        lock(&self.state).checked_peers.contains(&peer)
     }
 }
 
@@ -240,7 +261,11 @@ pub(crate) async fn run(node: Arc<Inner>) {
     let recovery = &node.recovery;
     while node.raft.metrics().borrow_watched().running_state.is_ok() {
         let phase = lock(&recovery.state).phase;
-        if node.machine.inner().with_machine(|it| it.has_cluster_version(RECORDED_SINCE)) {
+        if node
+            .machine
+            .inner()
+            .with_machine(|it| it.has_cluster_version(BATCH_COUNTS_SINCE_VERSION))
+        {
             recovery.persist_batch_counts();
         }
         let wants_floor = phase == Phase::Fenced;
@@ -251,12 +276,12 @@ pub(crate) async fn run(node: Arc<Inner>) {
                 // If no peer is the leader, this node may be. That happens only if the peer that could reveal the
                 // restored disk was offline during the election.
                 let floor = match floors.into_iter().flatten().next() {
-                    None => confirmed_floor(&node).await,
+                    None => confirm_catch_up_target(&node).await,
                     found => found,
                 };
                 lock(&recovery.state).phase = floor.map_or(Phase::Fenced, Phase::CatchingUp);
             }
-            Phase::CatchingUp(floor) => recovery.finish(floor).await,
+            Phase::CatchingUp(floor) => recovery.finish_if_caught_up(floor).await,
             Phase::Normal | Phase::Recovered => {}
         }
         let heartbeat = node.timing.heartbeat.to_duration();
@@ -269,16 +294,16 @@ pub(crate) async fn run(node: Arc<Inner>) {
 fn peers_of(node: &Inner) -> BTreeSet<u64> {
     let metrics = node.raft.metrics();
     let members = metrics.borrow_watched().membership_config.clone();
-    let configured = node.configured.keys().filter(|_| node.has_lost_quorum());
+    let configured = node.configured_nodes.keys().filter(|_| node.has_lost_quorum());
     let all = members.nodes().map(|(id, _)| id).chain(configured);
     all.copied().filter(|id| *id != node.id).collect()
 }
 
 /// Returns this node's vote and last log id, if a quorum confirms now that it is the leader.
-async fn confirmed_floor(node: &Inner) -> Option<Floor> {
+async fn confirm_catch_up_target(node: &Inner) -> Option<CatchUpTarget> {
     let vote =
         node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;
     node.confirm_leadership(false).await.ok()?;
     let last = node.log.last_and_purged().0;
-    (node.log.vote() == Some(vote)).then_some(Floor { vote, last })
+    (node.log.vote() == Some(vote)).then_some(CatchUpTarget { vote, last })
 }

@@ -19,8 +19,8 @@ tokio::task_local! {
 
 /// Step sizes of two separate pseudo-random sequences: one for a task's own numbers, and one for the seeds of its child
 /// tasks.
-const OWN_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-const CHILD_STEP: u64 = 0x6A09_E667_F3BC_C909;
+const OWN_SEQUENCE_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
+const CHILD_SEED_STEP: u64 = 0x6A09_E667_F3BC_C909;
 
 fn mix(seed: u64, step: u64) -> u64 {
     let mut z = seed.wrapping_add(step);
@@ -33,8 +33,8 @@ fn mix(seed: u64, step: u64) -> u64 {
 fn child_seed() -> Option<u64> {
     SEED.try_with(|seed| {
         let now = seed.get();
-        seed.set(mix(now, OWN_STEP));
-        mix(now, CHILD_STEP)
+        seed.set(mix(now, OWN_SEQUENCE_STEP));
+        mix(now, CHILD_SEED_STEP)
     })
     .ok()
 }
@@ -62,7 +62,7 @@ pub struct Rng(u64);
 
 impl Rng {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(OWN_STEP);
+        self.0 = self.0.wrapping_add(OWN_SEQUENCE_STEP);
         mix(self.0, 0)
     }
 }
@@ -166,21 +166,22 @@ mod tests {
     use super::*;
     use rand_core::Rng as _;
 
-    async fn draws() -> (u64, u64) {
+    async fn draw_random_numbers() -> (u64, u64) {
         let child = spawn(async { Runtime::thread_rng().next_u64() });
         (Runtime::thread_rng().next_u64(), child.await.expect("the child ends"))
     }
 
     #[tokio::test]
     async fn seeded_runs_repeat_and_child_tasks_get_different_numbers() {
-        let (first, again) = (seeded(7, draws()).await, seeded(7, draws()).await);
+        let (first, again) =
+            (seeded(7, draw_random_numbers()).await, seeded(7, draw_random_numbers()).await);
         assert_eq!(first, again);
         assert_ne!(first.0, first.1);
-        assert_ne!(first, seeded(8, draws()).await);
+        assert_ne!(first, seeded(8, draw_random_numbers()).await);
     }
 
     #[tokio::test]
     async fn unseeded_runs_differ() {
-        assert_ne!(draws().await, draws().await);
+        assert_ne!(draw_random_numbers().await, draw_random_numbers().await);
     }
 }

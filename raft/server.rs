@@ -5,7 +5,7 @@
 //! of the receive buffer.
 
 use crate::codec::frame::FrameKind;
-use crate::codec::rpc::{self, Chunk, ChunkReply, ReadFrom};
+use crate::codec::rpc::{self, Chunk, ChunkReply, ConfirmedReadIndex};
 use crate::disk_id::WrongDisk;
 use crate::network::lane;
 use crate::node::Inner;
@@ -80,15 +80,18 @@ impl PeerService {
     /// Fails if this node's disk may have been restored from a backup, in which case the node must not vote.
     async fn ensure_may_vote(&self, from: u64) -> Result<(), ServiceError> {
         let recovery = &self.node.recovery;
-        match recovery.check_with(from).await && recovery.may_vote() {
+        match recovery.check_for_restore_with(from).await && recovery.may_vote() {
             true => Ok(()),
             false => Err(DISK_NOT_CURRENT.into()),
         }
     }
 
     async fn receive_chunk(&self, from: u64, chunk: Chunk) -> Result<ChunkReply, ServiceError> {
-        if chunk.total > SNAPSHOT_MAX {
-            return Err(ServiceError(format!("a snapshot of {} bytes is refused", chunk.total)));
+        if chunk.total_bytes > SNAPSHOT_MAX {
+            return Err(ServiceError(format!(
+                "a snapshot of {} bytes is refused",
+                chunk.total_bytes
+            )));
         }
         let last = chunk.meta.last_log_id;
         let whole = {
@@ -103,11 +106,11 @@ impl PeerService {
             }
             so_far.bytes.extend_from_slice(&chunk.bytes);
             let have = so_far.bytes.len() as u64;
-            if have > chunk.total {
+            if have > chunk.total_bytes {
                 arriving.remove(&from);
                 return Err("a snapshot is longer than announced".into());
             }
-            if have < chunk.total {
+            if have < chunk.total_bytes {
                 return Ok(ChunkReply::Next(have));
             }
             arriving.remove(&from).map(|done| done.bytes).unwrap_or_default()
@@ -136,7 +139,7 @@ impl Service for PeerService {
                 let request = rpc::decode_vote_request(&body).map_err(to_service_error)?;
                 Self::ensure_vote_matches_sender(from, &request.vote)?;
                 self.ensure_may_vote(from).await?;
-                if self.node.promise.forbids(&request) {
+                if self.node.vote_promise.forbids(&request) {
                     let reason = "it has just started and may have promised its vote to the leader";
                     return Err(reason.into());
                 }
@@ -151,7 +154,9 @@ impl Service for PeerService {
                 let chunk = rpc::decode_chunk(&body).map_err(to_service_error)?;
                 Self::ensure_vote_matches_sender(from, &chunk.vote)?;
                 let recovery = &self.node.recovery;
-                if !(recovery.check_with(from).await && recovery.may_follow(&chunk.vote)) {
+                if !(recovery.check_for_restore_with(from).await
+                    && recovery.may_follow(&chunk.vote))
+                {
                     return Err(DISK_NOT_CURRENT.into());
                 }
                 rpc::encode_chunk_reply(&self.receive_chunk(from, chunk).await?)
@@ -171,7 +176,7 @@ impl Service for PeerService {
                 let lease = rpc::decode_read_index(&body).map_err(to_service_error)?;
                 let (index, term) =
                     self.node.confirm_leadership(lease).await.map_err(to_service_error)?;
-                rpc::encode_read_index_reply(ReadFrom { index, term })
+                rpc::encode_read_index_reply(ConfirmedReadIndex { index, term })
             }
             lane::PROGRESS => {
                 let request = rpc::decode_progress(&body).map_err(to_service_error)?;
@@ -204,7 +209,8 @@ impl Service for PeerService {
         }
         let Duplex { tx, mut rx } = duplex;
         let Some(envelope) = rx.recv().await else { return };
-        if self.open_envelope(from, envelope).is_err() || !self.node.recovery.check_with(from).await
+        if self.open_envelope(from, envelope).is_err()
+            || !self.node.recovery.check_for_restore_with(from).await
         {
             return;
         }

@@ -27,7 +27,7 @@ pub struct RaftSettings {
     /// Timings of elections and leases.
     pub timing: Timing,
     /// The nodes in the configuration, including this one. Their messages are accepted until this node is a member.
-    pub configured: BTreeMap<u64, Member>,
+    pub configured_nodes: BTreeMap<u64, Member>,
     /// Number of entries between snapshots.
     pub snapshot_every: u64,
     /// Number of entries retained after a snapshot covers them, so that a briefly absent peer needs no snapshot.
@@ -55,14 +55,14 @@ impl RaftSettings {
         cluster: &str,
         dir: PathBuf,
         timing: Timing,
-        configured: BTreeMap<u64, Member>,
+        configured_nodes: BTreeMap<u64, Member>,
     ) -> Self {
         Self {
             id,
             cluster: cluster.to_owned(),
             dir,
             timing,
-            configured,
+            configured_nodes,
             snapshot_every: 10_000,
             keep_entries: 5_000,
             segment_bytes: None,

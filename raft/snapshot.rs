@@ -53,7 +53,7 @@ impl Snapshots {
             path: self.disk.display_path(path),
             source,
         };
-        let names = self.names().map_err(|source| failed("list", &self.dir, source))?;
+        let names = self.file_names().map_err(|source| failed("list", &self.dir, source))?;
         for name in names.iter().rev() {
             let path = self.dir.join(name);
             let bytes = self.disk.read(&path).map_err(|source| failed("read", &path, source))?;
@@ -73,7 +73,7 @@ impl Snapshots {
     /// Writes a snapshot durably, then removes all but the two newest.
     pub(crate) fn save(&self, last: Option<LogId>, bytes: &[u8]) -> io::Result<()> {
         disk::replace(self.disk.as_ref(), &self.dir.join(file_name(last)), bytes)?;
-        let names = self.names()?;
+        let names = self.file_names()?;
         let old = names.len().saturating_sub(SNAPSHOTS_KEPT);
         for name in &names[..old] {
             self.disk.remove(&self.dir.join(name))?;
@@ -88,7 +88,7 @@ impl Snapshots {
     }
 
     /// Returns the snapshot file names, oldest first. The names are zero-padded, so they sort by index.
-    fn names(&self) -> io::Result<Vec<String>> {
+    fn file_names(&self) -> io::Result<Vec<String>> {
         let mut names = self.disk.list(&self.dir)?;
         names.retain(|name| name.ends_with(SUFFIX));
         names.sort();
@@ -107,7 +107,7 @@ mod tests {
     use crate::codec::snapshot::{AppliedState, decode_snapshot_header, encode};
     use crate::types::{LeaderId, SnapshotMeta};
     use cryptorun_core::machine::Machine;
-    use cryptorun_platform::disk::{Keep, SimDisk};
+    use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 
     fn bytes(index: u64) -> (Option<LogId>, Vec<u8>) {
         let last = Some(LogId::new(LeaderId { term: 1, node_id: 1 }, index));
@@ -130,7 +130,7 @@ mod tests {
             let (last, bytes) = bytes(index);
             kept.save(last, &bytes).expect("keeps");
         }
-        disk.crash(Keep::Nothing);
+        disk.crash(CrashSurvival::Nothing);
         let disk = disk.restarted();
         assert_eq!(newest(&disk), Some(700));
         let name = Path::new("s").join(file_name(bytes(700).0));

@@ -18,7 +18,7 @@ use crate::codec::snapshot::{AppliedState, decode, decode_snapshot_header, encod
 use crate::codec::{RaftCodecError, record};
 use crate::disk_id::MemberDisks;
 use crate::error::{Outdated, RaftStartError};
-use crate::leadership::{Anchor, counted_election_time};
+use crate::leadership::{LogTimeAnchor, counted_election_time};
 use crate::log_store::{AppendTimes, LogStore, PurgeGate};
 use crate::probe::{AppliedEntry, RaftProbe};
 use crate::snapshot::{LoadedSnapshot, Snapshots};
@@ -74,7 +74,7 @@ pub(crate) struct Inner {
     durable_snapshot_end: AtomicU64,
     current_snapshot: Mutex<Option<(SnapshotMeta, Bytes)>>,
     pub blocking: Blocking,
-    space: watch::Sender<SpaceWait>,
+    disk_space_wait: watch::Sender<DiskSpaceWait>,
     /// Index of the last applied entry.
     pub applied: watch::Sender<u64>,
     /// Index of the last entry that changed any state besides the clock ([`Machine::last_change`]).
@@ -82,10 +82,10 @@ pub(crate) struct Inner {
     pub subscribers: Subscribers,
     /// Recent state hashes with their indexes, oldest first.
     hashes: Mutex<VecDeque<(u64, Hash)>>,
-    pub anchor: watch::Sender<Option<Anchor>>,
+    pub log_time_anchor: watch::Sender<Option<LogTimeAnchor>>,
     append_times: AppendTimes,
     /// Wakes the task that fetches audit entries when some may be missing.
-    pub(crate) audit_gap: Notify,
+    pub(crate) audit_gap_detected: Notify,
     /// Set when applying stopped because this program is too old for the cluster.
     outdated: OnceLock<Outdated>,
     disks: Arc<MemberDisks>,
@@ -94,7 +94,7 @@ pub(crate) struct Inner {
 
 /// The state of a snapshot write that waits for disk space.
 #[derive(Default)]
-struct SpaceWait {
+struct DiskSpaceWait {
     shortage: Option<NoSpace>,
     /// The node is stopping, so writes no longer wait for space.
     is_stopping: bool,
@@ -105,7 +105,7 @@ struct MachineState {
     machine: Machine,
     applied_state: AppliedState,
     /// Keys of the records that changed since the last write to the state store.
-    unsaved: BTreeSet<RecordKey>,
+    unsaved_keys: BTreeSet<RecordKey>,
     /// The input of the last entry's hash, kept to reuse the allocation.
     hash_buffer: Vec<u8>,
 }
@@ -136,7 +136,7 @@ pub(crate) struct StateMachineConfig {
     pub clock: Arc<dyn Clock>,
     pub store: Arc<dyn StateStore>,
     /// The result of loading the state machine from `store`.
-    pub stored: Result<Option<(AppliedState, Machine)>, StateStoreError>,
+    pub loaded_state: Result<Option<(AppliedState, Machine)>, StateStoreError>,
     pub snapshots: Snapshots,
     pub audit: AuditLog,
     pub blocking: Blocking,
@@ -148,18 +148,19 @@ impl StateMachine {
     /// Restores the newest state that is consistent with the Raft log. Tries the state store first, then a snapshot,
     /// and otherwise starts empty.
     pub(crate) fn open(config: StateMachineConfig, log: &LogStore) -> Result<Self, RaftStartError> {
-        let StateMachineConfig { stored, snapshots, .. } = config;
-        let stored = stored.unwrap_or_else(|error| {
+        let StateMachineConfig { loaded_state, snapshots, .. } = config;
+        let loaded_state = loaded_state.unwrap_or_else(|error| {
             tracing::warn!(%error, "rebuilding the state store");
             None
         });
         let newest = snapshots.newest(decode_snapshot_header)?;
         let last = newest.as_ref().and_then(|found| found.content.meta.last_log_id);
-        let stored = stored.filter(|(at, _)| can_resume_from(log, last, at.meta.last_log_id));
-        let is_stored = stored.is_some();
-        let (held, current) = match stored {
-            Some(stored) => (
-                Some(stored),
+        let loaded_state =
+            loaded_state.filter(|(at, _)| can_resume_from(log, last, at.meta.last_log_id));
+        let is_stored = loaded_state.is_some();
+        let (held, current) = match loaded_state {
+            Some(loaded_state) => (
+                Some(loaded_state),
                 newest.map(|LoadedSnapshot { content, bytes }| (content.meta, bytes)),
             ),
             // Decode the whole snapshot only when it is needed, because it may be large.
@@ -185,14 +186,14 @@ impl StateMachine {
             durable_snapshot_end: AtomicU64::new(durable.map_or(0, |id| id.index + 1)),
             current_snapshot: Mutex::new(current),
             blocking: config.blocking,
-            space: watch::Sender::new(SpaceWait::default()),
+            disk_space_wait: watch::Sender::new(DiskSpaceWait::default()),
             applied: watch::Sender::new(applied.map_or(0, |id| id.index)),
             last_change: watch::Sender::new(0),
             subscribers: Subscribers::default(),
             hashes: Mutex::default(),
-            anchor: watch::Sender::new(None),
+            log_time_anchor: watch::Sender::new(None),
             append_times: log.append_times(),
-            audit_gap: Notify::new(),
+            audit_gap_detected: Notify::new(),
             outdated: OnceLock::new(),
             disks: config.disks,
             probe: config.probe,
@@ -220,7 +221,7 @@ impl StateMachine {
     }
 
     /// Returns the check that must pass before the Raft log purges entries.
-    pub(crate) fn gate(&self) -> Arc<dyn PurgeGate> {
+    pub(crate) fn purge_gate(&self) -> Arc<dyn PurgeGate> {
         self.0.clone()
     }
 }
@@ -301,7 +302,7 @@ impl Inner {
     fn apply(&self, entry: &LogEntry) -> io::Result<Option<CommandResult>> {
         let log_id = entry.log_id;
         let mut held = self.write();
-        let MachineState { machine, applied_state, unsaved, hash_buffer } = &mut *held;
+        let MachineState { machine, applied_state, unsaved_keys, hash_buffer } = &mut *held;
         self.ensure_version_supported(machine, entry)?;
         applied_state.meta.last_log_id = Some(log_id);
         let mut answer = None;
@@ -315,8 +316,8 @@ impl Inner {
             }
             EntryPayload::Normal(payload) => {
                 let applied = machine.apply(log_id.index, payload.entry());
-                self.subscribers.record(&applied.changed);
-                for key in applied.changed {
+                self.subscribers.record(&applied.changed_records);
+                for key in applied.changed_records {
                     match machine.record(&key) {
                         Some(RecordRef::Audit(entry)) => self.audit.put([entry.clone()]),
                         Some(RecordRef::AuditMarks(_)) => {
@@ -325,7 +326,7 @@ impl Inner {
                         _ => {}
                     }
                     chain.add_record(machine, &key).map_err(io::Error::other)?;
-                    unsaved.insert(key);
+                    unsaved_keys.insert(key);
                 }
                 answer = Some(applied.answer);
             }
@@ -349,7 +350,11 @@ impl Inner {
             {
                 base = base + counted_election_time(timing, at - arrived);
             }
-            self.anchor.send_replace(Some(Anchor { leader: log_id.leader_id, base, at }));
+            self.log_time_anchor.send_replace(Some(LogTimeAnchor {
+                leader: log_id.leader_id,
+                base,
+                at,
+            }));
         }
         let changed = held.machine.last_change() == log_id.index;
         drop(held);
@@ -362,7 +367,7 @@ impl Inner {
 
     /// Returns whether the current `LogTime` anchor was set by the same leadership that appended `entry`.
     fn has_anchor_for(&self, entry: &LogEntry) -> bool {
-        self.anchor.borrow().is_some_and(|anchor| anchor.leader == entry.log_id.leader_id)
+        self.log_time_anchor.borrow().is_some_and(|anchor| anchor.leader == entry.log_id.leader_id)
     }
 
     /// Writes the unsaved changes to the state store.
@@ -381,7 +386,7 @@ impl Inner {
         let store = lock(&self.store);
         let changes = {
             let mut held = self.write();
-            let unsaved = std::mem::take(&mut held.unsaved);
+            let unsaved = std::mem::take(&mut held.unsaved_keys);
             if unsaved.is_empty() || self.store_failed.load(Ordering::Relaxed) {
                 return;
             }
@@ -395,7 +400,7 @@ impl Inner {
         let store = lock(&self.store);
         let whole = {
             let mut held = self.write();
-            held.unsaved.clear();
+            held.unsaved_keys.clear();
             state_store::all_records(&held.machine, &held.applied_state)
         };
         self.record_store_result(whole.map_err(Into::into).and_then(|it| store.reset(it)));
@@ -529,7 +534,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         {
             let mut held = inner.write();
             *held = MachineState { machine, applied_state, ..MachineState::default() };
-            inner.subscribers.record_all();
+            inner.subscribers.record_full_replacement();
         }
         inner.reset_store();
         if let Some(probe) = &inner.probe {
@@ -537,7 +542,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         inner.applied.send_replace(last.map_or(0, |id| id.index));
         inner.last_change.send_replace(last.map_or(0, |id| id.index));
-        inner.audit_gap.notify_one();
+        inner.audit_gap_detected.notify_one();
         Ok(())
     }
 
@@ -550,12 +555,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 impl Inner {
     /// Returns the path and the needed and free bytes while a full disk prevents writing a snapshot.
     pub fn no_space(&self) -> Option<NoSpace> {
-        self.space.borrow().shortage.clone()
+        self.disk_space_wait.borrow().shortage.clone()
     }
 
     /// Stops snapshot writes from waiting for disk space, because the node is stopping.
     pub fn stop_waiting_for_space(&self) {
-        self.space.send_modify(|space| space.is_stopping = true);
+        self.disk_space_wait.send_modify(|space| space.is_stopping = true);
     }
 
     /// Writes a snapshot, retrying while the disk is full. Returning that error would stop openraft, and waiting is
@@ -565,14 +570,14 @@ impl Inner {
         last: Option<LogId>,
         bytes: &Bytes,
     ) -> io::Result<()> {
-        let mut space = self.space.subscribe();
+        let mut space = self.disk_space_wait.subscribe();
         loop {
             let (files, written) = (self.snapshots.clone(), bytes.clone());
             let kept = self.blocking.run(move || files.save(last, &written)).await;
             match kept {
                 Err(error) if is_full(&error) && !space.borrow().is_stopping => {
                     let short = self.snapshots.no_space(bytes.len());
-                    self.space.send_modify(|space| {
+                    self.disk_space_wait.send_modify(|space| {
                         if space.shortage.replace(short).is_none() {
                             tracing::error!(%error, "no space for a snapshot; waiting");
                         }
@@ -581,7 +586,7 @@ impl Inner {
                     drop(tokio::time::timeout(DISK_FULL_RETRY_DELAY, stopping).await);
                 }
                 other => {
-                    self.space.send_modify(|space| space.shortage = None);
+                    self.disk_space_wait.send_modify(|space| space.shortage = None);
                     return other;
                 }
             }

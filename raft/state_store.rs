@@ -29,7 +29,7 @@ pub enum StateStoreError {
     Codec(#[from] RaftCodecError),
     /// The store's directory could not be renamed to make room for a new store.
     #[error("cannot move {path} aside")]
-    Aside { path: PathBuf, source: std::io::Error },
+    MoveAside { path: PathBuf, source: std::io::Error },
 }
 
 /// Encoded records by encoded key. `None` removes the record.
@@ -61,14 +61,14 @@ pub trait StateStore: Send + Sync + 'static {
 }
 
 /// The key of the applied state. It sorts before every record's key.
-const APPLIED_STATE: &[u8] = &[0];
+const APPLIED_STATE_KEY: &[u8] = &[0];
 
 /// Loads the state machine from a store. Returns `None` if the store has no applied state.
 pub(crate) fn load(
     store: &dyn StateStore,
 ) -> Result<Option<(AppliedState, Machine)>, StateStoreError> {
     let mut content = store.read()?;
-    let Some(at) = content.remove(APPLIED_STATE) else { return Ok(None) };
+    let Some(at) = content.remove(APPLIED_STATE_KEY) else { return Ok(None) };
     let at = decode_applied_state(&at)?;
     let mut machine = Machine::default();
     for bytes in content.values() {
@@ -106,7 +106,7 @@ pub struct MemoryStore(Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>);
 impl MemoryStore {
     /// Returns an independent copy: the content that a crash at this moment would leave.
     #[must_use]
-    pub fn image(&self) -> Self {
+    pub fn crash_copy(&self) -> Self {
         Self(Arc::new(Mutex::new(lock(&self.0).clone())))
     }
 }
@@ -124,7 +124,7 @@ impl StateStore for MemoryStore {
                 None => content.remove(&key),
             };
         }
-        content.insert(APPLIED_STATE.to_vec(), changes.applied_state);
+        content.insert(APPLIED_STATE_KEY.to_vec(), changes.applied_state);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl SledStore {
     /// Moves the directory aside. Only the latest such copy is kept, for inspection.
     fn move_aside(&self) -> Result<(), StateStoreError> {
         let aside = self.dir.with_extension("bad");
-        let failed = |source| StateStoreError::Aside { path: self.dir.clone(), source };
+        let failed = |source| StateStoreError::MoveAside { path: self.dir.clone(), source };
         if !self.dir.exists() {
             return Ok(());
         }
@@ -230,7 +230,7 @@ impl StateStore for SledStore {
                 None => batch.remove(key),
             }
         }
-        batch.insert(APPLIED_STATE, changes.applied_state);
+        batch.insert(APPLIED_STATE_KEY, changes.applied_state);
         self.with_db(|db| {
             db.apply_batch(batch)?;
             db.flush()?; // Otherwise an exiting process loses half a second of writes.
@@ -258,7 +258,7 @@ mod tests {
     use std::fs::Permissions;
     use std::os::unix::fs::PermissionsExt;
 
-    fn at(byte: u8) -> AppliedState {
+    fn sample_applied_state(byte: u8) -> AppliedState {
         AppliedState { hash: Hash([byte; 32]), ..AppliedState::default() }
     }
 
@@ -273,11 +273,13 @@ mod tests {
         for store in stores(dir.path()) {
             assert!(load(store.as_ref()).expect("reads").is_none());
             let machine = Machine::default();
-            store.reset(all_records(&machine, &at(1)).expect("encodes")).expect("resets");
-            let applied_state = encode_applied_state(&at(2)).expect("encodes");
+            store
+                .reset(all_records(&machine, &sample_applied_state(1)).expect("encodes"))
+                .expect("resets");
+            let applied_state = encode_applied_state(&sample_applied_state(2)).expect("encodes");
             store.write(WriteBatch { applied_state, ..WriteBatch::default() }).expect("writes");
             let (applied_state, read) = load(store.as_ref()).expect("reads").expect("is there");
-            assert_eq!((applied_state, read), (at(2), machine));
+            assert_eq!((applied_state, read), (sample_applied_state(2), machine));
         }
     }
 
@@ -286,7 +288,9 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("state");
         let store = SledStore::open(&dir).expect("opens");
-        store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
+        store
+            .reset(all_records(&Machine::default(), &sample_applied_state(1)).expect("encodes"))
+            .expect("resets");
         drop(store);
         std::fs::write(dir.join("db"), vec![0xAB; 70_000]).expect("writes");
         std::fs::write(dir.join("conf"), b"not what any sled would have written").expect("writes");
@@ -311,18 +315,24 @@ mod tests {
     fn reset_moves_only_a_non_empty_store_aside() {
         let root = tempfile::tempdir().expect("a directory");
         let store = SledStore::open(&root.path().join("state")).expect("opens");
-        store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
+        store
+            .reset(all_records(&Machine::default(), &sample_applied_state(1)).expect("encodes"))
+            .expect("resets");
         assert!(!root.path().join("state.bad").exists());
-        store.reset(all_records(&Machine::default(), &at(2)).expect("encodes")).expect("resets");
+        store
+            .reset(all_records(&Machine::default(), &sample_applied_state(2)).expect("encodes"))
+            .expect("resets");
         assert!(root.path().join("state.bad").exists());
         let (applied_state, _) = load(&store).expect("reads").expect("is there");
-        assert_eq!(applied_state, at(2));
+        assert_eq!(applied_state, sample_applied_state(2));
     }
 
     #[test]
     fn undecodable_record_fails_the_load() {
         let store = MemoryStore::default();
-        store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
+        store
+            .reset(all_records(&Machine::default(), &sample_applied_state(1)).expect("encodes"))
+            .expect("resets");
         if let Some(value) = lock(&store.0).values_mut().last() {
             value.truncate(crate::codec::frame::HEADER_BYTES);
         }

@@ -25,7 +25,7 @@ use std::time::Duration;
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often missing audit entries are requested again.
 const AUDIT_FETCH_INTERVAL: Duration = Duration::from_secs(10);
-const AUDIT_BATCH: u32 = 1000;
+const AUDIT_FETCH_BATCH_SIZE: u32 = 1000;
 const AUDIT_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts all background tasks. They are aborted when the node stops.
@@ -56,7 +56,7 @@ async fn enable_elections(node: Arc<Inner>) {
 /// entries as that leader.
 async fn publish_leadership(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
-    let mut anchors = node.anchor.clone();
+    let mut anchors = node.log_time_anchor.clone();
     loop {
         let now = {
             let seen = metrics.borrow_watched();
@@ -107,7 +107,8 @@ async fn tick(node: Arc<Inner>) {
             continue;
         }
         if node.clock.is_host_wrong()
-            && let Some(to) = node.best_successor().filter(|to| node.clock.is_peer_right(*to))
+            && let Some(to) =
+                node.best_successor().filter(|to| node.clock.is_peer_clock_accurate(*to))
         {
             tracing::error!(to, "wall clock is off; transferring leadership");
             drop(node.raft.trigger().transfer_leader(to).await);
@@ -155,11 +156,11 @@ async fn watch_quorum(node: Arc<Inner>) {
         let now = node.platform.clock.boot();
         let leader = node.leadership.borrow().leader;
         let age = match leader {
-            Some(leader) if leader == node.id => node.quorum_age(),
+            Some(leader) if leader == node.id => node.time_since_quorum_ack(),
             Some(leader) => node.last_append_from(leader).map(|at| now - at),
             None => None,
         };
-        let committed = node.committed_below_last().filter(|_| leader == Some(node.id));
+        let committed = node.commit_index_if_entries_pending().filter(|_| leader == Some(node.id));
         let unchanged = waiting.filter(|(index, _)| Some(*index) == committed);
         waiting = unchanged.or(committed.map(|index| (index, now)));
         let is_stalled =
@@ -169,14 +170,14 @@ async fn watch_quorum(node: Arc<Inner>) {
         }
         node.is_stalled.store(is_stalled, Ordering::Relaxed);
         let has_quorum = !is_stalled && age.is_some_and(|age| age < election_max * 2);
-        let mut lost = lock(&node.quorum_lost);
+        let mut lost = lock(&node.quorum_lost_since);
         *lost = if has_quorum { None } else { lost.or(Some(now)) };
     }
 }
 
 impl Inner {
     /// Returns how long ago a quorum last acknowledged this node as leader.
-    pub fn quorum_age(&self) -> Option<Duration> {
+    pub fn time_since_quorum_ack(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         if now.membership_config.voter_ids().eq([self.id]) {
@@ -186,7 +187,7 @@ impl Inner {
     }
 
     /// Returns the index of the last committed entry, if the log has later ones.
-    fn committed_below_last(&self) -> Option<u64> {
+    fn commit_index_if_entries_pending(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         let committed = now.local_committed.map_or(0, |id| id.index);
@@ -203,7 +204,7 @@ impl Inner {
 /// Fetches from peers the audit entries that this node skipped by installing a snapshot, and removes pruned entries.
 async fn maintain_audit_log(node: Arc<Inner>) {
     loop {
-        let gap = node.machine.inner().audit_gap.notified();
+        let gap = node.machine.inner().audit_gap_detected.notified();
         drop(tokio::time::timeout(AUDIT_FETCH_INTERVAL, gap).await);
         let audit = node.machine.inner().audit.clone();
         let removed =
@@ -220,7 +221,7 @@ async fn maintain_audit_log(node: Arc<Inner>) {
                     tracing::debug!(peer, why = error.to_string(), "cannot fetch audit entries");
                     break;
                 }
-                if node.machine.inner().audit.last() < before {
+                if node.machine.inner().audit.last_contiguous_seq() < before {
                     break;
                 }
             }
@@ -230,11 +231,12 @@ async fn maintain_audit_log(node: Arc<Inner>) {
 
 fn missing_audit_range(node: &Inner) -> Option<Range<u64>> {
     let machine = node.machine.inner();
-    machine.audit.missing(machine.with_machine(|machine| machine.audit_head().end.seq))
+    machine.audit.missing_range(machine.with_machine(|machine| machine.audit_head().end.seq))
 }
 
 async fn fetch_audit_entries(node: &Inner, peer: u64, range: Range<u64>) -> io::Result<()> {
-    let count = u32::try_from(range.end - range.start).unwrap_or(u32::MAX).min(AUDIT_BATCH);
+    let count =
+        u32::try_from(range.end - range.start).unwrap_or(u32::MAX).min(AUDIT_FETCH_BATCH_SIZE);
     let body = rpc::encode_audit_fetch(range.start, count).map_err(io::Error::other)?;
     let response = node.peers.call(peer, lane::AUDIT, body.into(), AUDIT_FETCH_TIMEOUT).await;
     let response = response.map_err(io::Error::other)?;

@@ -86,7 +86,7 @@ fn run(command: Command) -> ExitCode {
         Command::Pki(args) => pki::run(&args),
         Command::Client(verb) => {
             let host = Host {
-                grammar: Program::command(),
+                command_definition: Program::command(),
                 checker: Box::new(settings_files::SettingsChecker),
             };
             cryptorun_cli::run(*verb, &host).into()

@@ -1,7 +1,7 @@
 //! Generates `docs/cli-reference.md` and the man pages from the command definitions.
 
 use clap::{Arg, Args, Command};
-use cryptorun_admin::process::{CANNOT_START, fail};
+use cryptorun_admin::process::{EXIT_CANNOT_START, fail};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -26,7 +26,7 @@ pub fn run(args: &ManualArgs, program: Command) -> ExitCode {
         }
         None => std::io::stdout().write_all(markdown(program).as_bytes()),
     };
-    written.map_or_else(|error| fail(&error, CANNOT_START), |()| ExitCode::SUCCESS)
+    written.map_or_else(|error| fail(&error, EXIT_CANNOT_START), |()| ExitCode::SUCCESS)
 }
 
 fn markdown(program: Command) -> String {

@@ -1,7 +1,7 @@
 //! Runs the node and worker processes: reads their settings, starts telemetry and a runtime, and handles shutdown.
 
 use clap::Args;
-use cryptorun_admin::process::{CANNOT_START, USAGE, fail, runtime};
+use cryptorun_admin::process::{EXIT_CANNOT_START, EXIT_USAGE, fail, runtime};
 use cryptorun_control::settings::read_node;
 use cryptorun_platform::Platform;
 use cryptorun_platform::shutdown::Shutdown;
@@ -26,7 +26,7 @@ pub struct RoleArgs {
 pub fn run_to_exit_code(role: impl Future<Output = u8>) -> ExitCode {
     match runtime() {
         Ok(runtime) => ExitCode::from(runtime.block_on(role)),
-        Err(error) => fail(&error, CANNOT_START),
+        Err(error) => fail(&error, EXIT_CANNOT_START),
     }
 }
 
@@ -42,11 +42,11 @@ where
     E: std::error::Error + 'static,
 {
     let format = if json { LogFormat::Json } else { LogFormat::Text };
-    telemetry::start(format, log).map_err(|error| fail(&error, USAGE))?;
+    telemetry::start(format, log).map_err(|error| fail(&error, EXIT_USAGE))?;
     // Transparent huge pages increase memory use by half without any speedup. Failing to disable them is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    runtime().map_err(|error| fail(&error, CANNOT_START))?.block_on(async {
-        let shutdown = Shutdown::on_signals().map_err(|error| fail(&error, CANNOT_START))?;
+    runtime().map_err(|error| fail(&error, EXIT_CANNOT_START))?.block_on(async {
+        let shutdown = Shutdown::on_signals().map_err(|error| fail(&error, EXIT_CANNOT_START))?;
         role(shutdown).await.map_err(|error| fail(&error, code(&error)))
     })
 }
@@ -54,7 +54,7 @@ where
 pub fn run_node(args: &RoleArgs) -> ExitCode {
     let settings = match read_node(&args.config) {
         Ok(settings) => settings,
-        Err(error) => return fail(&error, USAGE),
+        Err(error) => return fail(&error, EXIT_USAGE),
     };
     let (log, json) = (settings.log.clone(), settings.log_json);
     let result = serve(&log, json, cryptorun_control::NodeStartError::exit_code, |shutdown| {
@@ -66,9 +66,9 @@ pub fn run_node(args: &RoleArgs) -> ExitCode {
 pub fn run_worker(args: &RoleArgs) -> ExitCode {
     let settings = match read_worker(&args.config) {
         Ok(settings) => settings,
-        Err(error) => return fail(&error, USAGE),
+        Err(error) => return fail(&error, EXIT_USAGE),
     };
-    let (log, json) = (settings.log.clone(), settings.log_json);
+    let (log, json) = (settings.log_filter.clone(), settings.log_json);
     let platform = Platform::real(settings.data.clone());
     let result =
         serve(&log, json, cryptorun_worker::app::run::WorkerError::exit_code, |shutdown| {
@@ -76,13 +76,13 @@ pub fn run_worker(args: &RoleArgs) -> ExitCode {
         });
     match result {
         Ok(WorkerStopReason::ShutdownRequested) => ExitCode::SUCCESS,
-        Ok(WorkerStopReason::Reload) => fail(&reload(), CANNOT_START),
+        Ok(WorkerStopReason::Reload) => fail(&reexecute_program(), EXIT_CANNOT_START),
         Err(code) => code,
     }
 }
 
 /// Re-executes this program in the same process. Returns only on failure.
-fn reload() -> std::io::Error {
+fn reexecute_program() -> std::io::Error {
     systemd::reloading();
     telemetry::flush();
     // If an upgrade has replaced the executable, re-execute the running version through `/proc/self/exe`.

@@ -49,10 +49,10 @@ const REQUESTS_PER_SECOND: u32 = 1_000_000;
 pub struct BenchCluster {
     pub lab: Lab,
     pub pids: Vec<i32>,
-    api: SocketAddr,
+    leader_api: SocketAddr,
     id: ClusterId,
     /// One worker TLS identity per load client.
-    workers: Vec<Arc<ClientTls>>,
+    worker_identities: Vec<Arc<ClientTls>>,
 }
 
 /// The directory, binary and ports of the local test cluster (the lab) that a benchmark runs.
@@ -80,7 +80,7 @@ fn default_program() -> PathBuf {
 
 impl BenchLabArgs {
     /// Returns lab options that use the subdirectory `name`.
-    pub fn lab(&self, name: &str) -> DemoOptions {
+    pub fn lab_options(&self, name: &str) -> DemoOptions {
         // If no port range is free, use the default ports. The lab then fails to start, with an error that names the
         // process that occupies a port.
         let base_port =
@@ -99,7 +99,7 @@ impl BenchCluster {
         let lab = Lab::prepare(&DemoOptions {
             fast: rtt_ms == [0; 3],
             rtt: Some(RegionLinks(rtt_ms.map(Duration::from_millis))),
-            live: true, // Live mode skips the simulated venue, which this benchmark does not need.
+            use_live_venue: true, // Live mode skips the simulated venue, which this benchmark does not need.
             requests_per_second: REQUESTS_PER_SECOND,
             ..options
         })
@@ -107,10 +107,10 @@ impl BenchCluster {
         // The `wan` profile lengthens only the session timers; Raft's timers are set per node. The session TTL must
         // outlast the run, because HTTP/2 writers repeat the same renewal, which does not extend the session.
         edit_cluster_config(&lab, |text| text.replacen("profile: local", "profile: wan", 1))?;
-        let workers = issue_certificates(&lab, clients).context("certificates")?;
+        let worker_identities = issue_certificates(&lab, clients).context("certificates")?;
         lab.start("node").await?;
-        let api = lab.sites[0].node_api;
-        let ana = Admin::new(&lab)?;
+        let leader_api = lab.sites[0].node_api;
+        let ana = AdminClient::new(&lab)?;
         let prepared = async {
             ana.init_cluster(&lab).await?;
             ana.transfer_leadership_home().await
@@ -119,7 +119,7 @@ impl BenchCluster {
             .await
             .map_err(|_| BenchError::bad_response("the nodes", "not ready within two minutes"))??;
         let pids = pids_of(&lab, "node");
-        Ok(Self { lab, pids, api, id, workers })
+        Ok(Self { lab, pids, leader_api, id, worker_identities })
     }
 
     /// Returns clients that each open a new session and then keep renewing it.
@@ -136,12 +136,16 @@ impl BenchCluster {
     /// Returns the leader's process name, and for each follower a probe that retries a renewal until it is
     /// acknowledged.
     pub async fn leader_and_probes(&self) -> Result<(String, Vec<Probe>), BenchError> {
-        let tls = self.workers.first().ok_or("there is no worker").response_of("a session")?;
+        let tls = self
+            .worker_identities
+            .first()
+            .ok_or("there is no worker")
+            .response_context("a session")?;
         let client = HttpsClient::new(tls.store(), tls.expect().clone());
         let (open, path) = open_session_request(&worker_name(0));
         let open = Request::json(open.method, open.path, open.body);
-        let opened = client.send(&self.api.to_string(), open, READY_TIMEOUT).await;
-        successful(opened.response_of("a session")?).response_of("a session")?;
+        let opened = client.send(&self.leader_api.to_string(), open, READY_TIMEOUT).await;
+        ensure_success(opened.response_context("a session")?).response_context("a session")?;
         let renew = Request::json(Method::POST, path, json(&renewal(self.id, 1)));
         let others = self.lab.sites.iter().filter(|site| site.name != HOME_REGION);
         let probes = others.map(|site| {
@@ -158,7 +162,7 @@ impl BenchCluster {
 
     /// Moves leadership back to [`HOME_REGION`] and waits until the transfer is complete.
     pub async fn wait_for_recovery(&self) -> Result<(), BenchError> {
-        let ana = Admin::new(&self.lab)?;
+        let ana = AdminClient::new(&self.lab)?;
         let led = tokio::time::timeout(READY_TIMEOUT, ana.transfer_leadership_home()).await;
         led.map_err(|_| BenchError::bad_response("the nodes", "no leader at home"))?.map(drop)
     }
@@ -167,7 +171,7 @@ impl BenchCluster {
     ///
     /// A session's renewals are sequential, so concurrent clients can only repeat the same renewal. Each repeat is
     /// committed and applied like the original.
-    pub fn stream_writers(&self, count: usize) -> Vec<Client> {
+    pub fn http2_writers(&self, count: usize) -> Vec<Client> {
         let mut clients = Vec::new();
         for (n, connection) in self.shared_connections(count).enumerate() {
             let ((open, path), cluster) = (open_session_request(&worker_name(n)), self.id);
@@ -186,29 +190,29 @@ impl BenchCluster {
     }
 
     /// Returns clients that read one scope by quorum over shared HTTP/2 connections.
-    pub fn stream_readers(&self, count: usize) -> Vec<Client> {
+    pub fn http2_readers(&self, count: usize) -> Vec<Client> {
         let share = |connection| std::iter::repeat_n(connection, CLIENTS_PER_CONNECTION);
         let connections = self.shared_connections(count).flat_map(share).take(count);
-        connections.map(|connection| reader(connection, "linearizable")).collect()
+        connections.map(|connection| scope_reader_client(connection, "linearizable")).collect()
     }
 
     /// Returns clients that read one scope.
     pub fn readers(&self, count: usize, consistency: &'static str) -> Vec<Client> {
-        self.dedicated_connections(count).map(|it| reader(it, consistency)).collect()
+        self.dedicated_connections(count).map(|it| scope_reader_client(it, consistency)).collect()
     }
 
     /// Returns enough HTTP/2 connections for `count` clients.
     fn shared_connections(&self, count: usize) -> impl Iterator<Item = ConnectionMode> {
-        self.workers.iter().take(count.div_ceil(CLIENTS_PER_CONNECTION)).map(|tls| {
+        self.worker_identities.iter().take(count.div_ceil(CLIENTS_PER_CONNECTION)).map(|tls| {
             let tls = Arc::new(tls.store().client(tls.expect().clone(), Protocol::Http2));
-            let endpoint = ServerEndpoint::MutualTls(self.api, tls);
+            let endpoint = ServerEndpoint::MutualTls(self.leader_api, tls);
             ConnectionMode::Shared(SharedConnection::new(endpoint, RequestEncoding::Json))
         })
     }
 
     fn dedicated_connections(&self, count: usize) -> impl Iterator<Item = ConnectionMode> {
-        let endpoint = |tls| ServerEndpoint::MutualTls(self.api, Arc::clone(tls));
-        self.workers.iter().take(count).map(endpoint).map(ConnectionMode::Dedicated)
+        let endpoint = |tls| ServerEndpoint::MutualTls(self.leader_api, Arc::clone(tls));
+        self.worker_identities.iter().take(count).map(endpoint).map(ConnectionMode::Dedicated)
     }
 }
 
@@ -219,7 +223,7 @@ pub fn pids_of(lab: &Lab, role: &str) -> Vec<i32> {
 }
 
 /// Returns the size of a renewal's body, so that etcd's writes can be the same size.
-pub fn write_bytes() -> usize {
+pub fn renewal_body_len() -> usize {
     json(&renewal(ClusterId::default(), 1)).len()
 }
 
@@ -250,7 +254,7 @@ pub async fn start_full_lab(options: DemoOptions) -> Result<Lab, BenchError> {
 pub async fn start_prepared_lab(lab: &Lab) -> Result<(), BenchError> {
     lab.start("venue").await?;
     lab.start("node").await?;
-    let ana = Admin::new(lab)?;
+    let ana = AdminClient::new(lab)?;
     ana.init_cluster(lab).await?;
     ana.transfer_leadership_home().await?;
     lab.start("worker").await?;
@@ -274,11 +278,11 @@ async fn kill_home_region(lab: &Lab) -> Result<Duration, BenchError> {
         text.replace("detection: 60000ms", "detection: 5000ms")
     })?;
     start_prepared_lab(lab).await?;
-    let ana = Admin::new(lab)?;
+    let ana = AdminClient::new(lab)?;
     let lost = SystemClock.boot();
     lab.supervisor.kill(HOME_REGION, KillSignal::Kill, true).context("losing a region")?;
     let moved = tokio::time::timeout(READY_TIMEOUT, ana.wait_for_failover()).await;
-    moved.map_err(|_| "no region took over the scope").response_of("the controller")?;
+    moved.map_err(|_| "no region took over the scope").response_context("the controller")?;
     Ok(SystemClock.boot() - lost)
 }
 
@@ -308,9 +312,12 @@ fn open_session_request(worker: &str) -> (LoadRequest, String) {
 /// directives, taken from the previous response, and the version of the user table. The user table never changes here,
 /// so the highest possible version is sent.
 fn known_versions_query(previous_response: &[u8]) -> String {
-    const FIELD: &[u8] = b"\"directed\":";
-    let at = previous_response.windows(FIELD.len()).position(|part| part == FIELD);
-    let rest = at.map(|at| &previous_response[at + FIELD.len()..]).unwrap_or_default();
+    const DIRECTIVES_INDEX_FIELD: &[u8] = b"\"directed\":";
+    let at = previous_response
+        .windows(DIRECTIVES_INDEX_FIELD.len())
+        .position(|part| part == DIRECTIVES_INDEX_FIELD);
+    let rest =
+        at.map(|at| &previous_response[at + DIRECTIVES_INDEX_FIELD.len()..]).unwrap_or_default();
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     match String::from_utf8_lossy(&rest[..digits]) {
         index if index.is_empty() => String::new(),
@@ -318,7 +325,7 @@ fn known_versions_query(previous_response: &[u8]) -> String {
     }
 }
 
-fn reader(connection: ConnectionMode, consistency: &str) -> Client {
+fn scope_reader_client(connection: ConnectionMode, consistency: &str) -> Client {
     let path = format!("/v1/scopes/warm/global?consistency={consistency}");
     let request = LoadRequest { method: Method::GET, path, body: Bytes::new() };
     let next_request = Box::new(move |_, _: &[u8]| request.clone());
@@ -326,7 +333,7 @@ fn reader(connection: ConnectionMode, consistency: &str) -> Client {
 }
 
 /// Fails with the status and body of a response that is not a success.
-fn successful(response: Response) -> Result<(), BoxError> {
+fn ensure_success(response: Response) -> Result<(), BoxError> {
     match response.status.is_success() {
         true => Ok(()),
         false => {
@@ -360,12 +367,12 @@ fn issue_certificates(lab: &Lab, clients: usize) -> Result<Vec<Arc<ClientTls>>, 
 }
 
 /// An admin client that initializes the cluster and transfers leadership.
-struct Admin {
+struct AdminClient {
     client: HttpsClient,
     nodes: Vec<String>,
 }
 
-impl Admin {
+impl AdminClient {
     fn new(lab: &Lab) -> Result<Self, BenchError> {
         let store = TlsStore::load(TlsFiles::in_folder(&lab.identity_folder("ana")))
             .context("ana's certificate")?;
@@ -383,15 +390,15 @@ impl Admin {
                 // The node has not opened its port yet, so retry.
                 Err(HttpError::NotSent { .. }) => tokio::time::sleep(POLL_INTERVAL).await,
                 sent => {
-                    let checked = sent.map_err(BoxError::from).and_then(successful);
-                    return checked.response_of("cluster initialization");
+                    let checked = sent.map_err(BoxError::from).and_then(ensure_success);
+                    return checked.response_context("cluster initialization");
                 }
             }
         }
     }
 
     /// Returns the scope's status from the first node outside [`HOME_REGION`] whose request completes.
-    async fn scope(&self) -> Option<ScopeStatus> {
+    async fn scope_status(&self) -> Option<ScopeStatus> {
         const SCOPE: &str = "/v1/scopes/warm/global";
         let ask = |node| {
             let asked = self.client.send(node, Request::get(SCOPE), STATUS_TIMEOUT);
@@ -404,7 +411,7 @@ impl Admin {
     /// Waits until [`HOME_REGION`] holds the lease and every region has a sink that could take over.
     async fn wait_until_caught_up(&self) {
         loop {
-            if let Some(scope) = self.scope().await
+            if let Some(scope) = self.scope_status().await
                 && scope.holder.as_ref().is_some_and(|holder| holder.0 == HOME_REGION)
                 && scope.regions.values().all(|sink| sink.level == Level::Ok && sink.end.seq > 0)
                 && scope.next.iter().all(|candidate| candidate.ready)
@@ -418,7 +425,7 @@ impl Admin {
     /// Waits until a region other than [`HOME_REGION`] holds the lease.
     async fn wait_for_failover(&self) {
         loop {
-            if let Some(scope) = self.scope().await
+            if let Some(scope) = self.scope_status().await
                 && scope.holder.is_some_and(|holder| holder.0 != HOME_REGION)
             {
                 return;

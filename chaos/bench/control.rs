@@ -61,7 +61,7 @@ pub struct Options {
 /// Runs the selected benchmarks and prints the report. Returns false if a threshold was missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     std::fs::create_dir_all(&options.lab_args.data).context(options.lab_args.data.display())?;
-    let sync = host::sync_cost(&options.lab_args.data).context("the disk")?;
+    let sync = host::median_sync_time(&options.lab_args.data).context("the disk")?;
     let mut report = Report {
         peer: etcd::installed_version().map(|version| format!("etcd {version}")),
         rounds: options.rounds,
@@ -96,8 +96,8 @@ struct Workload {
     group: RowGroup,
     label: &'static str,
     /// Builds the given number of load clients for cryptorun.
-    ours: fn(&BenchCluster, usize) -> Vec<Client>,
-    peer: fn(&Etcd, usize) -> Vec<Client>,
+    cryptorun_clients: fn(&BenchCluster, usize) -> Vec<Client>,
+    etcd_clients: fn(&Etcd, usize) -> Vec<Client>,
     threshold: fn(usize, &Ratios) -> Option<PerfThreshold>,
 }
 
@@ -114,8 +114,8 @@ async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec
         Workload {
             group: RowGroup::Write,
             label: "committed write",
-            ours: BenchCluster::writers,
-            peer: Etcd::writers,
+            cryptorun_clients: BenchCluster::writers,
+            etcd_clients: Etcd::writers,
             threshold: |clients, ratios| match clients {
                 1 => Some(PerfThreshold::at_most("p50 ≤ 0.8 ×", 0.8, ratios.p50)),
                 64 => Some(PerfThreshold::at_least("op/s ≥ 3 ×", 3.0, ratios.per_second)),
@@ -125,22 +125,22 @@ async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec
         Workload {
             group: RowGroup::Read,
             label: "linearizable read, by quorum",
-            ours: |ours, count| ours.readers(count, "linearizable"),
-            peer: Etcd::readers,
+            cryptorun_clients: |ours, count| ours.readers(count, "linearizable"),
+            etcd_clients: Etcd::readers,
             threshold: |_, _| None,
         },
         Workload {
             group: RowGroup::LeaseRead,
             label: "linearizable read, by lease",
-            ours: |ours, count| ours.readers(count, "lease"),
-            peer: Etcd::readers,
+            cryptorun_clients: |ours, count| ours.readers(count, "lease"),
+            etcd_clients: Etcd::readers,
             threshold: |_, _| None,
         },
         Workload {
             group: RowGroup::Streams,
             label: "committed write, HTTP/2 beside gRPC",
-            ours: BenchCluster::stream_writers,
-            peer: Etcd::grpc_writers,
+            cryptorun_clients: BenchCluster::http2_writers,
+            etcd_clients: Etcd::grpc_writers,
             threshold: |clients, ratios| {
                 (clients == 64)
                     .then(|| PerfThreshold::at_least("op/s ≥ 2 ×", 2.0, ratios.per_second))
@@ -149,8 +149,8 @@ async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec
         Workload {
             group: RowGroup::Streams,
             label: "read by quorum, HTTP/2 beside gRPC",
-            ours: BenchCluster::stream_readers,
-            peer: Etcd::grpc_readers,
+            cryptorun_clients: BenchCluster::http2_readers,
+            etcd_clients: Etcd::grpc_readers,
             threshold: |_, _| None,
         },
     ];
@@ -162,10 +162,10 @@ async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec
             for round in 0..options.rounds {
                 for turn in 0..2 {
                     if (round + turn) % 2 == 0 {
-                        let load = (kind.ours)(ours, *clients);
+                        let load = (kind.cryptorun_clients)(ours, *clients);
                         our_rounds.0.push(load::run(load, duration, ours.pids.clone()).await?);
                     } else if let Some(peer) = &peer {
-                        let load = (kind.peer)(peer, *clients);
+                        let load = (kind.etcd_clients)(peer, *clients);
                         peer_rounds.0.push(load::run(load, duration, peer.pids.clone()).await?);
                     }
                 }
@@ -223,7 +223,7 @@ async fn start_cluster(
     rtt_ms: [u64; 3],
 ) -> Result<BenchCluster, BenchError> {
     let clients = options.clients.iter().copied().max().unwrap_or(1);
-    BenchCluster::start(options.lab_args.lab(name), rtt_ms, clients).await
+    BenchCluster::start(options.lab_args.lab_options(name), rtt_ms, clients).await
 }
 
 /// Prints a result to stderr, because the whole run takes minutes, and returns it.

@@ -27,7 +27,7 @@ use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::replication::server::DataService;
 use cryptorun_worker::tiers::cold::TRADES;
 use cryptorun_worker::tiers::cold::copier::{Copier, MissingFile};
-use cryptorun_worker::tiers::cold::transfer::{FILES, FileServer};
+use cryptorun_worker::tiers::cold::transfer::{FILES_STREAM_KIND, FileServer};
 use cryptorun_worker::tiers::store::{self, TierStore};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -174,7 +174,10 @@ impl Region {
         let access = Access::new(Arc::clone(&session), own, BTreeMap::new());
         let sinks = BTreeMap::from([(scope(), sink)]);
         let service = DataService::new(sinks, session, access, Arc::clone(&platform.clock))
-            .with_streams([FILES], Arc::new(FileServer([(scope(), Arc::clone(&copier))].into())));
+            .with_streams(
+                [FILES_STREAM_KIND],
+                Arc::new(FileServer([(scope(), Arc::clone(&copier))].into())),
+            );
         let server = tls.server(Expect::workers(CLUSTER), Protocol::Framed);
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = MtlsListener::bind(any, server, ListenerLimits::default()).await?;
@@ -228,7 +231,7 @@ impl Region {
     /// Checks `files` against their hashes and returns the elapsed seconds.
     fn time_verify(&self, files: &[DataFile]) -> Result<f64, BoxError> {
         let begun = SystemClock.boot();
-        let damaged = self.copier.folder.damaged(TRADES, files.to_vec())?;
+        let damaged = self.copier.folder.find_damaged_files(TRADES, files.to_vec())?;
         if damaged.is_empty() {
             Ok(elapsed_ms(begun) / 1e3)
         } else {

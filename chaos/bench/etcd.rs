@@ -1,7 +1,7 @@
 //! Runs a three-member etcd cluster on loopback with default settings and no TLS, and builds load clients for its JSON
 //! gateway and gRPC API.
 
-use crate::cluster::{pids_of, write_bytes};
+use crate::cluster::{pids_of, renewal_body_len};
 use crate::failover::{ATTEMPT_TIMEOUT, Probe};
 use crate::http2::{CLIENTS_PER_CONNECTION, RequestEncoding, SharedConnection, encode_grpc};
 use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
@@ -50,7 +50,7 @@ impl Etcd {
             return Ok(None);
         }
         let (base_port, _reservation) = reserve_free_block(PORT_COUNT).context("ports for etcd")?;
-        let mut ports = PortBlock::take(base_port, 6).context("ports for etcd")?;
+        let mut ports = PortBlock::check_free(base_port, 6).context("ports for etcd")?;
         let mut next = || ports.next_address().context("etcd");
         let mut members = Vec::new();
         for n in 1..=3 {
@@ -75,7 +75,8 @@ impl Etcd {
         let is_leader = |addr: &SocketAddr| *addr == self.leader;
         let leading = self.members.iter().find(|(_, addr)| is_leader(addr));
         let others = self.members.iter().filter(|(_, addr)| !is_leader(addr));
-        let probes = others.map(|(_, addr)| Box::pin(put_until_done(*addr)) as Probe).collect();
+        let probes =
+            others.map(|(_, addr)| Box::pin(put_until_acknowledged(*addr)) as Probe).collect();
         (leading.map(|(name, _)| name.clone()).unwrap_or_default(), probes)
     }
 
@@ -97,20 +98,20 @@ impl Etcd {
     /// Returns clients that cycle through the keys, and put a value as large as a cryptorun renewal request under each
     /// key.
     pub fn writers(&self, count: usize) -> Vec<Client> {
-        let value = STANDARD.encode(vec![b'v'; write_bytes()]);
-        let body = move |n| json!({"key": key(n), "value": value}).to_string().into();
+        let value = STANDARD.encode(vec![b'v'; renewal_body_len()]);
+        let body = move |n| json!({"key": base64_key(n), "value": value}).to_string().into();
         clients(self.dedicated_connections(count), "/v3/kv/put", body)
     }
 
     /// Returns clients that cycle through the keys with linearizable reads.
     pub fn readers(&self, count: usize) -> Vec<Client> {
-        let body = |n| json!({"key": key(n)}).to_string().into();
+        let body = |n| json!({"key": base64_key(n)}).to_string().into();
         clients(self.dedicated_connections(count), "/v3/kv/range", body)
     }
 
     /// Like [`Self::writers`], but over shared gRPC connections.
     pub fn grpc_writers(&self, count: usize) -> Vec<Client> {
-        let value = vec![b'v'; write_bytes()];
+        let value = vec![b'v'; renewal_body_len()];
         let body = move |n| encode_grpc(&[plain_key(n).as_bytes(), &value]);
         clients(self.grpc_connections(count), "/etcdserverpb.KV/Put", body)
     }
@@ -151,7 +152,7 @@ fn plain_key(n: u64) -> String {
     format!("key-{:06}", n % KEYS)
 }
 
-fn key(n: u64) -> String {
+fn base64_key(n: u64) -> String {
     STANDARD.encode(plain_key(n).as_bytes())
 }
 
@@ -194,8 +195,8 @@ async fn wait_for_leader(members: &[(String, SocketAddr)]) -> Result<SocketAddr,
     found.map_err(|_| BenchError::bad_response("etcd", "no leader within 30 s"))
 }
 
-async fn put_until_done(addr: SocketAddr) {
-    let put = json!({"key": key(1), "value": STANDARD.encode(b"v")});
+async fn put_until_acknowledged(addr: SocketAddr) {
+    let put = json!({"key": base64_key(1), "value": STANDARD.encode(b"v")});
     let is_done = |response: Value| response.get("header").is_some();
     while !http::post(addr, "/v3/kv/put", &put, ATTEMPT_TIMEOUT).await.is_ok_and(is_done) {
         tokio::time::sleep(Duration::from_millis(2)).await;

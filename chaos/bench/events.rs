@@ -27,7 +27,7 @@ const READ_BYTES: usize = 1 << 20;
 /// Time allowed for the workers to load their order books after starting.
 const BOOK_LOAD_TIMEOUT: Duration = Duration::from_secs(180);
 /// The trade rate, per second, at which a worker stores about 100 MB an hour.
-const TRADE_RATE_FOR_100_MB: u32 = 620;
+const TRADE_RATE_FOR_100_MB_PER_HOUR: u32 = 620;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
@@ -48,13 +48,16 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     let EventLogResults { events_per_cpu_sec, open_ms: [minute_ms, hour_ms] } =
         measure_event_log(&log).await.context("the log")?;
     let busy = measure_at_trade_rate(&options, options.trades).await?;
-    let usual = measure_at_trade_rate(&options, TRADE_RATE_FOR_100_MB).await?;
-    let (stored, percent) = (usual.stored_mb_per_hour, 100.0 * usual.cores);
+    let usual = measure_at_trade_rate(&options, TRADE_RATE_FOR_100_MB_PER_HOUR).await?;
+    let (stored, percent) = (usual.stored_mb_per_hour, 100.0 * usual.cpu_cores_used);
     println!("| what | |\n|---|---|");
     println!("| events a second through the event log, one core | {events_per_cpu_sec:.0} |");
     println!("| it opens after a minute, after an hour | {minute_ms:.1} ms, {hour_ms:.1} ms |");
     println!("| events that a worker stores, MB an hour | {:.0} |", busy.stored_mb_per_hour);
-    println!("| sent between two regions, both ways | {:.1} % of that |", 100.0 * busy.sent_ratio);
+    println!(
+        "| sent between two regions, both ways | {:.1} % of that |",
+        100.0 * busy.sent_per_stored_byte
+    );
     println!("| CPU of a worker at {stored:.0} MB an hour | {percent:.1} % of a core |");
     let bounds = [
         PerfThreshold::at_least(
@@ -63,8 +66,8 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
             events_per_cpu_sec,
         ),
         PerfThreshold::at_most("an hour's log opens in ≤ 100 ms", 100.0, hour_ms),
-        PerfThreshold::at_most("sent beside stored ≤ 0.1", 0.1, busy.sent_ratio),
-        PerfThreshold::at_most("cores at 100 MB an hour ≤ 0.02", 0.02, usual.cores),
+        PerfThreshold::at_most("sent beside stored ≤ 0.1", 0.1, busy.sent_per_stored_byte),
+        PerfThreshold::at_most("cores at 100 MB an hour ≤ 0.02", 0.02, usual.cpu_cores_used),
     ];
     Ok(check_thresholds(before, &bounds))
 }
@@ -119,7 +122,7 @@ fn read_all(consumer: &mut Consumer) -> Result<usize, EventLogError> {
     loop {
         let events = consumer.poll(READ_BYTES)?;
         let Some(last) = events.last() else { return Ok(count) };
-        consumer.acknowledge(last.next);
+        consumer.acknowledge(last.next_offset);
         count += events.len();
     }
 }
@@ -149,19 +152,19 @@ pub struct WorkerUsage {
     /// Megabytes that a worker stores per hour, averaged over the workers.
     pub stored_mb_per_hour: f64,
     /// Bytes sent between one pair of regions, in both directions, per byte that a worker stores.
-    pub sent_ratio: f64,
+    pub sent_per_stored_byte: f64,
     /// Average number of CPU cores that a worker uses.
-    pub cores: f64,
+    pub cpu_cores_used: f64,
     /// Resident memory of the largest worker.
     pub max_resident_mib: f64,
     /// Number of sources for which the first region has at least one trade and no gap.
-    pub complete_sources: usize,
+    pub sources_without_gaps: usize,
 }
 
 async fn measure_at_trade_rate(options: &Options, trades: u32) -> Result<WorkerUsage, BenchError> {
     let default_rate = 8; // The venue's default trades per second, summed over both trading pairs.
     let trade_rate_factor = (trades / default_rate).max(1);
-    let lab = DemoOptions { trade_rate_factor, pairs: 2, ..options.lab_args.lab("market") };
+    let lab = DemoOptions { trade_rate_factor, pairs: 2, ..options.lab_args.lab_options("market") };
     run_and_measure_workers(lab, Duration::from_secs(options.secs)).await
 }
 
@@ -206,23 +209,25 @@ async fn measure_workers(lab: &Lab, span: Duration) -> Result<WorkerUsage, Bench
     let workers = cluster::pids_of(lab, "worker");
     wait_for_books(lab, &ana).await?;
     tokio::time::sleep(Duration::from_secs(10)).await; // Let the workers finish their remaining startup work.
-    let sample = async || (tiers::traffic(lab, &ana).await, cpu_us(&workers), SystemClock.boot());
+    let sample = async || {
+        (tiers::stored_and_sent_bytes(lab, &ana).await, cpu_us(&workers), SystemClock.boot())
+    };
     let ((stored, sent), cpu, begun) = sample().await;
     tokio::time::sleep(span).await;
     let ((stored_after, sent_after), cpu_after, ended) = sample().await;
     let worker = lab.sites[0].worker_api.to_string();
     let streams = ana.get_from_worker::<Vec<HotStream>>(&worker, "/v1/hot/streams").await;
-    let streams = streams.response_of("a worker")?;
-    let complete_sources =
+    let streams = streams.response_context("a worker")?;
+    let sources_without_gaps =
         streams.iter().filter(|it| it.last.is_some() && it.missing.is_empty()).count();
     let (secs, count) = ((ended - begun).as_secs_f64(), workers.len().max(1) as f64);
     // There are as many pairs of regions as workers (three), so total bytes sent divided by total bytes stored equals
     // the traffic of one pair of regions divided by the storage of one worker.
     Ok(WorkerUsage {
         stored_mb_per_hour: (stored_after - stored) as f64 / secs / count * 3600.0 / 1e6,
-        sent_ratio: (sent_after - sent) as f64 / (stored_after - stored) as f64,
-        cores: (cpu_after - cpu) as f64 / 1e6 / secs / count,
-        complete_sources,
+        sent_per_stored_byte: (sent_after - sent) as f64 / (stored_after - stored) as f64,
+        cpu_cores_used: (cpu_after - cpu) as f64 / 1e6 / secs / count,
+        sources_without_gaps,
         max_resident_mib: workers.iter().filter_map(|pid| resident_mib(*pid)).fold(0.0, f64::max),
     })
 }

@@ -64,7 +64,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 }
 
 async fn measure_leader_loss(options: &Options) -> Result<bool, BenchError> {
-    let ours = BenchCluster::start(options.lab_args.lab("failover"), [0; 3], 1).await?;
+    let ours = BenchCluster::start(options.lab_args.lab_options("failover"), [0; 3], 1).await?;
     let measured = kill_leaders(options, &ours).await;
     ours.lab.stop().await;
     let (own, peer) = measured?;
@@ -75,12 +75,12 @@ async fn measure_leader_loss(options: &Options) -> Result<bool, BenchError> {
     Ok(own <= 500.0)
 }
 
-type Times = Vec<Duration>;
+type RecoveryTimes = Vec<Duration>;
 
 async fn kill_leaders(
     options: &Options,
     ours: &BenchCluster,
-) -> Result<(Times, Times), BenchError> {
+) -> Result<(RecoveryTimes, RecoveryTimes), BenchError> {
     let mut peer = Etcd::start_in_lab(&ours.lab).await?;
     let supervisor = &ours.lab.supervisor;
     let (mut own, mut others) = (Vec::new(), Vec::new());
@@ -118,7 +118,7 @@ async fn time_recovery(
 async fn measure_region_loss(options: &Options) -> Result<bool, BenchError> {
     let mut took = Vec::new();
     for _ in 0..options.regions {
-        took.push(cluster::time_region_failover(options.lab_args.lab("region")).await?);
+        took.push(cluster::time_region_failover(options.lab_args.lab_options("region")).await?);
     }
     Ok(print_median("region lost to new authority, profile near, auto, detection 5 s", &took)
         <= 7_000.0)
@@ -129,7 +129,7 @@ async fn measure_region_loss(options: &Options) -> Result<bool, BenchError> {
 async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
     let (mut own, mut older) = (Vec::new(), Vec::new());
     for _ in 0..options.fresh {
-        let lab = options.lab_args.lab("fresh");
+        let lab = options.lab_args.lab_options("fresh");
         own.push(fresh_candles::measure(lab.clone()).await?);
         if let Some(program) = options.older.clone() {
             older.push(fresh_candles::measure(DemoOptions { program, ..lab }).await?);

@@ -33,7 +33,7 @@ const DEPTH: usize = 10;
 const PRICE_SCALE: u8 = 1;
 const QTY_SCALE: u8 = 8;
 const NOW_MS: u64 = 1_766_000_000_000;
-const TIME: &str = "2025-12-17T19:33:20.123456Z";
+const FRAME_TIMESTAMP: &str = "2025-12-17T19:33:20.123456Z";
 const BEST_BID: i64 = 871_230;
 
 #[derive(Clone, Debug, Args)]
@@ -54,7 +54,7 @@ pub struct Options {
 /// Runs the benchmark and prints the results. Returns false if a threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load_average();
-    let frames = frames();
+    let frames = generate_frames();
     let bytes: usize = frames.iter().map(String::len).sum();
     let per_second = |work: &mut dyn FnMut()| {
         let begun = cpu_us(&[own_pid()]);
@@ -79,19 +79,33 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     println!("| frames of {} bytes, one core | a second |\n|---|---|", bytes / frames.len());
     println!("| decoded, in the book, proven by checksum | {ours:.0} |");
     println!("| serde_json into fixed point alone | {peer:.0} |");
-    let wide =
-        DemoOptions { all_venues: true, pairs: options.pairs, ..options.lab_args.lab("wide") };
-    let WorkerUsage { cores, max_resident_mib, stored_mb_per_hour, sent_ratio, complete_sources } =
-        events::run_and_measure_workers(wide, Duration::from_secs(options.secs)).await?;
+    let wide = DemoOptions {
+        all_venues: true,
+        pairs: options.pairs,
+        ..options.lab_args.lab_options("wide")
+    };
+    let WorkerUsage {
+        cpu_cores_used,
+        max_resident_mib,
+        stored_mb_per_hour,
+        sent_per_stored_byte,
+        sources_without_gaps,
+    } = events::run_and_measure_workers(wide, Duration::from_secs(options.secs)).await?;
     println!("\n| a worker with {} pairs at each of four venues | |\n|---|---|", options.pairs);
-    println!("| CPU | {:.1} % of a core |", 100.0 * cores);
+    println!("| CPU | {:.1} % of a core |", 100.0 * cpu_cores_used);
     println!("| memory | {max_resident_mib:.0} MiB |");
-    println!("| pairs without a gap, of {} | {complete_sources} |", 4 * u32::from(options.pairs));
+    println!(
+        "| pairs without a gap, of {} | {sources_without_gaps} |",
+        4 * u32::from(options.pairs)
+    );
     println!("| stored | {stored_mb_per_hour:.0} MB an hour |");
-    println!("| sent between two regions, both ways | {:.1} % of that |", 100.0 * sent_ratio);
+    println!(
+        "| sent between two regions, both ways | {:.1} % of that |",
+        100.0 * sent_per_stored_byte
+    );
     let bounds = [
         PerfThreshold::at_least("frames a second ≥ 0.7 million", 700_000.0, ours),
-        PerfThreshold::at_most("cores ≤ 0.1", 0.1, cores),
+        PerfThreshold::at_most("cores ≤ 0.1", 0.1, cpu_cores_used),
         PerfThreshold::at_most("MiB ≤ 200", 200.0, max_resident_mib),
     ];
     Ok(check_thresholds(before, &bounds))
@@ -121,7 +135,7 @@ fn run_intake(frames: &[String]) -> FeedReport {
 }
 
 /// Generates frames in Kraken's format. Each book frame carries the checksum of the resulting book.
-fn frames() -> Vec<String> {
+fn generate_frames() -> Vec<String> {
     let (random, mut book) = (SeededRandom::new(7), Book::new(DEPTH));
     let levels = |from: i64, step: i64| -> Vec<Level> {
         (0..DEPTH as i64).map(|at| Level { price: from + step * at, qty: 5 + at }).collect()
@@ -154,7 +168,7 @@ fn book_frame(kind: &str, bids: &[Level], asks: &[Level], after: &Book) -> Strin
         levels.collect::<Vec<_>>().join(",")
     };
     format!(
-        r#"{{"channel":"book","type":"{kind}","data":[{{"symbol":"BTC/USD","bids":[{}],"asks":[{}],"checksum":{},"timestamp":"{TIME}"}}]}}"#,
+        r#"{{"channel":"book","type":"{kind}","data":[{{"symbol":"BTC/USD","bids":[{}],"asks":[{}],"checksum":{},"timestamp":"{FRAME_TIMESTAMP}"}}]}}"#,
         side(bids),
         side(asks),
         book_checksum(after)
@@ -163,7 +177,7 @@ fn book_frame(kind: &str, bids: &[Level], asks: &[Level], after: &Book) -> Strin
 
 fn trade_frame(id: u64, level: Level) -> String {
     format!(
-        r#"{{"channel":"trade","type":"update","data":[{{"symbol":"BTC/USD","side":"buy",{},"ord_type":"limit","trade_id":{id},"timestamp":"{TIME}"}}]}}"#,
+        r#"{{"channel":"trade","type":"update","data":[{{"symbol":"BTC/USD","side":"buy",{},"ord_type":"limit","trade_id":{id},"timestamp":"{FRAME_TIMESTAMP}"}}]}}"#,
         level_json(level)
     )
 }

@@ -19,18 +19,18 @@ pub struct HistorySize {
     /// Number of finished promotions.
     pub promotions: usize,
     /// Number of audit log entries.
-    pub audit: usize,
+    pub audit_entries: usize,
     /// Number of symbols that a worker follows.
     pub symbols: usize,
     /// Days of one-minute candles per symbol.
-    pub days: usize,
+    pub candle_days: usize,
 }
 
 /// A typical history size and ten times that size. Both have the same number of symbols, which does not grow with a
 /// cluster's age.
 pub const SIZES: [HistorySize; 2] = [
-    HistorySize { promotions: 100, audit: 10_000, symbols: 300, days: 3 },
-    HistorySize { promotions: 1_000, audit: 100_000, symbols: 300, days: 30 },
+    HistorySize { promotions: 100, audit_entries: 10_000, symbols: 300, candle_days: 3 },
+    HistorySize { promotions: 1_000, audit_entries: 100_000, symbols: 300, candle_days: 30 },
 ];
 
 /// How much a metric may grow when the history becomes ten times as large.
@@ -74,12 +74,12 @@ pub struct Row {
 }
 
 impl Row {
-    fn ratio(&self) -> f64 {
+    fn growth_ratio(&self) -> f64 {
         self.values[1] / self.values[0]
     }
 
     fn is_within_limit(&self) -> bool {
-        self.ratio() <= self.allowed_growth.max_ratio()
+        self.growth_ratio() <= self.allowed_growth.max_ratio()
     }
 }
 
@@ -143,7 +143,7 @@ fn table(rows: &[Row]) -> String {
         "| what | usual | ten times that | | at most |\n|---|---|---|---|---|\n".to_owned();
     for row in rows {
         let [usual, tenfold] = row.values;
-        let (times, most) = (row.ratio(), row.allowed_growth.max_ratio());
+        let (times, most) = (row.growth_ratio(), row.allowed_growth.max_ratio());
         let verdict = if row.is_within_limit() { "holds" } else { "**grows**" };
         let label = row.label;
         text.push_str(&format!(

@@ -42,7 +42,7 @@ fn cpu_of(pid: i32) -> Option<u64> {
 }
 
 /// Returns the median time of one small write and sync in `folder`, which is a lower bound on commit latency.
-pub fn sync_cost(folder: &Path) -> std::io::Result<Duration> {
+pub fn median_sync_time(folder: &Path) -> std::io::Result<Duration> {
     const SAMPLES: usize = 200;
     const BLOCK: [u8; 4096] = [7; 4096];
     let path = folder.join("sync-cost");

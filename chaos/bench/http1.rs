@@ -31,12 +31,12 @@ pub struct Http1Client {
 pub async fn dial(endpoint: &ServerEndpoint) -> Result<Box<dyn Stream>, BenchError> {
     Ok(match endpoint {
         ServerEndpoint::Plain(addr) => {
-            let tcp = TcpStream::connect(addr).await.response_of(addr)?;
-            tcp.set_nodelay(true).response_of(addr)?;
+            let tcp = TcpStream::connect(addr).await.response_context(addr)?;
+            tcp.set_nodelay(true).response_context(addr)?;
             Box::new(tcp)
         }
         ServerEndpoint::MutualTls(addr, tls) => {
-            Box::new(tls.dial(&addr.to_string(), CONNECT_TIMEOUT).await.response_of(addr)?)
+            Box::new(tls.dial(&addr.to_string(), CONNECT_TIMEOUT).await.response_context(addr)?)
         }
     })
 }

@@ -39,7 +39,8 @@ impl SharedConnection {
     pub async fn open(&self) -> Result<Http2Client, BenchError> {
         let connect = async {
             let io: Box<dyn Stream> = http1::dial(&self.endpoint).await?;
-            let (sender, connection) = h2::client::handshake(io).await.response_of("http/2")?;
+            let (sender, connection) =
+                h2::client::handshake(io).await.response_context("http/2")?;
             // The task ends with the runtime. Connection errors surface through the requests in flight.
             tokio::spawn(connection);
             Ok::<_, BenchError>(sender)

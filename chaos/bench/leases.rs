@@ -8,7 +8,7 @@ use crate::report::median;
 use crate::{BenchError, ResultExt};
 use clap::Args;
 use cryptorun_control::settings::read_cluster;
-use cryptorun_core::controller::directive::for_session;
+use cryptorun_core::controller::directive::directives_for_session;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, CommandResult, Entry, Found, Outcome, Renew};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId};
@@ -51,7 +51,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     let mut took = vec![Vec::new(); fixture.len()];
     for _ in 0..options.rounds {
         for (fixture, took) in fixture.iter_mut().zip(&mut took) {
-            took.push(fixture.round()?.as_secs_f64() * 1e6 / RENEWALS as f64);
+            took.push(fixture.time_renewal_round()?.as_secs_f64() * 1e6 / RENEWALS as f64);
         }
     }
     let medians: Vec<f64> = took.into_iter().map(median).collect();
@@ -65,7 +65,11 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
 /// Returns the configuration in the demo's `cluster.yaml`.
 async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
     // Live mode skips the simulated venue, which this benchmark does not need.
-    let lab = Lab::prepare(&DemoOptions { live: true, ..options.lab_args.lab("leases") }).await?;
+    let lab = Lab::prepare(&DemoOptions {
+        use_live_venue: true,
+        ..options.lab_args.lab_options("leases")
+    })
+    .await?;
     let config = read_cluster(&lab.folder.join("cluster.yaml")).context("cluster.yaml");
     lab.stop().await;
     config
@@ -75,10 +79,10 @@ async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
 #[derive(Default)]
 struct LeaseFixture {
     machine: Machine,
-    index: u64,
+    log_index: u64,
     sessions: Vec<Worker>,
     /// Keys of the changed records that the state store would have to persist.
-    unsaved: BTreeSet<RecordKey>,
+    unsaved_keys: BTreeSet<RecordKey>,
     hash: Hash,
     hash_buffer: Vec<u8>,
 }
@@ -135,36 +139,36 @@ impl LeaseFixture {
         }
         this.apply(Actor::Node(1), Command::Tick)?.map_err(refused)?;
         // A session receives all of its directives when it is opened.
-        let index = Some(this.index);
+        let index = Some(this.log_index);
         this.sessions.iter_mut().for_each(|worker| worker.directives_index = index);
         Ok(this)
     }
 
     /// Encodes, decodes, applies and hashes an entry, as a leader and its state machine do.
     fn apply(&mut self, actor: Actor, command: Command) -> Result<CommandResult, BenchError> {
-        self.index += 1;
+        self.log_index += 1;
         // Advance the log's clock by one millisecond every 20 entries, which is the rate of a busy leader.
-        let stamp = Stamp { log: LogTime(1_000 + self.index / 20), wall: WallTime(0) };
+        let stamp = Stamp { log: LogTime(1_000 + self.log_index / 20), wall: WallTime(0) };
         let entry = Entry { stamp, actor, via: None, request: None, command };
         let sent = Payload::new(entry).context("an entry")?;
         let taken = Payload::decode(sent.bytes()).context("an entry")?;
-        let applied = self.machine.apply(self.index, taken.entry());
-        let mut chain = StateHasher::after(self.hash, self.index, &mut self.hash_buffer);
-        for key in applied.changed {
+        let applied = self.machine.apply(self.log_index, taken.entry());
+        let mut chain = StateHasher::after(self.hash, self.log_index, &mut self.hash_buffer);
+        for key in applied.changed_records {
             chain.add_record(&self.machine, &key).context("an entry")?;
-            self.unsaved.insert(key);
+            self.unsaved_keys.insert(key);
         }
         self.hash = chain.finish();
         Ok(applied.answer)
     }
 
     /// Renews the sessions round-robin [`RENEWALS`] times and returns the elapsed time.
-    fn round(&mut self) -> Result<Duration, BenchError> {
+    fn time_renewal_round(&mut self) -> Result<Duration, BenchError> {
         let workers = self.sessions.len();
         let bodies: Vec<Vec<u8>> = (0..RENEWALS)
             .map(|n| self.sessions[n % workers].next_renewal_body())
             .collect::<Result<_, _>>()?;
-        self.unsaved.clear();
+        self.unsaved_keys.clear();
         let begun = SystemClock.boot();
         for (n, body) in bodies.iter().enumerate() {
             self.renew(n % workers, body)?;
@@ -184,11 +188,11 @@ impl LeaseFixture {
         };
         let directives = match known.is_some_and(|known| self.machine.last_change() <= known) {
             true => Vec::new(),
-            false => for_session(&self.machine, &key),
+            false => directives_for_session(&self.machine, &key),
         };
-        let directed = Some(self.index);
+        let directed = Some(self.log_index);
         self.sessions[n].directives_index = directed;
-        let index = self.index;
+        let index = self.log_index;
         let (wall, people) = (WallTime(0), None);
         let answer =
             RenewAnswer { index, wall, renewed, directed, directives, people, assignment: None };

@@ -1,7 +1,7 @@
 //! Measures how far the actual delay of the lab's simulated network links exceeds the configured delay.
 
 use crate::{BenchError, BoxError, ResultExt};
-use cryptorun_lab::wan::{HOLD_BYTES, PathSettings, RouteSettings, Wan, WanSettings};
+use cryptorun_lab::wan::{PathSettings, RELAY_BUFFER_BYTES, RouteSettings, Wan, WanSettings};
 use cryptorun_platform::clock::SystemClock;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub async fn start_link(target: SocketAddr, rtt: Duration) -> Result<SocketAddr,
         paths: PathSettings::both_directions("east", "west", rtt, None).into(),
         routes: vec![route],
         control: None,
-        hold_bytes: HOLD_BYTES,
+        buffer_bytes: RELAY_BUFFER_BYTES,
         clock: Arc::new(SystemClock),
     })
     .await?;

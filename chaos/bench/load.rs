@@ -136,7 +136,7 @@ impl Link {
             Self::Dedicated(client) => client.send(&request).await,
             Self::Shared(client) => client.send(request.clone()).await,
         };
-        sent.response_of(request.path)
+        sent.response_context(request.path)
     }
 
     /// Returns the body of the last response.

@@ -86,7 +86,7 @@ trait ResultExt<T> {
     fn context(self, what: impl Display) -> Result<T, BenchError>;
     /// Converts the error into [`BenchError::BadResponse`]. `what` names the server or request whose response was wrong
     /// or missing.
-    fn response_of(self, what: impl Display) -> Result<T, BenchError>;
+    fn response_context(self, what: impl Display) -> Result<T, BenchError>;
 }
 
 impl<T, E: Display> ResultExt<T> for Result<T, E> {
@@ -94,7 +94,7 @@ impl<T, E: Display> ResultExt<T> for Result<T, E> {
         self.map_err(|error| BenchError::failed(what, error))
     }
 
-    fn response_of(self, what: impl Display) -> Result<T, BenchError> {
+    fn response_context(self, what: impl Display) -> Result<T, BenchError> {
         self.map_err(|error| BenchError::bad_response(what, error))
     }
 }

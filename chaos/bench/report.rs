@@ -172,7 +172,7 @@ pub fn median(mut values: Vec<f64>) -> f64 {
 mod tests {
     use super::*;
 
-    fn measured(p50_us: u64) -> LoadResult {
+    fn result_with_p50(p50_us: u64) -> LoadResult {
         let p50 = Duration::from_micros(p50_us);
         LoadResult { p50, p99: p50 * 2, per_second: 1e6 / p50_us as f64, cpu_us: 1.0 }
     }
@@ -184,9 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_slowed_both_does_not_move_the_ratio() {
-        let ours = Rounds([100, 1000, 110].map(measured).to_vec());
-        let peer = Rounds([200, 2000, 220].map(measured).to_vec());
+    fn round_that_slows_both_systems_does_not_change_the_ratio() {
+        let ours = Rounds([100, 1000, 110].map(result_with_p50).to_vec());
+        let peer = Rounds([200, 2000, 220].map(result_with_p50).to_vec());
         let ratios = ours.ratios_to(&peer);
         assert_eq!((ratios.p50, ratios.per_second), (0.5, 2.0));
     }

@@ -45,11 +45,11 @@ pub struct Options {
 }
 
 struct ValidationMetrics {
-    pause_ms: f64,
+    write_pause_ms: f64,
     /// Time from the last approval to the end of the promotion, including both validation rounds.
     total_ms: f64,
     /// Average number of CPU cores that a worker uses.
-    cores: f64,
+    cpu_cores_used: f64,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a target is missed.
@@ -59,28 +59,35 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     let full = measure(&options, options.days).await?;
     let Options { days, symbols, .. } = options;
     println!("| what | empty store | {days} days of {symbols} symbols |\n|---|---|---|");
-    println!("| write pause of a switchover, ms | {:.0} | {:.0} |", empty.pause_ms, full.pause_ms);
+    println!(
+        "| write pause of a switchover, ms | {:.0} | {:.0} |",
+        empty.write_pause_ms, full.write_pause_ms
+    );
     println!("| the whole switchover, ms | {:.0} | {:.0} |", empty.total_ms, full.total_ms);
-    let percent = [empty.cores * 100.0, full.cores * 100.0];
+    let percent = [empty.cpu_cores_used * 100.0, full.cpu_cores_used * 100.0];
     println!("| CPU of a worker, % of a core | {:.2} | {:.2} |", percent[0], percent[1]);
     let targets = [
-        PerfThreshold::at_most("added write pause ≤ 100 ms", 100.0, full.pause_ms - empty.pause_ms),
+        PerfThreshold::at_most(
+            "added write pause ≤ 100 ms",
+            100.0,
+            full.write_pause_ms - empty.write_pause_ms,
+        ),
         PerfThreshold::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0]),
     ];
     Ok(check_thresholds(before, &targets))
 }
 
 async fn measure(options: &Options, days: u64) -> Result<ValidationMetrics, BenchError> {
-    let settings = options.lab_args.lab("validation");
+    let settings = options.lab_args.lab_options("validation");
     let lab = Lab::prepare(&DemoOptions { fast: false, shipped_timers: true, ..settings }).await?;
     let measured = async {
-        fill(&lab, days, options.symbols).context("the candles")?;
+        write_candles_to_all_regions(&lab, days, options.symbols).context("the candles")?;
         // List the symbols in the cluster configuration, so that stored symbols without a feed do not block a
         // switchover.
         let listed = "  warm/global:\n    symbols: [BTC/USD, ETH/USD]\n";
         cluster::edit_cluster_config(&lab, |text| text.replacen("  warm/global:\n", listed, 1))?;
         cluster::start_prepared_lab(&lab).await?;
-        observe(&lab, options).await
+        measure_running_lab(&lab, options).await
     };
     let measured = measured.await;
     lab.stop().await;
@@ -91,7 +98,11 @@ async fn measure(options: &Options, days: u64) -> Result<ValidationMetrics, Benc
 }
 
 /// Writes the same candles, up to the current minute, to every region.
-fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
+fn write_candles_to_all_regions(
+    lab: &Lab,
+    days: u64,
+    symbols: usize,
+) -> Result<(), Box<dyn Error>> {
     let mut files = Vec::new();
     for site in &lab.sites {
         let folder = lab.folder.join(site.worker_process_name()).join("warm-global");
@@ -114,25 +125,32 @@ fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn observe(lab: &Lab, options: &Options) -> Result<ValidationMetrics, BenchError> {
+async fn measure_running_lab(
+    lab: &Lab,
+    options: &Options,
+) -> Result<ValidationMetrics, BenchError> {
     let workers = cluster::pids_of(lab, "worker");
     sleep(SETTLE_DELAY).await;
     let used = cpu_us(&workers);
     sleep(Duration::from_secs(options.secs)).await;
     let seconds = (cpu_us(&workers) - used) as f64 / 1e6;
-    let cores = seconds / options.secs as f64 / workers.len() as f64;
+    let cpu_cores_used = seconds / options.secs as f64 / workers.len() as f64;
 
     let (ana, ben) = (Operator::new(lab, "ana")?, Operator::new(lab, "ben")?);
     let (mut pauses, mut totals) = (Vec::new(), Vec::new());
     for to in [REGIONS[1], REGIONS[0]].into_iter().cycle().take(options.rounds) {
         let moved = timeout(PROMOTION_TIMEOUT, switch_over(&ana, &ben, to)).await;
         let moved = moved.unwrap_or_else(|_| Err("it did not end in time".into()));
-        let (pause_ms, total_ms) = moved.response_of("a switchover")?;
+        let (pause_ms, total_ms) = moved.response_context("a switchover")?;
         pauses.push(pause_ms as f64);
         totals.push(total_ms as f64);
         sleep(Duration::from_secs(5)).await;
     }
-    Ok(ValidationMetrics { pause_ms: median(pauses), total_ms: median(totals), cores })
+    Ok(ValidationMetrics {
+        write_pause_ms: median(pauses),
+        total_ms: median(totals),
+        cpu_cores_used,
+    })
 }
 
 /// Runs a switchover. Returns the write pause and the time from approval to completion, in milliseconds.

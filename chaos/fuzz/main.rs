@@ -22,7 +22,7 @@ fn all_decoders() -> impl Iterator<Item = (&'static str, Decoder)> {
 
 static SELECTED_DECODER: OnceLock<Decoder> = OnceLock::new();
 
-fn choose() {
+fn select_decoder() {
     let name = std::env::var("CRYPTORUN_DECODER").unwrap_or_default();
     match all_decoders().find(|(known, _)| *known == name) {
         Some((_, decoder)) => drop(SELECTED_DECODER.set(decoder)),

@@ -10,7 +10,7 @@ mod trace;
 
 use crate::cluster::{Applier, Cluster, Step, TimeOffset};
 use crate::digest::Digested;
-use crate::facts::{Fact, Facts};
+use crate::facts::{CoverageCounts, Fact};
 use crate::mutants::Mutant;
 use crate::setup;
 use cryptorun_core::controller::directive::{self, HandOver, Want};
@@ -43,9 +43,9 @@ pub struct Bounds {
     pub denials: u8,
     /// Number of time jumps. Each jump advances the log's clock (LogTime), the wall clock or both by just over half an
     /// approval's lifetime.
-    pub waits: u8,
+    pub time_jumps: u8,
     /// Number of workers that may end their session.
-    pub leaves: u8,
+    pub worker_departures: u8,
 }
 
 /// Slightly more than half of an approval's lifetime.
@@ -89,9 +89,9 @@ pub struct Worker {
     /// The token under which the worker writes or replicates.
     pub token: Token,
     /// Number of records in the worker's sink. Each epoch writes only its opening record.
-    pub records: u64,
-    pub sealed: Option<Token>,
-    pub stopped: bool,
+    pub record_count: u64,
+    pub sealed_at_token: Option<Token>,
+    pub is_drained: bool,
 }
 
 /// Returns the log position after the given number of records.
@@ -105,11 +105,11 @@ fn position(records: u64) -> Position {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
     pub id: u64,
-    pub to: usize,
+    pub target_region: usize,
     /// The users who approved, each with the scope's assignment version at the time of approval.
     pub approvers: BTreeSet<(&'static str, u64)>,
     /// Number of time jumps since the request was opened: first on the log's clock (LogTime), then on the wall clock.
-    pub age: (u8, u8),
+    pub age_in_time_jumps: (u8, u8),
     /// Whether the promotion was denied or cancelled before a fencing token was reserved for it.
     pub denied: bool,
     pub granted: bool,
@@ -118,7 +118,7 @@ pub struct Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ApprovalViolation {
     TooFewApprovers,
-    FactsChanged,
+    AssignmentChangedSinceApproval,
     ApprovedAfterExpiry,
     UsedTwice,
     GrantedAfterDenial,
@@ -127,15 +127,15 @@ pub enum ApprovalViolation {
 pub struct ApprovalModel {
     pub bounds: Bounds,
     pub mutant: Option<Mutant>,
-    pub facts: Arc<Facts>,
+    pub coverage: Arc<CoverageCounts>,
     pub applier: Arc<Applier>,
     scope: ScopeId,
 }
 
 impl ApprovalModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        let (facts, applier) = (Arc::default(), Applier::new(mutant));
-        Self { bounds, mutant, facts, applier, scope: setup::warm_scope() }
+        let (coverage, applier) = (Arc::default(), Applier::new(mutant));
+        Self { bounds, mutant, coverage, applier, scope: setup::warm_scope() }
     }
 
     fn scope<'a>(&self, cluster: &'a Cluster) -> &'a Scope {
@@ -165,13 +165,13 @@ impl ApprovalModel {
         let (old_scope, new_scope) = (self.scope(before), self.scope(&state.cluster));
         let done = |p: &Promotion| p.state == Stage::Ended(PromotionOutcome::Done);
         if state.cluster.machine().promotions().values().any(done) {
-            self.facts.reached(Fact::SwitchoverDone);
+            self.coverage.record_reached(Fact::SwitchoverDone);
         }
         if new_scope.history.len() == old_scope.history.len() {
             return;
         }
         let Some(id) = new_scope.epoch().and_then(|epoch| epoch.promotion) else { return };
-        self.facts.reached(Fact::SwitchoverGranted);
+        self.coverage.record_reached(Fact::SwitchoverGranted);
         let version = old_scope.assignment_version;
         let Some(request) = state.requests.iter_mut().find(|request| request.id == id.0) else {
             return;
@@ -184,7 +184,7 @@ impl ApprovalModel {
         } else if request.denied {
             Some(ApprovalViolation::GrantedAfterDenial)
         } else if request.approvers.iter().any(|(_, bound)| *bound != version) {
-            Some(ApprovalViolation::FactsChanged)
+            Some(ApprovalViolation::AssignmentChangedSinceApproval)
         } else {
             None
         };
@@ -198,7 +198,7 @@ impl ApprovalModel {
             self.apply_directives(state, at);
             self.renew(state, at);
         }
-        for command in state.cluster.clone().advance() {
+        for command in state.cluster.clone().controller_proposals() {
             self.apply_now(state, &Actor::Controller, command);
         }
     }
@@ -206,24 +206,24 @@ impl ApprovalModel {
     fn apply_directives(&self, state: &mut State, at: usize) {
         let Some(worker) = &mut state.workers[at] else { return };
         let session = worker.leases.session().clone();
-        let directives = directive::for_session(state.cluster.machine(), &session);
+        let directives = directive::directives_for_session(state.cluster.machine(), &session);
         for directive in directives {
             match directive.want {
                 Want::Idle | Want::FetchTail { .. } => {}
                 Want::Primary { token, start } => {
-                    (worker.sealed, worker.stopped) = (None, false);
+                    (worker.sealed_at_token, worker.is_drained) = (None, false);
                     let holds = worker.leases.may_act(&self.scope, 0) == Some(token);
                     if holds && worker.token < token {
-                        (worker.token, worker.records) = (token, start.seq + 1);
+                        (worker.token, worker.record_count) = (token, start.seq + 1);
                     }
                 }
                 Want::Replica { upstream, token } => {
-                    return self.follow(state, at, upstream.as_ref(), token);
+                    return self.become_replica(state, at, upstream.as_ref(), token);
                 }
-                Want::Drain { .. } => worker.stopped = true,
-                Want::Seal { token } => worker.sealed = Some(token),
+                Want::Drain { .. } => worker.is_drained = true,
+                Want::Seal { token } => worker.sealed_at_token = Some(token),
                 Want::HandOver(HandOver { promotion, token, end, seal }) => {
-                    worker.sealed = seal.or(worker.sealed);
+                    worker.sealed_at_token = seal.or(worker.sealed_at_token);
                     if worker.leases.update(|it| it.relinquish(&self.scope)).is_none() {
                         return;
                     }
@@ -231,7 +231,7 @@ impl ApprovalModel {
                     let handover = Handover { session, promotion, token, end };
                     let actor = Actor::Worker(handover.session.worker.to_string());
                     let step = self.apply_now(state, &actor, &Command::Handover(handover));
-                    if let (Err(_), Some(worker)) = (&*step.answer, &mut state.workers[at]) {
+                    if let (Err(_), Some(worker)) = (&*step.outcome, &mut state.workers[at]) {
                         worker.leases.update(|it| it.undo_relinquish(&self.scope, token));
                     }
                     return;
@@ -241,17 +241,23 @@ impl ApprovalModel {
     }
 
     /// Makes the worker a caught-up replica, and releases any superseded lease that it still holds.
-    fn follow(&self, state: &mut State, at: usize, upstream: Option<&RegionName>, token: Token) {
+    fn become_replica(
+        &self,
+        state: &mut State,
+        at: usize,
+        upstream: Option<&RegionName>,
+        token: Token,
+    ) {
         let up = upstream.and_then(|name| setup::regions().iter().position(|r| r == name));
         let upstream_records =
-            up.and_then(|up| state.workers[up].as_ref()).map(|worker| worker.records);
+            up.and_then(|up| state.workers[up].as_ref()).map(|worker| worker.record_count);
         let Some(worker) = &mut state.workers[at] else { return };
-        (worker.sealed, worker.stopped) = (None, false);
+        (worker.sealed_at_token, worker.is_drained) = (None, false);
         worker.token = worker.token.max(token);
-        worker.records = upstream_records.unwrap_or(worker.records);
+        worker.record_count = upstream_records.unwrap_or(worker.record_count);
         let Some(held) = worker.leases.update(|it| it.relinquish(&self.scope)) else { return };
         let session = worker.leases.session().clone();
-        let (scope, end) = (self.scope.clone(), position(worker.records));
+        let (scope, end) = (self.scope.clone(), position(worker.record_count));
         let actor = Actor::Worker(session.worker.to_string());
         let release = Release { session, scope, token: held, end, keep_for: None };
         self.apply_now(state, &actor, &Command::Release(release));
@@ -263,10 +269,12 @@ impl ApprovalModel {
         let report = ScopeReport {
             role: if token.is_some() { Role::Primary } else { Role::Replica },
             token: worker.token,
-            highest: worker.sealed.unwrap_or(worker.token),
-            end: position(worker.records),
-            sealed: worker.sealed.map(|token| Sealed { token, end: position(worker.records) }),
-            barrier: worker.stopped.then_some(position(worker.records)),
+            highest: worker.sealed_at_token.unwrap_or(worker.token),
+            end: position(worker.record_count),
+            sealed: worker
+                .sealed_at_token
+                .map(|token| Sealed { token, end: position(worker.record_count) }),
+            barrier: worker.is_drained.then_some(position(worker.record_count)),
             first_visible: token.map(|_| WallTime(0)),
             ..ScopeReport::default()
         };
@@ -286,27 +294,32 @@ impl ApprovalModel {
         let report = setup::worker_report(report);
         let step = self.apply_now(state, &actor, &Command::Renew(Renew { session, seq, report }));
         if let (Ok(Outcome::Renewed(renewed)), Some(worker)) =
-            (&*step.answer, &mut state.workers[at])
+            (&*step.outcome, &mut state.workers[at])
         {
             leases.apply_response(renewed);
             worker.leases = Digested::new(leases);
         }
     }
 
-    fn open(&self, state: &mut State, at: usize) {
+    fn open_session(&self, state: &mut State, at: usize) {
         let region = setup::regions()[at].clone();
         let session = SessionKey { worker: region.0.clone(), boot: 1 };
         let actor = Actor::Worker(region.to_string());
         let step = self.apply_now(state, &actor, &setup::open_session(session, region));
-        if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
+        if let Ok(Outcome::Renewed(renewed)) = &*step.outcome {
             let leases = Digested::new(HeldLeases::new(timing(), renewed));
-            let worker =
-                Worker { leases, token: Token::NONE, records: 0, sealed: None, stopped: false };
+            let worker = Worker {
+                leases,
+                token: Token::NONE,
+                record_count: 0,
+                sealed_at_token: None,
+                is_drained: false,
+            };
             state.workers[at] = Some(worker);
         }
     }
 
-    fn leave(&self, state: &mut State, at: usize) {
+    fn end_session(&self, state: &mut State, at: usize) {
         let Some(worker) = state.workers[at].take() else { return };
         let session = worker.leases.session().clone();
         let actor = Actor::Worker(session.worker.to_string());
@@ -324,7 +337,7 @@ impl ApprovalModel {
             return;
         };
         request.approvers.insert((IDENTITIES[identity].1, version));
-        if request.age.0 >= 2 || request.age.1 >= 2 {
+        if request.age_in_time_jumps.0 >= 2 || request.age_in_time_jumps.1 >= 2 {
             state.violation = state.violation.or(Some(ApprovalViolation::ApprovedAfterExpiry));
         }
     }

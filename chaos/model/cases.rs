@@ -24,14 +24,14 @@ pub fn checks() -> Vec<Check> {
         check(name, move || ApprovalModel::new(bounds(), None))
     };
     vec![
-        lease("lease, clocks and leaders", lease_time, 5),
-        lease("lease, longer, fast leaders", lease_fast, 6),
-        lease("lease, given back", lease_released, 4),
-        lease("lease, repeated requests", lease_repeated, 4),
-        lease("lease, a second start", lease_reopened, 4),
-        lease("lease, restored", lease_restored, 4),
-        sinks("sinks, failover", failover),
-        sinks("sinks, switchover", switchover),
+        lease("lease, clocks and leaders", lease_expiry_bounds, 5),
+        lease("lease, longer, fast leaders", fast_leader_clock_bounds, 6),
+        lease("lease, given back", lease_release_bounds, 4),
+        lease("lease, repeated requests", duplicate_request_bounds, 4),
+        lease("lease, a second start", duplicate_process_bounds, 4),
+        lease("lease, restored", snapshot_restore_bounds, 4),
+        sinks("sinks, failover", failover_bounds),
+        sinks("sinks, switchover", switchover_bounds),
         sinks("sinks, switchover cut short", interrupted_switchover),
         approvals("people, requests side by side", concurrent_requests),
         approvals("people, noes and time", denials_and_expiry),
@@ -50,7 +50,7 @@ pub fn mutant(mutant: Mutant) -> Run {
     if let Some(bounds) = approval_bounds_for(mutant) {
         return explore(mutant.id(), ApprovalModel::new(bounds, Some(mutant)), BreadthFirst);
     }
-    let fast = lease_fast(5);
+    let fast = fast_leader_clock_bounds(5);
     let alone = lease::Bounds { leader_changes: 0, ..fast.clone() };
     let bounds = match mutant {
         Mutant::ActWithoutDeadline => lease::Bounds { renewals: [0, 0, 3], ..alone },
@@ -58,18 +58,18 @@ pub fn mutant(mutant: Mutant) -> Run {
             lease::Bounds { releases: 1, ticks: 2, ..alone }
         }
         Mutant::SecondSessionFreesLease | Mutant::SecondSessionInheritsLease => {
-            lease::Bounds { reopens: true, renewals: [1, 2, 0], ticks: 1, ..alone }
+            lease::Bounds { allows_duplicate_process: true, renewals: [1, 2, 0], ticks: 1, ..alone }
         }
         Mutant::RestoreGrantsAtOnce => {
             lease::Bounds { restores: 1, renewals: [0, 0, 3], ticks: 1, ..alone }
         }
-        Mutant::RetryResetsTime => lease::Bounds { repeats: 1, ..alone },
+        Mutant::RetryResetsTime => lease::Bounds { repeated_requests: 1, ..alone },
         Mutant::ResponseMatchedBySeq => {
-            lease::Bounds { reopens: true, renewals: [0, 3, 1], ticks: 4, ..alone }
+            lease::Bounds { allows_duplicate_process: true, renewals: [0, 3, 1], ticks: 4, ..alone }
         }
         Mutant::ClockBeforeBase => lease::Bounds { ticks: 4, ..fast },
         Mutant::OldAnchorKept => {
-            lease::Bounds { leader_changes: 2, uncommitted: 1, ticks: 4, ..fast }
+            lease::Bounds { leader_changes: 2, max_uncommitted: 1, ticks: 4, ..fast }
         }
         _ => alone,
     };
@@ -79,24 +79,24 @@ pub fn mutant(mutant: Mutant) -> Run {
 fn approval_bounds_for(mutant: Mutant) -> Option<approvals::Bounds> {
     Some(match mutant {
         Mutant::ApprovalNotBound | Mutant::ApprovalNotUsedUp => {
-            approvals::Bounds { leaves: 0, ..concurrent_requests() }
+            approvals::Bounds { worker_departures: 0, ..concurrent_requests() }
         }
         Mutant::OneUserCountsTwice | Mutant::ApprovalOutlivesLog | Mutant::ApprovalOutlivesWall => {
             approvals::Bounds { denials: 0, ..denials_and_expiry() }
         }
-        Mutant::DenialIgnored => approvals::Bounds { waits: 0, ..denials_and_expiry() },
+        Mutant::DenialIgnored => approvals::Bounds { time_jumps: 0, ..denials_and_expiry() },
         _ => return None,
     })
 }
 
 /// Returns bounds for two concurrent or consecutive requests, their approvals, and a worker that leaves.
 pub fn concurrent_requests() -> approvals::Bounds {
-    approvals::Bounds { requests: 2, approvals: 2, denials: 0, waits: 0, leaves: 1 }
+    approvals::Bounds { requests: 2, approvals: 2, denials: 0, time_jumps: 0, worker_departures: 1 }
 }
 
 /// Returns bounds for one request that is approved, denied or cancelled, or that expires.
 pub fn denials_and_expiry() -> approvals::Bounds {
-    approvals::Bounds { requests: 1, approvals: 1, denials: 1, waits: 2, leaves: 0 }
+    approvals::Bounds { requests: 1, approvals: 1, denials: 1, time_jumps: 2, worker_departures: 0 }
 }
 
 fn sink_bounds_for(mutant: Mutant) -> Option<sinks::Bounds> {
@@ -104,20 +104,22 @@ fn sink_bounds_for(mutant: Mutant) -> Option<sinks::Bounds> {
         Mutant::TailBeforeSeal
         | Mutant::EverySinkRequired
         | Mutant::SealDuringWrite
-        | Mutant::SealNotKept => failover(),
-        Mutant::ForkNotCut => sinks::Bounds { reconnects: 1, ..failover() },
-        Mutant::HighestTokenInMemory => sinks::Bounds { crashes: 1, ..failover() },
-        Mutant::TokenReadAtWrite => sinks::Bounds { crashes: 0, reconnects: 1, ..failover() },
+        | Mutant::SealNotKept => failover_bounds(),
+        Mutant::ForkNotCut => sinks::Bounds { reconnects: 1, ..failover_bounds() },
+        Mutant::HighestTokenInMemory => sinks::Bounds { crashes: 1, ..failover_bounds() },
+        Mutant::TokenReadAtWrite => {
+            sinks::Bounds { crashes: 0, reconnects: 1, ..failover_bounds() }
+        }
         Mutant::SwitchoverUnsealed => interrupted_switchover(),
         Mutant::BarrierIsAFlag | Mutant::AbortAfterHandover | Mutant::ControllerHandsOver => {
-            sinks::Bounds { immediate: true, ..switchover() }
+            sinks::Bounds { reacts_immediately: true, ..switchover_bounds() }
         }
         _ => return None,
     })
 }
 
 /// Returns bounds in which the holder goes silent and the controller fails the scope over.
-pub fn failover() -> sinks::Bounds {
+pub fn failover_bounds() -> sinks::Bounds {
     sinks::Bounds {
         writes: 1,
         turns: 4,
@@ -130,13 +132,13 @@ pub fn failover() -> sinks::Bounds {
         resumes: 0,
         delayed_responses: 0,
         mode: Mode::Auto,
-        immediate: true,
+        reacts_immediately: true,
     }
 }
 
 /// Returns exploration bounds for a switchover in which the holder, having stopped writing for the handover, may time
 /// out and resume writing.
-pub fn switchover() -> sinks::Bounds {
+pub fn switchover_bounds() -> sinks::Bounds {
     sinks::Bounds {
         writes: 1,
         turns: 0,
@@ -144,21 +146,21 @@ pub fn switchover() -> sinks::Bounds {
         switchovers: 1,
         resumes: 1,
         mode: Mode::Approve,
-        immediate: false,
-        ..failover()
+        reacts_immediately: false,
+        ..failover_bounds()
     }
 }
 
 /// Returns exploration bounds that vary only clocks and leader changes, and that cover enough time for a lease to
 /// expire.
-pub fn lease_time(ticks: u8) -> lease::Bounds {
+pub fn lease_expiry_bounds(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         ticks,
         renewals: [1, 0, 2],
-        reopens: false,
+        allows_duplicate_process: false,
         leader_changes: 1,
-        uncommitted: 2,
-        repeats: 0,
+        max_uncommitted: 2,
+        repeated_requests: 0,
         releases: 0,
         restores: 0,
         leader_rates: vec![Rate::Slow, Rate::Fast],
@@ -166,33 +168,44 @@ pub fn lease_time(ticks: u8) -> lease::Bounds {
 }
 
 /// Like [`lease_expiry_bounds`], but only with fast leader clocks, which expire a lease earliest.
-pub fn lease_fast(ticks: u8) -> lease::Bounds {
-    lease::Bounds { leader_rates: vec![Rate::Fast], ..lease_time(ticks) }
+pub fn fast_leader_clock_bounds(ticks: u8) -> lease::Bounds {
+    lease::Bounds { leader_rates: vec![Rate::Fast], ..lease_expiry_bounds(ticks) }
 }
 
 /// Returns bounds with a lease release or session end, combined with a leader change.
-pub fn lease_released(ticks: u8) -> lease::Bounds {
-    lease::Bounds { releases: 1, uncommitted: 1, ..lease_fast(ticks) }
+pub fn lease_release_bounds(ticks: u8) -> lease::Bounds {
+    lease::Bounds { releases: 1, max_uncommitted: 1, ..fast_leader_clock_bounds(ticks) }
 }
 
 /// Returns bounds with duplicated requests and retried renewals.
-pub fn lease_repeated(ticks: u8) -> lease::Bounds {
-    lease::Bounds { repeats: 1, leader_changes: 0, ..lease_fast(ticks) }
+pub fn duplicate_request_bounds(ticks: u8) -> lease::Bounds {
+    lease::Bounds { repeated_requests: 1, leader_changes: 0, ..fast_leader_clock_bounds(ticks) }
 }
 
 /// Returns bounds in which a second process starts with the holder's identity while the first is still running.
-pub fn lease_reopened(ticks: u8) -> lease::Bounds {
-    lease::Bounds { renewals: [1, 2, 1], reopens: true, leader_changes: 0, ..lease_fast(ticks) }
+pub fn duplicate_process_bounds(ticks: u8) -> lease::Bounds {
+    lease::Bounds {
+        renewals: [1, 2, 1],
+        allows_duplicate_process: true,
+        leader_changes: 0,
+        ..fast_leader_clock_bounds(ticks)
+    }
 }
 
 /// Returns bounds in which a snapshot older than the grant can be restored at any moment.
-pub fn lease_restored(ticks: u8) -> lease::Bounds {
-    lease::Bounds { restores: 1, leader_changes: 0, ..lease_fast(ticks) }
+pub fn snapshot_restore_bounds(ticks: u8) -> lease::Bounds {
+    lease::Bounds { restores: 1, leader_changes: 0, ..fast_leader_clock_bounds(ticks) }
 }
 
 /// Returns bounds for a switchover whose holder goes silent midway, with enough time for its lease to expire.
 pub fn interrupted_switchover() -> sinks::Bounds {
-    sinks::Bounds { writes: 0, silences: 1, turns: 3, immediate: true, ..switchover() }
+    sinks::Bounds {
+        writes: 0,
+        silences: 1,
+        turns: 3,
+        reacts_immediately: true,
+        ..switchover_bounds()
+    }
 }
 
 #[cfg(test)]
@@ -200,10 +213,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lease_holds_within_a_small_bound() {
+    fn lease_properties_hold_within_small_bounds() {
         for bounds in [
-            lease::Bounds { leader_rates: vec![Rate::Fast], leader_changes: 0, ..lease_time(5) },
-            lease::Bounds { renewals: [0, 0, 2], ..lease_restored(4) },
+            lease::Bounds {
+                leader_rates: vec![Rate::Fast],
+                leader_changes: 0,
+                ..lease_expiry_bounds(5)
+            },
+            lease::Bounds { renewals: [0, 0, 2], ..snapshot_restore_bounds(4) },
         ] {
             let run = explore("small", LeaseModel::new(bounds, None), DepthFirst);
             assert!(run.passed(), "{run}");
@@ -211,9 +228,9 @@ mod tests {
     }
 
     #[test]
-    fn the_fence_holds_within_a_small_bound() {
-        let moved = sinks::Bounds { immediate: true, resumes: 0, ..switchover() };
-        for bounds in [failover(), moved] {
+    fn fencing_properties_hold_within_small_bounds() {
+        let moved = sinks::Bounds { reacts_immediately: true, resumes: 0, ..switchover_bounds() };
+        for bounds in [failover_bounds(), moved] {
             let run = explore("small", SinkModel::new(bounds, None), DepthFirst);
             assert!(run.passed(), "{run}");
         }
@@ -221,7 +238,7 @@ mod tests {
 
     #[test]
     fn approval_rules_hold_within_a_small_bound() {
-        let bounds = approvals::Bounds { denials: 0, waits: 2, ..denials_and_expiry() };
+        let bounds = approvals::Bounds { denials: 0, time_jumps: 2, ..denials_and_expiry() };
         let run = explore("small", ApprovalModel::new(bounds, None), DepthFirst);
         assert!(run.passed(), "{run}");
     }

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_spans_are_whole_ticks_of_the_worst_clock() {
+    fn holder_deadline_and_lease_expiry_fall_on_whole_ticks() {
         let timing = timing(None);
         assert_eq!(timing.holder_span().0, 3 * Rate::Slow.ms_per_tick());
         assert_eq!(timing.expiry().0, 4 * Rate::Fast.ms_per_tick());

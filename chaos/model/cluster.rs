@@ -42,7 +42,7 @@ pub const NOW: Stamp = Stamp { log: LogTime(1 << 40), wall: WallTime(1 << 41) };
 #[derive(Debug)]
 pub struct CanonicalMachine {
     machine: Machine,
-    advance: OnceLock<Vec<Digested<Command>>>,
+    proposals: OnceLock<Vec<Digested<Command>>>,
 }
 
 impl PartialEq for CanonicalMachine {
@@ -59,7 +59,7 @@ pub struct Cluster(Digested<CanonicalMachine>);
 
 impl Cluster {
     pub fn new(machine: &Machine) -> Self {
-        let node = CanonicalMachine { machine: canonical(machine), advance: OnceLock::new() };
+        let node = CanonicalMachine { machine: canonical(machine), proposals: OnceLock::new() };
         // The digest omits the configuration, which is the same in every state of a model.
         let machine = &node.machine;
         let (sessions, scopes) = (machine.sessions(), machine.scopes());
@@ -72,9 +72,9 @@ impl Cluster {
     }
 
     /// Returns the commands that [`steps::advance`] would propose.
-    pub fn advance(&self) -> &[Digested<Command>] {
-        self.0.advance.get_or_init(|| {
-            steps::advance(&self.0.machine).into_iter().map(Digested::new).collect()
+    pub fn controller_proposals(&self) -> &[Digested<Command>] {
+        self.0.proposals.get_or_init(|| {
+            steps::due_commands(&self.0.machine).into_iter().map(Digested::new).collect()
         })
     }
 }
@@ -85,7 +85,7 @@ pub struct Step {
     pub cluster: Cluster,
     /// The entry's outcome. If the entry was rejected, only the kind of error is kept, since the rest is human-readable
     /// text.
-    pub answer: Arc<Result<Outcome, &'static str>>,
+    pub outcome: Arc<Result<Outcome, &'static str>>,
     /// How many milliseconds the entry advanced the log's clock (LogTime).
     pub advanced_ms: u64,
 }
@@ -98,12 +98,12 @@ pub struct TimeOffset {
 }
 
 impl TimeOffset {
-    pub fn both(ms: i64) -> Self {
+    pub fn on_both_clocks(ms: i64) -> Self {
         Self { log: ms, wall: ms }
     }
 
     /// Returns the timestamp that lies at this offset from `now`.
-    fn after(self, now: Stamp) -> Stamp {
+    fn added_to(self, now: Stamp) -> Stamp {
         let log = LogTime(now.log.0.saturating_add_signed(self.log));
         Stamp { log, wall: WallTime(now.wall.0.saturating_add_signed(self.wall)) }
     }
@@ -115,7 +115,7 @@ type Shard = HashMap<(u64, u64), CacheEntry>;
 #[derive(Debug)]
 struct CacheEntry {
     before: Cluster,
-    ahead: TimeOffset,
+    time_offset: TimeOffset,
     actor: Actor,
     command: Command,
     step: Step,
@@ -148,15 +148,15 @@ impl Applier {
     pub fn apply(
         &self,
         before: &Cluster,
-        ahead: TimeOffset,
+        time_offset: TimeOffset,
         actor: &Actor,
         command: &Command,
     ) -> Step {
-        let key = (before.0.digest(), quick_digest(ahead, command));
+        let key = (before.0.digest(), quick_digest(time_offset, command));
         let shard = &self.shards[(key.0 ^ key.1) as usize % SHARDS];
         let same = |known: &&CacheEntry| {
             known.before == *before
-                && known.ahead == ahead
+                && known.time_offset == time_offset
                 && known.actor == *actor
                 && known.command == *command
         };
@@ -165,16 +165,16 @@ impl Applier {
             return step;
         }
         let mut machine = before.machine().clone();
-        let answer = machine.apply(1, &entry(ahead.after(NOW), actor, command)).answer;
+        let outcome = machine.apply(1, &entry(time_offset.added_to(NOW), actor, command)).answer;
         let advanced_ms = machine.now().log.since(NOW.log).0;
         if let Some(mutant) = self.mutant {
-            mutant.edit(before.machine(), command, &answer, &mut machine);
+            mutant.corrupt_state(before.machine(), command, &outcome, &mut machine);
         }
-        let answer = Arc::new(answer.map_err(|refusal| refusal.kind()));
-        let step = Step { cluster: Cluster::new(&machine), answer, advanced_ms };
+        let outcome = Arc::new(outcome.map_err(|refusal| refusal.kind()));
+        let step = Step { cluster: Cluster::new(&machine), outcome, advanced_ms };
         let (actor, command) = (actor.clone(), command.clone());
         let applied =
-            CacheEntry { before: before.clone(), ahead, actor, command, step: step.clone() };
+            CacheEntry { before: before.clone(), time_offset, actor, command, step: step.clone() };
         self.applied_count.fetch_add(1, Ordering::Relaxed);
         let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
         if shard.len() >= SHARD_CAPACITY {
@@ -208,22 +208,22 @@ pub fn entry(stamp: Stamp, actor: &Actor, command: &Command) -> Entry {
 
 /// Offsets that move a state machine's current time to [`NOW`].
 struct Shift {
-    log: i64,
-    wall: i64,
+    shift_log_time: i64,
+    shift_wall_time: i64,
 }
 
 impl Shift {
-    fn log(&self, at: &mut LogTime) {
-        at.0 = at.0.saturating_add_signed(self.log);
+    fn shift_log_time(&self, at: &mut LogTime) {
+        at.0 = at.0.saturating_add_signed(self.shift_log_time);
     }
 
-    fn wall(&self, at: &mut WallTime) {
-        at.0 = at.0.saturating_add_signed(self.wall);
+    fn shift_wall_time(&self, at: &mut WallTime) {
+        at.0 = at.0.saturating_add_signed(self.shift_wall_time);
     }
 
-    fn stamp(&self, at: &mut Stamp) {
-        self.log(&mut at.log);
-        self.wall(&mut at.wall);
+    fn shift_stamp(&self, at: &mut Stamp) {
+        self.shift_log_time(&mut at.log);
+        self.shift_wall_time(&mut at.wall);
     }
 }
 
@@ -231,8 +231,10 @@ impl Shift {
 pub fn canonical(machine: &Machine) -> Machine {
     let now = machine.now();
     let distance = |to: u64, from: u64| to.wrapping_sub(from).cast_signed();
-    let shift =
-        Shift { log: distance(NOW.log.0, now.log.0), wall: distance(NOW.wall.0, now.wall.0) };
+    let shift = Shift {
+        shift_log_time: distance(NOW.log.0, now.log.0),
+        shift_wall_time: distance(NOW.wall.0, now.wall.0),
+    };
     let mut form = Machine::default();
     form.load(Record::Clock(Clock { now: NOW, ..machine.clock() }));
     if let Some(cluster) = machine.cluster() {
@@ -241,10 +243,12 @@ pub fn canonical(machine: &Machine) -> Machine {
     for region in machine.regions().values() {
         let mut region = region.clone();
         region.report.wall = WallTime::default();
-        region.reported_at.iter_mut().for_each(|at| shift.log(at));
+        region.reported_at.iter_mut().for_each(|at| shift.shift_log_time(at));
         match &mut region.link {
             Link::Connected => {}
-            Link::Isolated { since: at } | Link::Reconciling { progress: at, .. } => shift.log(at),
+            Link::Isolated { since: at } | Link::Reconciling { progress: at, .. } => {
+                shift.shift_log_time(at)
+            }
         }
         form.load(Record::Region(region));
     }
@@ -265,37 +269,37 @@ pub fn canonical(machine: &Machine) -> Machine {
 
 /// Canonicalizes a session. Wall times inside reports are not shifted, because the model's workers report no real ones.
 fn canonical_session(mut session: Session, shift: &Shift) -> Session {
-    shift.log(&mut session.opened_at);
-    shift.log(&mut session.renewed_at);
+    shift.shift_log_time(&mut session.opened_at);
+    shift.shift_log_time(&mut session.renewed_at);
     session
 }
 
 fn canonical_scope(mut scope: Scope, shift: &Shift) -> Scope {
     scope.rev = 1;
-    shift.log(&mut scope.phase_since);
+    shift.shift_log_time(&mut scope.phase_since);
     if let Some(lease) = &mut scope.lease {
         lease.granted_at = LogTime::default();
-        lease.withheld_from.iter_mut().for_each(|at| shift.log(at));
+        lease.withheld_from.iter_mut().for_each(|at| shift.shift_log_time(at));
     }
     scope.history.iter_mut().for_each(|epoch| epoch.at = Stamp::default());
-    scope.reservation.iter_mut().for_each(|reservation| shift.log(&mut reservation.at));
+    scope.reservation.iter_mut().for_each(|reservation| shift.shift_log_time(&mut reservation.at));
     if let Some(pause) = &mut scope.pause {
-        shift.stamp(&mut pause.at);
-        shift.log(&mut pause.until_log);
-        shift.wall(&mut pause.until_wall);
+        shift.shift_stamp(&mut pause.at);
+        shift.shift_log_time(&mut pause.until_log);
+        shift.shift_wall_time(&mut pause.until_wall);
     }
-    scope.regrants.iter_mut().for_each(|at| shift.log(at));
-    scope.kept_until.iter_mut().for_each(|at| shift.log(at));
+    scope.regrants.iter_mut().for_each(|at| shift.shift_log_time(at));
+    scope.kept_until.iter_mut().for_each(|at| shift.shift_log_time(at));
     scope.last_known.iter_mut().for_each(|known| known.at = LogTime::default());
     scope
 }
 
 fn canonical_promotion(mut promotion: Promotion, shift: &Shift) -> Promotion {
-    shift.log(&mut promotion.opened.log);
+    shift.shift_log_time(&mut promotion.opened.log);
     promotion.opened.wall = WallTime::default();
     if promotion.state == State::Waiting {
-        shift.log(&mut promotion.expires_log);
-        shift.wall(&mut promotion.expires_wall);
+        shift.shift_log_time(&mut promotion.expires_log);
+        shift.shift_wall_time(&mut promotion.expires_wall);
     } else {
         (promotion.expires_log, promotion.expires_wall) = Default::default();
     }
@@ -304,7 +308,7 @@ fn canonical_promotion(mut promotion: Promotion, shift: &Shift) -> Promotion {
     promotion.agreed.iter_mut().for_each(|at| *at = Stamp::default());
     promotion.approvals.values_mut().for_each(|approval| approval.at = Stamp::default());
     if let Some(at) = &mut promotion.ended {
-        shift.log(&mut at.log);
+        shift.shift_log_time(&mut at.log);
         at.wall = WallTime::default();
     }
     let running = promotion.state == State::Running;
@@ -312,7 +316,7 @@ fn canonical_promotion(mut promotion: Promotion, shift: &Shift) -> Promotion {
         // Only the running step needs its start time.
         record.started = record.started.filter(|_| running && record.state == StepState::Started);
         if let Some(at) = &mut record.started {
-            shift.log(&mut at.log);
+            shift.shift_log_time(&mut at.log);
             at.wall = WallTime::default();
         }
         record.ended = None;
@@ -377,13 +381,13 @@ mod tests {
         let person = Actor::Person(["ana", "ben"][rng.below(2) as usize].into());
         match rng.below(16) {
             0..4 => {
-                let commands = cluster.advance();
+                let commands = cluster.controller_proposals();
                 let at = rng.below(commands.len().max(1) as u64) as usize;
                 let command = commands.get(at).map_or(Command::Tick, |c| Command::clone(c));
                 (Actor::Controller, command)
             }
             4..11 if newest.is_some() && rng.below(8) > 0 => {
-                let wants = directive::for_session(machine, &session);
+                let wants = directive::directives_for_session(machine, &session);
                 let sealed = wants.iter().find_map(|directive| match directive.want {
                     Want::Seal { token } => Some(Sealed { token, end: Position::START }),
                     _ => None,
@@ -455,16 +459,21 @@ mod tests {
             for index in 2..400 {
                 let (actor, command) = random_command(&mut rng, &canon);
                 let spread = [1_500, 1_500, 1_500, 20_000][rng.below(4) as usize];
-                let ahead = TimeOffset::both(rng.below(spread) as i64 - 200);
-                let stamp = ahead.after(full.now());
+                let ahead = TimeOffset::on_both_clocks(rng.below(spread) as i64 - 200);
+                let stamp = ahead.added_to(full.now());
                 let answer = full.apply(index, &entry(stamp, &actor, &command)).answer;
                 let step = applier.apply(&canon, ahead, &actor, &command);
-                let cached = &step.answer;
+                let cached = &step.outcome;
                 assert!(is_same_kind(&answer, cached), "{command:?}: {answer:?}, {cached:?}");
                 assert_eq!(canonical(&full), *step.cluster.machine(), "after {command:?}");
-                let commands: Vec<Command> = steps::advance(&full);
-                let same = step.cluster.advance().iter().map(|command| &**command).eq(&commands);
-                assert!(same, "{commands:?} and {:?}", step.cluster.advance());
+                let commands: Vec<Command> = steps::due_commands(&full);
+                let same = step
+                    .cluster
+                    .controller_proposals()
+                    .iter()
+                    .map(|command| &**command)
+                    .eq(&commands);
+                assert!(same, "{commands:?} and {:?}", step.cluster.controller_proposals());
                 accepted += u32::from(answer.is_ok());
                 canon = step.cluster;
             }

@@ -44,10 +44,10 @@ facts! {
 
 /// Counts how often the exploration reached each required situation ([`Fact`]).
 #[derive(Debug, Default)]
-pub struct Facts([AtomicU64; Fact::ALL.len()]);
+pub struct CoverageCounts([AtomicU64; Fact::ALL.len()]);
 
-impl Facts {
-    pub fn reached(&self, fact: Fact) {
+impl CoverageCounts {
+    pub fn record_reached(&self, fact: Fact) {
         self.0[fact as usize].fetch_add(1, Ordering::Relaxed);
     }
 

@@ -15,7 +15,7 @@ pub use trace::describe_command;
 use crate::clock::{self, Rate, boot_ns};
 use crate::cluster::{Applier, Cluster, TimeOffset};
 use crate::digest::Digested;
-use crate::facts::{Fact, Facts};
+use crate::facts::{CoverageCounts, Fact};
 use crate::mutants::Mutant;
 use crate::setup;
 use cryptorun_core::controller::directive::{self, Want};
@@ -38,12 +38,12 @@ pub struct Bounds {
     /// Number of renewals that each process in [`PROCESSES`] may start.
     pub renewals: [u8; 3],
     /// Whether the second process with the holder's identity may open a session.
-    pub reopens: bool,
+    pub allows_duplicate_process: bool,
     pub leader_changes: u8,
     /// Maximum number of entries that are stamped but not yet committed.
-    pub uncommitted: usize,
+    pub max_uncommitted: usize,
     /// Number of duplicated requests and retried renewals.
-    pub repeats: u8,
+    pub repeated_requests: u8,
     /// Number of lease releases and session ends.
     pub releases: u8,
     /// Number of restores from the snapshot.
@@ -64,17 +64,17 @@ pub struct State {
     pub leader: Option<Leader>,
     /// How far the first leader's clock would be ahead of the state machine's time if that leader had not reset its
     /// clock on losing leadership. Used only to inject a deliberate bug.
-    pub old_anchor: Option<i64>,
-    pub pending: Vec<PendingEntry>,
+    pub first_leader_offset_ms: Option<i64>,
+    pub uncommitted_entries: Vec<PendingEntry>,
     pub requests: BTreeSet<Request>,
     pub responses: Vec<Reply>,
     pub processes: [Process; 3],
     /// The tokens granted so far, each with the tick at which the leader timestamped the grant.
     pub grants: Vec<(Token, u8)>,
     /// How the previous lease ended.
-    pub ended: Option<LeaseEnd>,
+    pub previous_lease_end: Option<LeaseEnd>,
     /// Milliseconds of LogTime that must still pass after a restore before the controller may grant a lease.
-    pub quarantine_ms: u64,
+    pub wait_after_restore_ms: u64,
     pub budget: ActionBudget,
 }
 
@@ -84,13 +84,13 @@ pub struct Leader {
     pub offset_ms: i64,
     pub rate: Rate,
     /// Ticks since the leader first read its clock, capped at 1.
-    pub ticks_since_anchor: u8,
+    pub ticks_since_clock_start: u8,
 }
 
 impl Leader {
     /// Returns a new leader whose clock starts at the state machine's current time.
     fn new(rate: Rate) -> Self {
-        Self { offset_ms: 0, rate, ticks_since_anchor: 0 }
+        Self { offset_ms: 0, rate, ticks_since_clock_start: 0 }
     }
 }
 
@@ -136,14 +136,14 @@ pub struct Reply {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Process {
-    pub rate: Rate,
+    pub clock_rate: Rate,
     /// Whether the process has asked to open its session and awaits the response.
-    pub opening: bool,
+    pub is_opening_session: bool,
     pub leases: Option<Digested<HeldLeases>>,
     /// The held leases as they were before the outstanding renewal was sent. Used only to inject a deliberate bug.
-    pub before_attempt: Option<Digested<HeldLeases>>,
+    pub leases_before_renewal: Option<Digested<HeldLeases>>,
     /// Sequence number of the renewal that awaits a response.
-    pub outstanding: Option<u64>,
+    pub outstanding_renewal: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -157,7 +157,7 @@ pub enum LeaseEnd {
 pub struct ActionBudget {
     pub renewals: [u8; 3],
     pub leader_changes: u8,
-    pub repeats: u8,
+    pub repeated_requests: u8,
     pub releases: u8,
     pub restores: u8,
 }
@@ -198,7 +198,7 @@ pub enum Action {
 pub struct LeaseModel {
     pub bounds: Bounds,
     pub mutant: Option<Mutant>,
-    pub facts: Arc<Facts>,
+    pub coverage: Arc<CoverageCounts>,
     pub applier: Arc<Applier>,
     scope: ScopeId,
     snapshot: Cluster,
@@ -206,9 +206,9 @@ pub struct LeaseModel {
 
 impl LeaseModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        let snapshot = setup::init_cluster(setup::one_region(clock::timing(mutant)));
-        let (facts, applier) = (Arc::default(), Applier::new(mutant));
-        Self { bounds, mutant, facts, applier, scope: setup::warm_scope(), snapshot }
+        let snapshot = setup::init_cluster(setup::one_region_config(clock::timing(mutant)));
+        let (coverage, applier) = (Arc::default(), Applier::new(mutant));
+        Self { bounds, mutant, coverage, applier, scope: setup::warm_scope(), snapshot }
     }
 
     fn has_mutant(&self, mutant: Mutant) -> bool {
@@ -226,15 +226,15 @@ impl LeaseModel {
 
     fn apply(&self, state: &mut State, ahead: i64, actor: &Actor, command: &Command, tick: u8) {
         let before = state.cluster.clone();
-        let step = self.applier.apply(&before, TimeOffset::both(ahead), actor, command);
+        let step = self.applier.apply(&before, TimeOffset::on_both_clocks(ahead), actor, command);
         state.cluster = step.cluster;
         let moved = step.advanced_ms.cast_signed();
         state.leader.iter_mut().for_each(|leader| leader.offset_ms -= moved);
-        state.old_anchor.iter_mut().for_each(|ahead| *ahead -= moved);
-        state.pending.iter_mut().for_each(|entry| entry.offset_ms -= moved);
-        state.quarantine_ms = state.quarantine_ms.saturating_sub(step.advanced_ms);
+        state.first_leader_offset_ms.iter_mut().for_each(|ahead| *ahead -= moved);
+        state.uncommitted_entries.iter_mut().for_each(|entry| entry.offset_ms -= moved);
+        state.wait_after_restore_ms = state.wait_after_restore_ms.saturating_sub(step.advanced_ms);
         self.update_ghost_state(state, &before, command, tick);
-        if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
+        if let Ok(Outcome::Renewed(renewed)) = &*step.outcome {
             let to = (0..PROCESSES.len()).find(|at| self.session(*at) == renewed.session);
             let to = to.unwrap_or_default();
             let mut renewed = renewed.clone();
@@ -256,13 +256,14 @@ impl LeaseModel {
         let (old_token, new_token) = (lease(before), lease(&state.cluster));
         if old_token.is_some() && new_token != old_token {
             let released = matches!(command, Command::Release(_) | Command::EndSession(_));
-            state.ended = Some(if released { LeaseEnd::Released } else { LeaseEnd::Expired });
+            state.previous_lease_end =
+                Some(if released { LeaseEnd::Released } else { LeaseEnd::Expired });
         }
         if let Some(token) = new_token.filter(|token| old_token != Some(*token)) {
             state.grants.push((token, tick));
-            match state.ended {
-                Some(LeaseEnd::Expired) => self.facts.reached(Fact::GrantAfterExpiry),
-                Some(LeaseEnd::Released) => self.facts.reached(Fact::GrantAfterRelease),
+            match state.previous_lease_end {
+                Some(LeaseEnd::Expired) => self.coverage.record_reached(Fact::GrantAfterExpiry),
+                Some(LeaseEnd::Released) => self.coverage.record_reached(Fact::GrantAfterRelease),
                 None => {}
             }
         }
@@ -293,7 +294,8 @@ impl LeaseModel {
 
     /// Returns the token at which the process's directive tells it to seal its sink, if any.
     fn token_to_seal(&self, cluster: &Cluster, process: usize) -> Option<Token> {
-        let directives = directive::for_session(cluster.machine(), &self.session(process));
+        let directives =
+            directive::directives_for_session(cluster.machine(), &self.session(process));
         directives.into_iter().find_map(|directive| match directive.want {
             Want::Seal { token } => Some(token),
             _ => None,
@@ -304,30 +306,30 @@ impl LeaseModel {
         let sealed = self.token_to_seal(&state.cluster, from);
         let process = &mut state.processes[from];
         let Some(leases) = &process.leases else { return };
-        let now = boot_ns(process.rate, state.tick);
+        let now = boot_ns(process.clock_rate, state.tick);
         let mut next = HeldLeases::clone(leases);
         let seq = next.begin_attempt(now);
         if self.has_mutant(Mutant::RetryResetsTime) {
-            match &process.before_attempt {
-                Some(unsent) if process.outstanding.is_some() => {
+            match &process.leases_before_renewal {
+                Some(unsent) if process.outstanding_renewal.is_some() => {
                     next = HeldLeases::clone(unsent);
                     next.begin_attempt(now);
                 }
-                _ => process.before_attempt = Some(leases.clone()),
+                _ => process.leases_before_renewal = Some(leases.clone()),
             }
         }
         if !self.has_mutant(Mutant::DeadlineFromResponse) {
             process.leases = Some(Digested::new(next));
         }
-        process.outstanding = Some(seq);
+        process.outstanding_renewal = Some(seq);
         state.requests.insert(Request::Renew { from, seq, sealed });
     }
 
     fn handle_response(&self, state: &mut State, reply: &Reply, to: usize) {
         let process = &mut state.processes[to];
         let Some(leases) = &process.leases else {
-            if process.opening && reply.to == to && reply.renewed.seq == 0 {
-                process.opening = false;
+            if process.is_opening_session && reply.to == to && reply.renewed.seq == 0 {
+                process.is_opening_session = false;
                 let leases = HeldLeases::new(clock::timing(self.mutant), &reply.renewed);
                 process.leases = Some(Digested::new(leases));
             }
@@ -340,7 +342,7 @@ impl LeaseModel {
             renewed.session = leases.session().clone();
         }
         if self.has_mutant(Mutant::DeadlineFromResponse) {
-            leases.begin_attempt(boot_ns(process.rate, state.tick));
+            leases.begin_attempt(boot_ns(process.clock_rate, state.tick));
         }
         if self.has_mutant(Mutant::LateResponseRevivesLease) {
             for lease in &renewed.extended {
@@ -348,8 +350,8 @@ impl LeaseModel {
             }
         }
         if leases.apply_response(&renewed) {
-            process.outstanding = None;
-            process.before_attempt = None;
+            process.outstanding_renewal = None;
+            process.leases_before_renewal = None;
             process.leases = Some(Digested::new(leases));
         }
     }
@@ -361,28 +363,32 @@ impl LeaseModel {
         if self.has_mutant(Mutant::ActWithoutDeadline) {
             return leases.held(&self.scope).map(|held| held.token);
         }
-        leases.may_act(&self.scope, boot_ns(process.rate, state.tick))
+        leases.may_act(&self.scope, boot_ns(process.clock_rate, state.tick))
     }
 
-    fn stamp(&self, leader: &Leader, proposal: &Proposal) -> i64 {
+    fn timestamp_offset_ms(&self, leader: &Leader, proposal: &Proposal) -> i64 {
         let renewal = matches!(proposal, Proposal::Request(Request::Renew { .. }));
-        let early =
-            self.has_mutant(Mutant::StampBeforeReceipt) && renewal && leader.ticks_since_anchor > 0;
+        let early = self.has_mutant(Mutant::StampBeforeReceipt)
+            && renewal
+            && leader.ticks_since_clock_start > 0;
         leader.offset_ms - if early { leader.rate.ms_per_tick().cast_signed() } else { 0 }
     }
 
     fn append(&self, state: &mut State, proposal: Proposal) {
         let Some(leader) = &state.leader else { return };
-        let stamped =
-            PendingEntry { offset_ms: self.stamp(leader, &proposal), tick: state.tick, proposal };
-        state.pending.push(stamped);
+        let stamped = PendingEntry {
+            offset_ms: self.timestamp_offset_ms(leader, &proposal),
+            tick: state.tick,
+            proposal,
+        };
+        state.uncommitted_entries.push(stamped);
     }
 
     fn commit(&self, state: &mut State) {
-        if state.pending.is_empty() {
+        if state.uncommitted_entries.is_empty() {
             return;
         }
-        let entry = state.pending.remove(0);
+        let entry = state.uncommitted_entries.remove(0);
         let (actor, command) = match &entry.proposal {
             Proposal::Request(request) => (self.actor(request.from()), self.command(request)),
             Proposal::Controller(command) => (Actor::Controller, Command::clone(command)),
@@ -394,26 +400,26 @@ impl LeaseModel {
     /// Installs a new leader, which commits all surviving entries and then starts its clock at the state machine's
     /// time.
     fn elect_leader(&self, state: &mut State, rate: Rate, again: bool) {
-        while !state.pending.is_empty() {
+        while !state.uncommitted_entries.is_empty() {
             self.commit(state);
         }
         let mut offset_ms = 0;
         if self.has_mutant(Mutant::ClockBeforeBase) {
             offset_ms = i64::from(state.tick) * rate.ms_per_tick().cast_signed();
         }
-        if let Some(old) = state.old_anchor.filter(|_| again) {
+        if let Some(old) = state.first_leader_offset_ms.filter(|_| again) {
             offset_ms = old;
         }
-        state.leader = Some(Leader { offset_ms, rate, ticks_since_anchor: 0 });
+        state.leader = Some(Leader { offset_ms, rate, ticks_since_clock_start: 0 });
     }
 
     fn restore(&self, state: &mut State) {
-        self.facts.reached(Fact::Restore);
+        self.coverage.record_reached(Fact::Restore);
         state.cluster = setup::restored(&self.snapshot);
-        state.pending.clear();
+        state.uncommitted_entries.clear();
         state.grants.clear(); // The processes keep their old leases, so those are still checked against new grants.
-        state.ended = None;
-        state.quarantine_ms = match self.has_mutant(Mutant::RestoreGrantsAtOnce) {
+        state.previous_lease_end = None;
+        state.wait_after_restore_ms = match self.has_mutant(Mutant::RestoreGrantsAtOnce) {
             true => 0,
             false => clock::timing(self.mutant).expiry().0,
         };
@@ -429,8 +435,8 @@ impl LeaseModel {
         let processes = &state.processes;
         state.responses.retain(|reply| {
             let process = &processes[reply.to];
-            process.outstanding == Some(reply.renewed.seq)
-                || (process.opening && reply.renewed.seq == 0)
+            process.outstanding_renewal == Some(reply.renewed.seq)
+                || (process.is_opening_session && reply.renewed.seq == 0)
         });
     }
 }

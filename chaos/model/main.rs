@@ -62,15 +62,16 @@ fn mutants(only: &str) -> bool {
         let run = cases::mutant(mutant);
         // A mutant that only blocks progress violates no property. Such a mutant is detected because the exploration
         // never reaches a required situation.
-        let missed =
-            mutant.blocked_fact().filter(|fact| run.missed_facts().contains(fact) && run.complete);
+        let missed = mutant
+            .unreachable_situation()
+            .filter(|fact| run.missed_situations().contains(fact) && run.visited_all_states);
         let missed = missed.map_or("NOT FOUND", |fact| fact.name());
         let by = run.counterexamples.first().map_or(missed, |found| found.property);
         let steps = run.counterexamples.first().map_or(0, |found| found.trace.len());
         println!(
             "{:<28} {by:<40} {steps:>3} steps {:>9} states {:>6.1} s   {}",
             mutant.id(),
-            run.states,
+            run.unique_states,
             run.elapsed.as_secs_f32(),
             mutant.text(),
         );

@@ -77,12 +77,12 @@ impl Mutant {
 
     /// Returns the situation that this mutant makes unreachable, if the mutant only blocks progress and violates no
     /// property.
-    pub fn blocked_fact(self) -> Option<Fact> {
+    pub fn unreachable_situation(self) -> Option<Fact> {
         (self == Self::EverySinkRequired).then_some(Fact::GrantWithUnsealedSink)
     }
 
     /// Modifies the state machine after an entry was applied, as the bug would have.
-    pub fn edit(
+    pub fn corrupt_state(
         self,
         before: &Machine,
         command: &Command,
@@ -154,7 +154,7 @@ fn seal_without_holder(before: &Machine, failed: &StepFailed, after: &mut Machin
     let Some(mut promotion) = before.promotions().get(&failed.promotion).cloned() else { return };
     let Some(mut scope) = before.scopes().get(&promotion.scope).cloned() else { return };
     let Some(mut reservation) = scope.reservation.clone() else { return };
-    let ends = before.seals(&scope, &reservation);
+    let ends = before.sealed_end_positions(&scope, &reservation);
     if failed.step != Step::Seal || ends.len() < scope.sinks_needed() {
         return;
     }
@@ -187,13 +187,13 @@ fn change_promotions(machine: &mut Machine, change: impl Fn(&mut Promotion)) {
 fn rebind_open_promotions(machine: &mut Machine) {
     for mut promotion in machine.promotions().values().cloned().collect::<Vec<_>>() {
         if promotion.is_open() {
-            bind(machine, &mut promotion);
+            rebind_to_current_assignment(machine, &mut promotion);
             machine.load(Record::Promotion(promotion));
         }
     }
 }
 
-fn bind(machine: &Machine, promotion: &mut Promotion) {
+fn rebind_to_current_assignment(machine: &Machine, promotion: &mut Promotion) {
     let Ok(decision) = decide(machine, &MoveRequest::of(promotion)) else { return };
     let version = machine.scopes().get(&promotion.scope).map(|scope| scope.assignment_version);
     promotion.bound.assignment_version = version.unwrap_or_default();
@@ -212,7 +212,7 @@ fn restart_completed_promotions(done: &StepDone, machine: &mut Machine) {
         if promotion.state != State::Ended(Ended::Done) || promotion.id == done.promotion {
             continue;
         }
-        bind(machine, &mut promotion);
+        rebind_to_current_assignment(machine, &mut promotion);
         promotion.state = State::Running;
         (promotion.token, promotion.start, promotion.barrier) = (None, None, None);
         for record in &mut promotion.steps {

@@ -1,7 +1,7 @@
 //! Runs the model checker on a model and reports the results.
 
 use crate::cluster::Applier;
-use crate::facts::{Fact, Facts};
+use crate::facts::{CoverageCounts, Fact};
 use stateright::{Checker, HasDiscoveries, Model};
 use std::fmt;
 use std::hash::Hash;
@@ -26,9 +26,9 @@ where
     fn bounds(&self) -> String;
     /// Returns the counts of the required situations that the exploration reached, and the [`Applier`], which counts
     /// the applied log entries.
-    fn counters(&self) -> (&Facts, &Applier);
+    fn counters(&self) -> (&CoverageCounts, &Applier);
     /// Returns the situations that the exploration must reach for its result to be meaningful.
-    fn required_facts(&self) -> Vec<Fact>;
+    fn required_situations(&self) -> Vec<Fact>;
     /// Returns a human-readable description of one step of a trace.
     fn describe(&self, before: &Self::State, action: &Self::Action, after: &Self::State) -> String;
 }
@@ -45,26 +45,32 @@ pub struct Counterexample {
 pub struct Run {
     pub name: String,
     pub bounds: String,
-    pub states: usize,
-    pub generated: usize,
-    pub applied: usize,
+    pub unique_states: usize,
+    pub generated_states: usize,
+    pub applied_entries: usize,
     pub depth: usize,
     pub elapsed: Duration,
     /// Whether every state within the bounds was visited.
-    pub complete: bool,
+    pub visited_all_states: bool,
     pub properties: Vec<&'static str>,
-    pub reached: Vec<(Fact, u64)>,
+    pub situation_counts: Vec<(Fact, u64)>,
     pub counterexamples: Vec<Counterexample>,
 }
 
 impl Run {
     /// Returns whether the search completed, found no violation, and reached every required situation.
     pub fn passed(&self) -> bool {
-        self.complete && self.counterexamples.is_empty() && self.missed_facts().is_empty()
+        self.visited_all_states
+            && self.counterexamples.is_empty()
+            && self.missed_situations().is_empty()
     }
 
-    pub fn missed_facts(&self) -> Vec<Fact> {
-        self.reached.iter().filter(|(_, count)| *count == 0).map(|(fact, _)| *fact).collect()
+    pub fn missed_situations(&self) -> Vec<Fact> {
+        self.situation_counts
+            .iter()
+            .filter(|(_, count)| *count == 0)
+            .map(|(fact, _)| *fact)
+            .collect()
     }
 }
 
@@ -101,14 +107,18 @@ fn report<M: CheckedModel>(name: &str, checker: &impl Checker<M>, begun: Instant
     Run {
         name: name.to_owned(),
         bounds: model.bounds(),
-        states: checker.unique_state_count(),
-        generated: checker.state_count(),
-        applied: applier.applied_count(),
+        unique_states: checker.unique_state_count(),
+        generated_states: checker.state_count(),
+        applied_entries: applier.applied_count(),
         depth: checker.max_depth(),
         elapsed,
-        complete: elapsed < SEARCH_TIMEOUT,
+        visited_all_states: elapsed < SEARCH_TIMEOUT,
         properties,
-        reached: model.required_facts().iter().map(|fact| (*fact, facts.count(*fact))).collect(),
+        situation_counts: model
+            .required_situations()
+            .iter()
+            .map(|fact| (*fact, facts.count(*fact)))
+            .collect(),
         counterexamples,
     }
 }
@@ -129,17 +139,17 @@ impl fmt::Display for Run {
         writeln!(
             f,
             "  visited     {} unique states of {} generated, depth {}, {} in {:.1} s; {} entries applied",
-            self.states,
-            self.generated,
+            self.unique_states,
+            self.generated_states,
             self.depth,
-            if self.complete { "all" } else { "NOT all" },
+            if self.visited_all_states { "all" } else { "NOT all" },
             self.elapsed.as_secs_f32(),
-            self.applied,
+            self.applied_entries,
         )?;
         let mut holds = self.properties.clone();
         holds.retain(|name| self.counterexamples.iter().all(|found| found.property != *name));
         writeln!(f, "  holds       {}", holds.join(", "))?;
-        for (fact, count) in &self.reached {
+        for (fact, count) in &self.situation_counts {
             let status = if *count == 0 { "NOT reached" } else { "reached" };
             writeln!(f, "  {status:<11} {} ({count})", fact.text())?;
         }

@@ -42,7 +42,7 @@ pub fn worker_report(report: ScopeReport) -> WorkerReport {
 }
 
 /// Returns a configuration with one scope in one region.
-pub fn one_region(timing: Timing) -> ClusterConfig {
+pub fn one_region_config(timing: Timing) -> ClusterConfig {
     let limits = Limits {
         report_fresh: timing.expiry(),
         regrant_window: Millis::ZERO, // Disable the rate limit on granting a lease again, because the model's bounds already limit the number of grants.
@@ -113,7 +113,7 @@ pub fn restored(snapshot: &Cluster) -> Cluster {
 }
 
 /// Returns whether epoch tokens strictly increase and none exceeds the highest reserved token.
-pub fn tokens_grow(machine: &Machine, scope: &ScopeId) -> bool {
+pub fn tokens_strictly_increase(machine: &Machine, scope: &ScopeId) -> bool {
     let scope = &machine.scopes()[scope];
     let grows = scope.history.windows(2).all(|pair| pair[0].token < pair[1].token);
     let below = scope.history.iter().all(|epoch| epoch.token <= scope.highest);

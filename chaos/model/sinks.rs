@@ -12,7 +12,7 @@ mod worker;
 
 use crate::cluster::{Applier, Cluster, Step, TimeOffset};
 use crate::digest::Digested;
-use crate::facts::{Fact, Facts};
+use crate::facts::{CoverageCounts, Fact};
 use crate::mutants::Mutant;
 use crate::setup;
 use cryptorun_core::model::command::{Command, Handover, Outcome, Release, Renew, Renewed, Report};
@@ -59,7 +59,7 @@ pub struct Bounds {
     pub mode: Mode,
     /// Whether workers report changes and the controller acts immediately, as they do when no message is lost. If
     /// false, each report and proposal can be delayed arbitrarily.
-    pub immediate: bool,
+    pub reacts_immediately: bool,
 }
 
 /// The maximum number of iterations of `run_until_stable`. It exceeds the number of steps in a promotion.
@@ -91,7 +91,7 @@ pub struct State {
     /// Id of the next data record.
     pub next_record_id: u8,
     /// Tokens whose handover the state machine has accepted.
-    pub handed_over: Vec<Token>,
+    pub handed_over_tokens: Vec<Token>,
     /// Whether a promotion was granted while the new holder lacked records of a sealed sink.
     pub lost_sealed_records: bool,
     pub budget: ActionBudget,
@@ -112,13 +112,13 @@ pub struct ActionBudget {
 /// A worker and its sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Site {
-    pub boot: u8,
+    pub boot_id: u8,
     pub silent: bool,
     pub leases: Option<Digested<HeldLeases>>,
     /// A delayed renewal response that is still in flight.
     pub delayed_response: Option<Digested<Renewed>>,
     /// The token under which the worker writes as primary.
-    pub epoch: Option<Token>,
+    pub primary_token: Option<Token>,
     /// The promotion for which the worker has stopped writing, and the position of the barrier record that marks where
     /// it stopped.
     pub drained: Option<(PromotionId, Position)>,
@@ -126,10 +126,10 @@ pub struct Site {
     /// promotion again.
     pub abandoned_drain: Option<PromotionId>,
     /// The index of the upstream site and the token under which this site replicates.
-    pub follows: Option<(usize, Token)>,
+    pub upstream: Option<(usize, Token)>,
     /// A handover request in flight to the cluster.
     pub handover: Option<(PromotionId, Token, Position)>,
-    pub write: Option<Write>,
+    pub write_in_flight: Option<Write>,
     pub sink: Sink,
 }
 
@@ -150,7 +150,7 @@ pub struct Record {
     pub token: Token,
     pub kind: RecordKind,
     /// The token that the writer held when it started to write the record.
-    pub admitted: Token,
+    pub writer_token: Token,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -166,12 +166,12 @@ pub enum RecordKind {
 pub struct Sink {
     pub chain: Vec<Record>,
     /// The highest token that the sink has been presented with or sealed at.
-    pub highest: Token,
+    pub highest_token: Token,
     /// The token and chain length reported by the last seal.
-    pub sealed: Option<(Token, usize)>,
+    pub last_seal: Option<(Token, usize)>,
     /// The highest token below which the sink has ever promised to reject writes. Only the invariant checks use this
     /// field.
-    pub highest_ever: Token,
+    pub highest_token_ever: Token,
     /// Whether the sink accepted a write with a token below `highest_token_ever`. Only the invariant checks use this
     /// field.
     pub fence_violated: bool,
@@ -183,8 +183,8 @@ impl Sink {
     }
 
     fn raise_token(&mut self, token: Token) {
-        self.highest = self.highest.max(token);
-        self.highest_ever = self.highest_ever.max(self.highest);
+        self.highest_token = self.highest_token.max(token);
+        self.highest_token_ever = self.highest_token_ever.max(self.highest_token);
     }
 
     fn ends_with_barrier(&self, token: Token) -> bool {
@@ -208,15 +208,15 @@ pub fn position(chain: &[Record]) -> Position {
 pub struct SinkModel {
     pub bounds: Bounds,
     pub mutant: Option<Mutant>,
-    pub facts: Arc<Facts>,
+    pub coverage: Arc<CoverageCounts>,
     pub applier: Arc<Applier>,
     scope: ScopeId,
 }
 
 impl SinkModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        let (facts, applier) = (Arc::default(), Applier::new(mutant));
-        Self { bounds, mutant, facts, applier, scope: setup::warm_scope() }
+        let (coverage, applier) = (Arc::default(), Applier::new(mutant));
+        Self { bounds, mutant, coverage, applier, scope: setup::warm_scope() }
     }
 
     fn has_mutant(&self, mutant: Mutant) -> bool {
@@ -237,10 +237,10 @@ impl SinkModel {
 
     fn apply(&self, state: &mut State, ms: u64, actor: &Actor, command: &Command) -> Step {
         let before = state.cluster.clone();
-        let ahead = TimeOffset::both(ms.cast_signed());
+        let ahead = TimeOffset::on_both_clocks(ms.cast_signed());
         let step = self.applier.apply(&before, ahead, actor, command);
         state.cluster = step.cluster.clone();
-        self.update_ghost_state(state, &before, command, step.answer.is_ok());
+        self.update_ghost_state(state, &before, command, step.outcome.is_ok());
         step
     }
 
@@ -255,7 +255,7 @@ impl SinkModel {
     ) {
         let (old_scope, new_scope) = (self.scope(before), self.scope(&state.cluster));
         if let (Command::Handover(handover), true) = (command, accepted) {
-            state.handed_over.push(handover.token);
+            state.handed_over_tokens.push(handover.token);
         }
         let granted = new_scope.history.len() > old_scope.history.len();
         if let (true, Some(reservation), Some(epoch)) =
@@ -269,46 +269,46 @@ impl SinkModel {
                 .filter(|(region, _)| reservation.sealed.contains_key(*region))
                 .any(|(_, site)| !chain.starts_with(&site.sink.chain));
             state.lost_sealed_records |= behind && reservation.promotion.is_some();
-            self.record_grant_facts(epoch, old_scope, state);
+            self.record_grant_coverage(epoch, old_scope, state);
         }
         let lease = new_scope.lease.as_ref();
         if lease.is_some_and(|lease| lease.withheld_why.is_some()) {
-            self.facts.reached(Fact::RenewalWithheld);
+            self.coverage.record_reached(Fact::RenewalWithheld);
         }
     }
 
-    fn record_grant_facts(&self, epoch: &Epoch, old_scope: &Scope, state: &State) {
+    fn record_grant_coverage(&self, epoch: &Epoch, old_scope: &Scope, state: &State) {
         let promotion =
             epoch.promotion.and_then(|id| state.cluster.machine().promotions().get(&id));
         match promotion.map(|promotion| promotion.kind) {
-            None if !old_scope.history.is_empty() => self.facts.reached(Fact::Regrant),
+            None if !old_scope.history.is_empty() => self.coverage.record_reached(Fact::Regrant),
             None => {}
-            Some(Kind::Switchover) => self.facts.reached(Fact::SwitchoverGranted),
+            Some(Kind::Switchover) => self.coverage.record_reached(Fact::SwitchoverGranted),
             Some(Kind::Failover | Kind::Emergency) => {
-                self.facts.reached(Fact::FailoverGranted);
+                self.coverage.record_reached(Fact::FailoverGranted);
                 if old_scope.reservation.as_ref().is_some_and(|r| !r.unsealed.is_empty()) {
-                    self.facts.reached(Fact::GrantWithUnsealedSink);
+                    self.coverage.record_reached(Fact::GrantWithUnsealedSink);
                 }
             }
         }
     }
 
     /// Returns the report that the site's worker sends with a renewal.
-    fn report(&self, site: &Site) -> WorkerReport {
+    fn worker_report(&self, site: &Site) -> WorkerReport {
         let sink = &site.sink;
-        let opened = sink.chain.iter().any(|record| Some(record.token) == site.epoch);
+        let opened = sink.chain.iter().any(|record| Some(record.token) == site.primary_token);
         setup::worker_report(ScopeReport {
-            role: if site.epoch.is_some() { Role::Primary } else { Role::Replica },
-            token: site.epoch.or(site.follows.map(|(_, token)| token)).unwrap_or_default(),
-            highest: sink.highest,
+            role: if site.primary_token.is_some() { Role::Primary } else { Role::Replica },
+            token: site.primary_token.or(site.upstream.map(|(_, token)| token)).unwrap_or_default(),
+            highest: sink.highest_token,
             end: sink.end(),
             rows: sink.chain.len() as u64,
-            sealed: sink.sealed.map(|(token, len)| Sealed {
+            sealed: sink.last_seal.map(|(token, len)| Sealed {
                 token,
                 end: position(&sink.chain[..len.min(sink.chain.len())]),
             }),
             barrier: site.drained.map(|(_, barrier)| barrier),
-            first_visible: (site.epoch.is_some() && opened).then_some(WallTime(0)),
+            first_visible: (site.primary_token.is_some() && opened).then_some(WallTime(0)),
             ..ScopeReport::default()
         })
     }
@@ -320,12 +320,12 @@ impl SinkModel {
         let Some(leases) = &site.leases else { return };
         let mut leases = HeldLeases::clone(leases);
         let seq = leases.begin_attempt(0);
-        let report = self.report(site);
+        let report = self.worker_report(site);
         let session = leases.session().clone();
         let renew = Command::Renew(Renew { session, seq, report });
         let step = self.apply(state, ms, &Self::worker(at), &renew);
         let site = &mut state.sites[at];
-        match &*step.answer {
+        match &*step.outcome {
             Ok(Outcome::Renewed(renewed)) => {
                 site.leases = Some(Digested::new(leases));
                 let mut renewed = renewed.clone();
@@ -350,18 +350,18 @@ impl SinkModel {
     fn close_session(site: &mut Site) {
         site.leases = None;
         site.delayed_response = None;
-        site.epoch = None;
+        site.primary_token = None;
         site.drained = None;
         site.abandoned_drain = None;
         site.handover = None;
     }
 
-    fn open(&self, state: &mut State, at: usize) {
-        let boot = state.sites[at].boot + 1;
-        state.sites[at].boot = boot;
+    fn open_session(&self, state: &mut State, at: usize) {
+        let boot = state.sites[at].boot_id + 1;
+        state.sites[at].boot_id = boot;
         let open = setup::open_session(self.session(at, boot), setup::regions()[at].clone());
         let step = self.apply(state, 0, &Self::worker(at), &open);
-        if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
+        if let Ok(Outcome::Renewed(renewed)) = &*step.outcome {
             state.sites[at].leases = Some(Digested::new(HeldLeases::new(timing(), renewed)));
         }
     }
@@ -373,7 +373,7 @@ impl SinkModel {
 
     /// Advances the log's clock by one turn (half the lease expiry time). Workers that are not silent renew, nodes send
     /// their reports, and the leader proposes a `Tick`.
-    fn turn(&self, state: &mut State) {
+    fn advance_one_turn(&self, state: &mut State) {
         let mut ms = TURN_MS;
         for at in 0..state.sites.len() {
             if !state.sites[at].silent && state.sites[at].leases.is_some() {
@@ -411,19 +411,19 @@ impl SinkModel {
     }
 
     /// Applies pending worker reports and controller proposals until the cluster stops changing.
-    fn settle(&self, state: &mut State) {
+    fn run_until_stable(&self, state: &mut State) {
         for _ in 0..MAX_SETTLE_ROUNDS {
             let before = state.cluster.clone();
             for at in 0..state.sites.len() {
                 let site = &state.sites[at];
                 if !site.silent && site.delayed_response.is_none() && site.leases.is_some() {
-                    let session = before.machine().sessions().get(&self.session(at, site.boot));
-                    if session.is_none_or(|session| session.report != self.report(site)) {
+                    let session = before.machine().sessions().get(&self.session(at, site.boot_id));
+                    if session.is_none_or(|session| session.report != self.worker_report(site)) {
                         self.renew(state, at, 0, false);
                     }
                 }
             }
-            for command in state.cluster.clone().advance() {
+            for command in state.cluster.clone().controller_proposals() {
                 self.apply(state, 0, &Actor::Controller, command);
             }
             if state.cluster == before {
@@ -442,13 +442,13 @@ impl SinkModel {
         let session = leases.session().clone();
         let handover = Command::Handover(Handover { session, promotion, token, end });
         let step = self.apply(state, 0, &Self::worker(at), &handover);
-        if let (Err(_), Some(leases)) = (&*step.answer, &mut state.sites[at].leases) {
+        if let (Err(_), Some(leases)) = (&*step.outcome, &mut state.sites[at].leases) {
             leases.update(|it| it.undo_relinquish(&self.scope, token));
         }
     }
 }
 
 /// Returns the last sequence number that is valid under `token`: the start of the first later epoch.
-pub fn range_end(history: &[Epoch], token: Token) -> u64 {
+pub fn last_valid_seq(history: &[Epoch], token: Token) -> u64 {
     history.iter().find(|epoch| epoch.token > token).map_or(u64::MAX, |epoch| epoch.start.seq)
 }

@@ -26,7 +26,7 @@ pub(crate) enum RequestError {
     /// The node is not running, so the request was not executed.
     Refused,
     /// The call timed out. The request may have been executed.
-    Unknown,
+    OutcomeUnknown,
 }
 
 /// Calls the API of node `to` and waits up to `max_wait`. A timeout does not cancel the request.
@@ -59,7 +59,7 @@ where
             drop(response_tx.send(Ok(answer)));
         }
     });
-    await_reply(response_rx, max_wait).await.unwrap_or(Err(RequestError::Unknown))
+    await_reply(response_rx, max_wait).await.unwrap_or(Err(RequestError::OutcomeUnknown))
 }
 
 /// Returns the caller identity that a certificate for this address and name would carry.
@@ -109,7 +109,7 @@ impl Control for SimControl {
         }
         let (from, to) = (self.address, Self::node_for_endpoint(self.address, endpoint));
         self.emit_renewal(&call);
-        let sender = crate::worker::name(from);
+        let sender = crate::worker::certificate_name(from);
         let handle = move |api: Service| async move {
             match route(&api, from, &sender, &call).await {
                 Ok(body) => (200, body),
@@ -120,7 +120,7 @@ impl Control for SimControl {
             RequestError::Refused => {
                 CallFailed { sent: false, what: format!("node {to} does not listen") }
             }
-            RequestError::Unknown => {
+            RequestError::OutcomeUnknown => {
                 CallFailed { sent: true, what: format!("no answer of node {to}") }
             }
         })

@@ -32,8 +32,9 @@ pub(crate) fn scope() -> ScopeId {
 /// process.
 pub(crate) async fn supervise(world: Arc<World>, region_id: u64) {
     let (address, clock) = (APPLICATION + region_id, Arc::new(SimClock::random(&world)));
-    let is_region_up =
-        || [region_id, WORKER + region_id].iter().any(|it| world.state().alive.contains_key(it));
+    let is_region_up = || {
+        [region_id, WORKER + region_id].iter().any(|it| world.state().lifetime_ids.contains_key(it))
+    };
     let has_faults = || matches!(world.theme, Theme::All | Theme::Wild) && !world.stopping();
     loop {
         while !is_region_up() {
@@ -70,7 +71,7 @@ pub(crate) async fn supervise(world: Arc<World>, region_id: u64) {
             }
         }
         world.trace(format_args!("{address} is killed"));
-        world.state().alive.remove(&address);
+        world.state().lifetime_ids.remove(&address);
         tasks.abort_all();
         world.emit(&Event::Died { worker: address });
         tokio::time::sleep(world.random_ms(50, 9000)).await;
@@ -86,7 +87,7 @@ fn start(
 ) -> (Arc<TaskGroup>, CancellationToken) {
     let (lifetime_id, tasks, leave) =
         (world.next_lifetime_id(), Arc::<TaskGroup>::default(), CancellationToken::new());
-    world.state().alive.insert(address, lifetime_id);
+    world.state().lifetime_ids.insert(address, lifetime_id);
     let platform = world.platform(clock, &tasks, Arc::new(SimDisk::new()));
     let control = Caller::new(Arc::new(SimControl { world: world.clone(), address, lifetime_id }));
     let candidate = Candidate::start(scope(), control, &platform);
@@ -108,9 +109,10 @@ async fn run(
 ) {
     while let Some(tenure) = leave.run_until_cancelled(candidate.acquire()).await {
         match tenure {
-            Ok(tenure) => work(&world, &session, &tenure, &leave).await,
+            Ok(tenure) => run_program(&world, &session, &tenure, &leave).await,
             Err(error) => {
-                return world.violation(format!("application: {}: {error}", session.address));
+                return world
+                    .record_violation(format!("application: {}: {error}", session.address));
             }
         }
     }
@@ -120,7 +122,12 @@ async fn run(
 
 /// Runs the simulated program while the lease is held under one fencing token. As under `lease run`, the program is
 /// killed at the lease deadline even if it is frozen.
-async fn work(world: &World, session: &SimSession, tenure: &Tenure, leave: &CancellationToken) {
+async fn run_program(
+    world: &World,
+    session: &SimSession,
+    tenure: &Tenure,
+    leave: &CancellationToken,
+) {
     let (worker, token) = (session.address, tenure.token());
     world.trace(format_args!("{worker} starts its program under {token}"));
     tenure.started();

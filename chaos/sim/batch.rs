@@ -16,7 +16,7 @@ pub struct Batch {
     /// The seeds that failed, in ascending order, each with its violations.
     pub failed: Vec<(u64, Vec<String>)>,
     /// The coverage counters of all seeds.
-    pub tally: Tally,
+    pub coverage: Tally,
     /// The total number of trace events.
     pub events: u64,
 }
@@ -26,7 +26,7 @@ pub struct BatchOptions {
     /// The number of threads.
     pub jobs: usize,
     /// Run each seed twice, and require identical traces.
-    pub twice: bool,
+    pub run_twice: bool,
     /// No further seed is started after this time.
     pub time_limit: Option<Duration>,
 }
@@ -44,10 +44,10 @@ pub fn run_seeds(
             return None;
         }
         let mut outcome = run(seed, options);
-        if batch_options.twice {
+        if batch_options.run_twice {
             let again = run(seed, options);
-            if again.hash != outcome.hash {
-                let (a, b) = (outcome.hash, again.hash);
+            if again.trace_hash != outcome.trace_hash {
+                let (a, b) = (outcome.trace_hash, again.trace_hash);
                 outcome.violations.push(format!("repeats: {a:016x} and {b:016x}"));
             }
         }
@@ -57,7 +57,7 @@ pub fn run_seeds(
     let mut batch = Batch::default();
     for outcome in outcomes.into_iter().flatten() {
         batch.seeds += 1;
-        batch.tally.merge(&outcome.tally);
+        batch.coverage.merge(&outcome.tally);
         batch.events += outcome.events;
         if !outcome.violations.is_empty() {
             batch.failed.push((outcome.seed, outcome.violations));

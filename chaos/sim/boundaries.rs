@@ -27,7 +27,7 @@ use crate::world::World;
 use crate::{api_client, workload};
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
-use cryptorun_platform::disk::Keep;
+use cryptorun_platform::disk::CrashSurvival;
 use leader_crash::{EntryStage, Trigger};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ const DATA_CUT_LABEL: &str = "data_cut";
 pub struct BoundaryResult {
     pub boundary: Boundary,
     /// The number of leaders that the run killed.
-    pub killed: u32,
+    pub leaders_killed: u32,
     /// How the promotion ended, or `None` if it did not.
     pub ended: Option<PromotionEnd>,
 }
@@ -61,7 +61,7 @@ pub struct BoundaryResult {
 impl BoundaryResult {
     /// Returns whether as many leaders were killed as the boundary requires.
     pub fn was_reached(&self) -> bool {
-        self.killed >= self.boundary.mode.required_kills()
+        self.leaders_killed >= self.boundary.mode.required_kills()
     }
 }
 
@@ -82,10 +82,10 @@ struct Run<'a> {
     boundary: Boundary,
     trap: Arc<Trap>,
     /// The promotion's target region.
-    to: u64,
+    target_region: u64,
     /// The address of each killed process, and when it is restarted.
     restarts: Vec<(Duration, u64)>,
-    killed: u32,
+    leaders_killed: u32,
     last_kill: Duration,
 }
 
@@ -97,18 +97,26 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, boundary: Bou
     }
     randomize_leader(world, cluster).await;
     let holder = holder(cluster).unwrap_or(1);
-    let to = *world.pick(&other_regions(holder));
+    let target_region = *world.pick(&other_regions(holder));
     let last_kill = world.now();
-    let mut run =
-        Run { world, cluster, boundary, trap, to, restarts: Vec::new(), killed: 0, last_kill };
-    run.inject_cause(holder).await;
+    let mut run = Run {
+        world,
+        cluster,
+        boundary,
+        trap,
+        target_region,
+        restarts: Vec::new(),
+        leaders_killed: 0,
+        last_kill,
+    };
+    run.kill_holder_unless_switchover(holder).await;
     run.trap.arm(Trigger::At(boundary.point), boundary.mode.first_stage());
-    let asking = spawn(world, request_and_approve(world.clone(), boundary, to));
+    let asking = spawn(world, request_and_approve(world.clone(), boundary, target_region));
     let ended = run.wait_for_end().await;
     asking.abort();
     run.wait_for_consistency().await;
-    let killed = run.killed;
-    let reached = BoundaryResult { boundary, killed, ended };
+    let leaders_killed = run.leaders_killed;
+    let reached = BoundaryResult { boundary, leaders_killed, ended };
     world.trace(format_args!("reached {reached:?}"));
     world.state().outcome.boundary = Some(reached);
 }
@@ -121,22 +129,22 @@ pub(crate) async fn check_final_state(world: &Arc<World>, cluster: &Cluster) {
 
 impl Run<'_> {
     /// Kills the holder, unless the promotion is a switchover.
-    async fn inject_cause(&mut self, holder: u64) {
+    async fn kill_holder_unless_switchover(&mut self, holder: u64) {
         if self.boundary.kind == Kind::Switchover {
             return;
         }
         if self.world.random_below(2) == 0 {
             // Let the target region fall behind the third region, so that the target has records to fetch during the
             // promotion.
-            self.world.trace(format_args!("{} falls behind", self.to));
-            self.world.cut_data_path(self.to, DATA_CUT_LABEL);
+            self.world.trace(format_args!("{} falls behind", self.target_region));
+            self.world.cut_data_path(self.target_region, DATA_CUT_LABEL);
             tokio::time::sleep(self.world.random_ms(1500, 4000)).await;
         }
         let region_too = self.world.random_below(2) == 0;
         self.world.trace(format_args!("holder {holder} is lost, its region too: {region_too}"));
-        self.cluster.crash_worker(holder, Keep::Everything);
+        self.cluster.crash_worker(holder, CrashSurvival::Everything);
         if region_too {
-            self.cluster.crash_node(holder, Keep::Everything);
+            self.cluster.crash_node(holder, CrashSurvival::Everything);
         }
     }
 
@@ -146,28 +154,31 @@ impl Run<'_> {
         let begun = self.world.now();
         loop {
             tokio::select! {
-                node = self.trap.next_caught() => self.kill(node),
+                node = self.trap.wait_for_caught_leader() => self.kill(node),
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             self.restart_due_processes().await;
-            drop(self.cluster.reap());
+            drop(self.cluster.remove_stopped_processes());
             if self.world.has_violation() {
                 return None;
             }
             let (now, own) = (self.world.now(), self.promotion_under_test());
-            if own.as_ref().is_some_and(|own| self.killed > 0 || own.is_at_step(Step::FetchTail)) {
+            if own
+                .as_ref()
+                .is_some_and(|own| self.leaders_killed > 0 || own.is_at_step(Step::FetchTail))
+            {
                 self.world.reconnect(DATA_CUT_LABEL);
             }
             if let Some(ended) = own.as_ref().and_then(|own| self.end_of(own)) {
                 self.trap.disarm();
                 return Some(ended);
             }
-            let waited = now - if self.killed == 0 { begun } else { self.last_kill };
-            if waited > if self.killed == 0 { CRASH_TIMEOUT } else { END_TIMEOUT } {
+            let waited = now - if self.leaders_killed == 0 { begun } else { self.last_kill };
+            if waited > if self.leaders_killed == 0 { CRASH_TIMEOUT } else { END_TIMEOUT } {
                 self.trap.disarm();
                 let state = own.map(|own| (own.id, own.state.clone(), own.current_step().cloned()));
-                let killed = self.killed;
-                self.world.violation(format!(
+                let killed = self.leaders_killed;
+                self.world.record_violation(format!(
                     "ends: {} after {killed} leaders died, the last {waited:?} ago: {state:?}",
                     self.boundary
                 ));
@@ -182,7 +193,10 @@ impl Run<'_> {
         let newest = state.nodes.values().max_by_key(|handle| handle.node.applied_index())?;
         newest.node.with_machine(|machine| {
             let kind = self.boundary.kind;
-            let mut own = machine.promotions().values().filter(|p| is_under_test(p, kind, self.to));
+            let mut own = machine
+                .promotions()
+                .values()
+                .filter(|p| is_under_test(p, kind, self.target_region));
             own.next().cloned()
         })
     }
@@ -203,30 +217,32 @@ impl Run<'_> {
     fn kill(&mut self, node: u64) {
         let world = self.world.clone();
         let keep = match world.random_below(4) {
-            0 | 1 => Keep::Nothing,
-            2 => Keep::Everything,
-            _ => Keep::Torn { bytes: usize::try_from(world.random_below(3000)).unwrap_or(0) },
+            0 | 1 => CrashSurvival::Nothing,
+            2 => CrashSurvival::Everything,
+            _ => CrashSurvival::Torn {
+                bytes: usize::try_from(world.random_below(3000)).unwrap_or(0),
+            },
         };
         self.cluster.crash_node(node, keep);
-        self.killed += 1;
+        self.leaders_killed += 1;
         self.last_kill = world.now();
         let back = world.now() + world.random_ms(LEADER_DOWNTIME_MS.0, LEADER_DOWNTIME_MS.1);
         self.restarts.push((back, node));
-        if self.killed > 1 {
+        if self.leaders_killed > 1 {
             return;
         }
         match self.boundary.mode {
             CrashMode::Appended | CrashMode::Applied => {}
-            CrashMode::Twice => self.trap.arm(Trigger::Next, EntryStage::Appended),
-            CrashMode::WithCandidate => {
-                self.cluster.crash_worker(self.to, Keep::Nothing);
+            CrashMode::TwoLeaders => self.trap.arm(Trigger::NextEntry, EntryStage::Appended),
+            CrashMode::WithTargetWorker => {
+                self.cluster.crash_worker(self.target_region, CrashSurvival::Nothing);
                 let long = world.random_below(3) > 0;
                 let (from, to) = if long { LONG_DOWNTIME_MS } else { SHORT_DOWNTIME_MS };
                 let back = world.now() + world.random_ms(from, to);
-                self.restarts.push((back, WORKER + self.to));
+                self.restarts.push((back, WORKER + self.target_region));
                 // If the promotion is rolled back, kill the leader that rolls it back as well.
                 let when = *world.pick(&[EntryStage::Appended, EntryStage::Applied]);
-                self.trap.arm(Trigger::At(CrashPoint::Undo), when);
+                self.trap.arm(Trigger::At(CrashPoint::Rollback), when);
             }
         }
     }
@@ -253,7 +269,7 @@ impl Run<'_> {
                 Ok(()) if self.restarts.is_empty() => break,
                 Err(reason) if self.world.now() - begun > END_TIMEOUT => {
                     let text = format!("nothing_half: {}: {reason}", self.boundary);
-                    return self.world.violation(text);
+                    return self.world.record_violation(text);
                 }
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
@@ -265,7 +281,7 @@ impl Run<'_> {
 fn check_audit(world: &World, cluster: &Cluster) {
     let verdict = cluster.query_leader(audit::check);
     if let Err(reason) = verdict.unwrap_or(Err("there is no leader".to_owned())) {
-        world.violation(format!("audit_tells: {reason}"));
+        world.record_violation(format!("audit_tells: {reason}"));
     }
 }
 
@@ -295,14 +311,17 @@ async fn request_and_approve(world: Arc<World>, boundary: Boundary, to: u64) {
         let own = all.iter().find(|p| is_under_test(p, boundary.kind, to));
         match own.map(|own| (own.id, &own.state)) {
             None => {
-                let request = workload::request_for(Some(boundary.kind), region(region_id_of(to)));
+                let request = workload::build_promotion_request(
+                    Some(boundary.kind),
+                    region(region_id_of(to)),
+                );
                 let call = workload::UserCall::new(&world, me, &ana, format!("b-{count}"));
                 workload::request_promotion(call, request).await;
             }
             Some((id, State::Waiting)) => {
                 workload::approve(&world, me, id, &format!("a{count}")).await
             }
-            Some((_, State::Running)) if boundary.mode == CrashMode::WithCandidate => {
+            Some((_, State::Running)) if boundary.mode == CrashMode::WithTargetWorker => {
                 if let Some(id) = next {
                     workload::approve(&world, me, id, &format!("a{count}")).await;
                 }

@@ -30,9 +30,9 @@ struct ClockParams {
 
 /// The wall clock at the start of a run: ten seconds before midnight, so that tables span two days and one whole candle
 /// falls within the fault phase.
-pub(crate) const EPOCH_MS: i64 = 1_735_689_590_000;
-/// The largest clock rate error that every host may have: half of the error that the protocol tolerates. A process
-/// detects any larger error.
+pub(crate) const START_WALL_MS: i64 = 1_735_689_590_000;
+/// The largest clock rate error of a healthy simulated host. It is below half of the protocol's tolerance, which is
+/// the error from which a process reports its clock as faulty.
 pub(crate) const MAX_DRIFT_PPM: u64 = 4000;
 
 impl SimClock {
@@ -112,7 +112,7 @@ impl Clock for SimClock {
 
     fn wall(&self) -> WallTime {
         let ms = i64::try_from(self.start.elapsed().as_millis()).unwrap_or(i64::MAX / 4);
-        let at = EPOCH_MS + ms + self.params().wall_offset_ms;
+        let at = START_WALL_MS + ms + self.params().wall_offset_ms;
         WallTime(u64::try_from(at).unwrap_or(0))
     }
 }

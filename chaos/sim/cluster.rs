@@ -18,7 +18,7 @@ use cryptorun_core::model::users::{Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, Profile, Timing};
 use cryptorun_core::wire::InitRequest;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_raft::MemoryStore;
 use cryptorun_worker::storage::fenced_log::fence::SinkView;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Cluster name in certificates.
-pub(crate) const NAME: &str = "sim";
+pub(crate) const CLUSTER_NAME: &str = "sim";
 /// The node ids, in the order of [`REGIONS`]. A node's id is also the id of its region.
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 pub(crate) const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
@@ -46,11 +46,11 @@ pub(crate) fn region(region_id: u64) -> &'static str {
 }
 
 /// Returns the warm scope, which every run has and all workers compete for.
-pub(crate) fn warm() -> ScopeId {
+pub(crate) fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-pub(crate) fn cold() -> ScopeId {
+pub(crate) fn cold_scope() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
@@ -58,8 +58,8 @@ pub(crate) fn cold() -> ScopeId {
 /// scope. Workers exchange trades in every run, whatever its scopes.
 pub(crate) fn scopes(theme: Theme, seed: u64) -> Vec<ScopeId> {
     match theme.is_directed() {
-        true => vec![warm()],
-        false => vec![warm(), cold(), ScopeId::new(Tier::Hot, region(1 + seed % 3))],
+        true => vec![warm_scope()],
+        false => vec![warm_scope(), cold_scope(), ScopeId::new(Tier::Hot, region(1 + seed % 3))],
     }
 }
 
@@ -91,7 +91,7 @@ fn config(world: &World) -> ClusterConfig {
         people,
         partition_writes,
         residency: None,
-        on_silence: pager::on_silence(world),
+        on_silence: pager::on_silence_policy(world),
     };
     // Boundary and story runs script their approvals, so the number of approvers and the approval timeout are not
     // random.
@@ -106,9 +106,9 @@ fn config(world: &World) -> ClusterConfig {
     let mode = if needs_approval { Mode::Approve } else { Mode::Auto };
     let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
     let people_needed = if world.random_below(4) == 0 && !directed { 1 } else { 2 };
-    let mut scopes = BTreeMap::from([(warm(), policy(&REGIONS, mode, people_needed))]);
+    let mut scopes = BTreeMap::from([(warm_scope(), policy(&REGIONS, mode, people_needed))]);
     let application = (!world.theme.is_directed()).then(application::scope);
-    for id in world.scopes.iter().filter(|id| **id != warm()).chain(&application) {
+    for id in world.scopes.iter().filter(|id| **id != warm_scope()).chain(&application) {
         let (primary, mode, people) = match id.tier {
             Tier::Hot => (id.group.as_str(), Mode::Auto, 1),
             Tier::Warm | Tier::Cold | Tier::App => (*world.pick(&REGIONS), mode, people_needed),
@@ -121,7 +121,7 @@ fn config(world: &World) -> ClusterConfig {
         );
     }
     for (group, home) in REGISTERS.iter().zip(REGIONS) {
-        let id = nemesis::register(group);
+        let id = nemesis::register_scope(group);
         scopes.insert(id, policy(&[home], Mode::Observe, 2));
     }
     let short_approval = world.random_below(3) == 0 && !directed;
@@ -132,11 +132,13 @@ fn config(world: &World) -> ClusterConfig {
     };
     // These stories need a short failure detection time. A partition of 43 s, for example, ends before the default of
     // one minute has passed.
-    let may_wait =
-        !matches!(story, Some(Story::CutForced | Story::SealedWhileBehind | Story::IdleHolder));
+    let may_wait = !matches!(
+        story,
+        Some(Story::PartitionWithPromotion | Story::SealedWhileBehind | Story::IdleHolder)
+    );
     // In `PartitionWithPromotion`, the limit on the target's replication lag may be only three seconds. That can rule
     // out a failover, so that an emergency promotion is needed.
-    let small_gap = directed && story != Some(Story::CutForced);
+    let small_gap = directed && story != Some(Story::PartitionWithPromotion);
     let detection = match quiet {
         true => Millis::secs(5),
         // Sometimes use the default detection time, because it exceeds some step deadlines, unlike the short times of
@@ -146,7 +148,7 @@ fn config(world: &World) -> ClusterConfig {
     };
     ClusterConfig {
         version: 1,
-        name: NAME.to_owned(),
+        name: CLUSTER_NAME.to_owned(),
         timing: timing(),
         regions: regions.collect(),
         people,
@@ -162,7 +164,7 @@ fn config(world: &World) -> ClusterConfig {
             approval,
             ..Limits::default()
         },
-        notify: pager::notify(world),
+        notify: pager::notification_settings(world),
         traffic: BTreeMap::new(),
         market: Default::default(),
         detection: BTreeMap::new(),
@@ -188,7 +190,7 @@ impl Cluster {
         let nodes = NODES.map(|id| {
             let host = node::NodeHost {
                 disk: SimDisk::new(),
-                history: SimDisk::new(),
+                history_disk: SimDisk::new(),
                 store: MemoryStore::default(),
                 clock: Arc::new(SimClock::random(&world)),
             };
@@ -198,9 +200,9 @@ impl Cluster {
             let host = worker::WorkerHost {
                 disk: SimDisk::new(),
                 clock: Arc::new(SimClock::random(&world)),
-                acknowledged: BTreeMap::new(),
+                acknowledged_trades: BTreeMap::new(),
                 disks_lost: 0,
-                omitted: BTreeSet::new(),
+                omitted_sources: BTreeSet::new(),
             };
             (region_id, host)
         });
@@ -217,7 +219,7 @@ impl Cluster {
 
     /// Starts a node unless it is running. Returns `false` if it fails to start.
     pub async fn start_node(&mut self, id: u64) -> bool {
-        let is_down = !self.world.state().alive.contains_key(&id);
+        let is_down = !self.world.state().lifetime_ids.contains_key(&id);
         let Some(host) = self.nodes.get_mut(&id).filter(|_| is_down) else { return true };
         let started = node::start(&self.world, id, host).await;
         self.record_start(id, started)
@@ -225,7 +227,7 @@ impl Cluster {
 
     /// Starts a region's worker unless it is running. Returns `false` if it fails to start.
     pub fn start_worker(&mut self, region_id: u64) -> bool {
-        let is_down = !self.world.state().alive.contains_key(&(WORKER + region_id));
+        let is_down = !self.world.state().lifetime_ids.contains_key(&(WORKER + region_id));
         let Some(host) = self.workers.get_mut(&region_id).filter(|_| is_down) else { return true };
         let started = worker::start(&self.world, region_id, host);
         self.record_start(WORKER + region_id, started)
@@ -236,67 +238,71 @@ impl Cluster {
         let Err(reason) = started else { return true };
         self.world.trace(format_args!("{end} does not start: {reason}"));
         if !self.faulty_disks.contains(&end) {
-            self.world.violation(format!("starts: {end}: {reason}"));
+            self.world.record_violation(format!("starts: {end}: {reason}"));
         }
         self.world.tally("disk_broken");
         false
     }
 
     /// Crashes a node by cutting its I/O. Its tasks keep running, but have no effect.
-    pub fn crash_node(&mut self, id: u64, keep: Keep) {
+    pub fn crash_node(&mut self, id: u64, keep: CrashSurvival) {
         let world = self.world.clone();
         world.state().cut_io(id);
         let handle = world.state().nodes.remove(&id);
         let (Some(handle), Some(host)) = (handle, self.nodes.get_mut(&id)) else { return };
         world.tally("crashes");
-        let pending = host.disk.pending();
+        let pending = host.disk.unsynced_change_count();
         world.trace(format_args!("n{id} CRASH {keep:?}, {pending} changes pending"));
         if pending > 0 {
             world.tally(match keep {
-                Keep::Nothing => "crash_unsynced_lost",
-                Keep::Everything => "crash_kept",
-                Keep::Torn { .. } => "crash_torn",
-                Keep::Sectors { .. } => "crash_sectors",
+                CrashSurvival::Nothing => "crash_unsynced_lost",
+                CrashSurvival::Everything => "crash_kept",
+                CrashSurvival::Torn { .. } => "crash_torn",
+                CrashSurvival::Sectors { .. } => "crash_sectors",
             });
         }
         if handle.node.leadership().borrow().leading {
             world.tally("crash_leader");
         }
         host.disk.crash(keep);
-        crate::mutants::after_crash(&host.disk);
-        host.history.crash(Keep::Everything);
+        crate::mutants::maybe_erase_log_tail(&host.disk);
+        host.history_disk.crash(CrashSurvival::Everything);
         // The crash either loses the state store, or leaves it as it was last flushed.
         host.store = if world.random_below(3) == 0 {
             world.tally("store_lost");
             MemoryStore::default()
         } else {
             world.tally("store_old");
-            host.store.image()
+            host.store.crash_copy()
         };
         handle.tasks.thaw();
         spawn(&world, async move { handle.node.abandon().await });
     }
 
     /// Crashes a worker by aborting all of its tasks.
-    pub fn crash_worker(&mut self, region_id: u64, keep: Keep) {
+    pub fn crash_worker(&mut self, region_id: u64, keep: CrashSurvival) {
         let (world, end) = (self.world.clone(), WORKER + region_id);
         world.state().cut_io(end);
         let handle = world.state().workers.remove(&end);
         let (Some(handle), Some(host)) = (handle, self.workers.get_mut(&region_id)) else { return };
-        let pending = host.disk.pending();
+        let pending = host.disk.unsynced_change_count();
         world.trace(format_args!("w{region_id} CRASH {keep:?}, {pending} changes pending"));
         if pending > 0 {
-            world.tally(if keep == Keep::Everything { "worker_killed" } else { "worker_crash" });
+            world.tally(if keep == CrashSurvival::Everything {
+                "worker_killed"
+            } else {
+                "worker_crash"
+            });
         }
         handle.tasks.abort_all();
-        host.acknowledged = handle.acknowledged();
+        host.acknowledged_trades = handle.acknowledged_trades();
         host.disk.crash(keep);
         world.emit(&Event::Died { worker: end });
     }
 
     /// Crashes a worker and replaces its disk with an empty one.
     pub fn wipe_worker(&mut self, region_id: u64) {
-        self.crash_worker(region_id, Keep::Nothing);
+        self.crash_worker(region_id, CrashSurvival::Nothing);
         let Some(host) = self.workers.get_mut(&region_id) else { return };
         if !host.disk.files().is_empty() {
             self.world.tally("disk_wiped");
@@ -309,11 +315,11 @@ impl Cluster {
         let (Some(host), worker) = (self.workers.get_mut(&region_id), WORKER + region_id) else {
             return;
         };
-        (host.disk, host.acknowledged) = (disk, Default::default());
+        (host.disk, host.acknowledged_trades) = (disk, Default::default());
         host.disks_lost += 1;
         self.world.trace(format_args!("disk of {worker} is {how}"));
         self.world.state().damaged_files.retain(|(address, _)| *address != worker);
-        self.world.emit(&Event::Wiped { worker });
+        self.world.emit(&Event::DiskWiped { worker });
     }
 
     pub fn has_lost_a_disk(&self) -> bool {
@@ -341,14 +347,14 @@ impl Cluster {
     }
 
     /// Removes the processes that have stopped after a disk failure, as a supervisor would. Returns their addresses.
-    pub fn reap(&mut self) -> Vec<u64> {
+    pub fn remove_stopped_processes(&mut self) -> Vec<u64> {
         let workers: Vec<_> = self.world.state().workers.values().cloned().collect();
         let mut gone = Vec::new();
         for worker in workers {
             if let Some(reason) = worker.failure() {
                 self.world.tally("disk_broken");
                 self.world.trace(format_args!("w{} stops: {reason}", worker.address - WORKER));
-                self.crash_worker(worker.address - WORKER, Keep::Nothing);
+                self.crash_worker(worker.address - WORKER, CrashSurvival::Nothing);
                 gone.push(worker.address);
             }
         }
@@ -358,7 +364,7 @@ impl Cluster {
             if let Some(reason) = failed {
                 self.world.tally("disk_broken");
                 self.world.trace(format_args!("n{} stops: {reason}", handle.id));
-                self.crash_node(handle.id, Keep::Nothing);
+                self.crash_node(handle.id, CrashSurvival::Nothing);
                 gone.push(handle.id);
             }
         }
@@ -392,7 +398,7 @@ impl Cluster {
         world.state().stopping = true;
         let clients_done = futures_util::future::join_all(clients);
         if tokio::time::timeout(Duration::from_secs(60), clients_done).await.is_err() {
-            world.violation("converges: a client is still waiting for an answer".to_owned());
+            world.record_violation("converges: a client is still waiting for an answer".to_owned());
         }
         workload::resolve_open_requests(&world).await;
         self.converge().await;
@@ -404,10 +410,12 @@ impl Cluster {
         for round in 0..450 {
             tokio::time::sleep(Duration::from_millis(200)).await;
             // A process may notice an earlier disk failure only now, and stop once more.
-            for end in self.reap() {
+            for end in self.remove_stopped_processes() {
                 stopped += 1;
                 if stopped > NODES.len() {
-                    world.violation(format!("converges: {end} stops though its disk is healthy"));
+                    world.record_violation(format!(
+                        "converges: {end} stops though its disk is healthy"
+                    ));
                 }
                 self.start(end).await;
             }
@@ -421,7 +429,7 @@ impl Cluster {
                 return;
             }
         }
-        world.violation(format!("converges: {}", self.describe_divergence()));
+        world.record_violation(format!("converges: {}", self.describe_divergence()));
     }
 
     fn awaits_approval(&self) -> bool {
@@ -446,12 +454,12 @@ impl Cluster {
             let handles = state.workers.values().filter_map(|it| it.shared.handles.get(scope));
             let views: Vec<_> = handles.map(|handle| handle.sink.view()).collect();
             let ends = || views.iter().map(|view| view.end.seq);
-            first.with_machine(|machine| is_settled(machine, scope))
+            first.with_machine(|machine| is_held_without_open_promotion(machine, scope))
                 && ends().max().zip(ends().min()).is_some_and(|(a, b)| a - b <= 2)
                 && views.iter().all(|view| view.degraded.is_none())
         };
         let is_held = self.world.theme.is_directed()
-            || first.with_machine(|it| is_settled(it, &application::scope()));
+            || first.with_machine(|it| is_held_without_open_promotion(it, &application::scope()));
         agreed
             && is_held
             && self.world.scopes.iter().all(is_level)
@@ -491,7 +499,7 @@ impl Cluster {
 }
 
 /// Returns whether the scope is held by a live session and no promotion is open.
-fn is_settled(machine: &Machine, id: &ScopeId) -> bool {
+fn is_held_without_open_promotion(machine: &Machine, id: &ScopeId) -> bool {
     let Some(scope) = machine.scopes().get(id) else { return false };
     scope.phase == Phase::Active
         && machine.live_lease(id).is_some()
@@ -505,11 +513,13 @@ pub(crate) async fn simulate(world: Arc<World>) {
         cluster.start_node(id).await;
     }
     if !cluster.initialize().await {
-        world.violation("founds: the cluster could not be initialized without faults".to_owned());
+        world.record_violation(
+            "founds: the cluster could not be initialized without faults".to_owned(),
+        );
         return;
     }
     let mut nemesis = Nemesis::new(world.clone());
-    let late = nemesis.late_joiner();
+    let late = nemesis.pick_late_joiner();
     for region_id in NODES.into_iter().filter(|region_id| Some(*region_id) != late) {
         cluster.start_worker(region_id);
     }
@@ -523,7 +533,7 @@ pub(crate) async fn simulate(world: Arc<World>) {
             for region_id in NODES {
                 spawn(&world, application::supervise(world.clone(), region_id));
             }
-            let end = world.now() + Duration::from_secs(world.options.seconds);
+            let end = world.now() + Duration::from_secs(world.options.fault_seconds);
             while world.now() < end && !world.has_violation() {
                 nemesis.step(&mut cluster).await;
             }
@@ -538,7 +548,7 @@ pub(crate) async fn simulate(world: Arc<World>) {
         boundaries::check_final_state(&world, &cluster).await;
     }
     if !world.has_violation() && !world.theme.is_directed() {
-        data_complete::after_healing(&world).await;
+        data_complete::wait_for_complete_data(&world).await;
         // A hot scope may have begun to move back to its home region during the data check, so wait for convergence
         // again.
         cluster.converge().await;
@@ -566,6 +576,6 @@ async fn run_final_checks(world: &Arc<World>) {
     handle.node.with_machine(|machine| world.emit(&Event::End { machine }));
     match handle.api.audit_verify(ReadQuery::default()).await {
         Ok(verdict) if verdict.broken_at.is_none() => {}
-        other => world.violation(format!("audit_chain: {other:?}")),
+        other => world.record_violation(format!("audit_chain: {other:?}")),
     }
 }

@@ -33,38 +33,38 @@ const MAX_PRINTED_FAILURES: usize = 20;
 #[derive(Debug, Default)]
 pub struct Report {
     /// The number of cases, by component and kind (`crash` or `damage`).
-    pub points: BTreeMap<(String, &'static str), u64>,
+    pub case_counts: BTreeMap<(String, &'static str), u64>,
     /// The number of cases in which the component rejected a damaged file with an error that names the file or its
     /// directory.
-    pub refused: u64,
+    pub refused_cases: u64,
     pub failed: u64,
     /// The messages of the first failures.
-    pub messages: Vec<String>,
+    pub failure_messages: Vec<String>,
 }
 
 impl Report {
     pub fn total(&self) -> u64 {
-        self.points.values().sum()
+        self.case_counts.values().sum()
     }
 
     fn merge(&mut self, other: Self) {
-        for (point, count) in other.points {
-            *self.points.entry(point).or_default() += count;
+        for (point, count) in other.case_counts {
+            *self.case_counts.entry(point).or_default() += count;
         }
-        self.refused += other.refused;
+        self.refused_cases += other.refused_cases;
         self.failed += other.failed;
-        self.messages.extend(other.messages);
-        self.messages.truncate(MAX_PRINTED_FAILURES);
+        self.failure_messages.extend(other.failure_messages);
+        self.failure_messages.truncate(MAX_PRINTED_FAILURES);
     }
 
     fn count(&mut self, component: &str, kind: &'static str) {
-        *self.points.entry((component.to_owned(), kind)).or_default() += 1;
+        *self.case_counts.entry((component.to_owned(), kind)).or_default() += 1;
     }
 
     fn failed(&mut self, what: String) {
         self.failed += 1;
-        if self.messages.len() < MAX_PRINTED_FAILURES {
-            self.messages.push(what);
+        if self.failure_messages.len() < MAX_PRINTED_FAILURES {
+            self.failure_messages.push(what);
         }
     }
 }

@@ -31,7 +31,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Label {
     /// No fault, only background noise.
-    Calm,
+    NoFault,
     RegionLost,
     IsolatedSelf,
     HolderLost,
@@ -49,7 +49,7 @@ pub enum Label {
 
 impl Label {
     pub const ALL: [Self; 14] = [
-        Self::Calm,
+        Self::NoFault,
         Self::RegionLost,
         Self::IsolatedSelf,
         Self::HolderLost,
@@ -68,7 +68,7 @@ impl Label {
     /// Returns the name of the expected diagnosis class.
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Calm => NO_DIAGNOSIS,
+            Self::NoFault => NO_DIAGNOSIS,
             Self::RegionLost => "region_lost",
             Self::IsolatedSelf => "isolated_self",
             Self::HolderLost => "holder_lost",
@@ -119,7 +119,7 @@ impl FromStr for Label {
 pub const HELD_OUT: &str = include_str!("diagnosis/held_out.txt");
 
 /// Parses [`HELD_OUT`], skipping malformed lines. A test checks that no run is dropped.
-pub fn held_out() -> Vec<(u64, Label)> {
+pub fn held_out_runs() -> Vec<(u64, Label)> {
     let read = |line: &str| {
         let (seed, label) = line.split_once(' ')?;
         seed.parse().ok().zip(label.parse().ok())
@@ -161,7 +161,7 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, label: Label)
     let mut samples: Vec<(Duration, Vec<Diagnosis>)> = Vec::new();
     while world.now() < end && !world.has_violation() {
         fault.sustain(world, POLL_INTERVAL).await;
-        drop(cluster.reap());
+        drop(cluster.remove_stopped_processes());
         let diagnosed = sample_diagnoses(cluster, &fault);
         if samples.last().is_none_or(|(_, before)| top_class(before) != top_class(&diagnosed)) {
             let summaries: Vec<_> = diagnosed.iter().map(summarize).collect();
@@ -210,13 +210,13 @@ fn evaluate(
         *votes.entry((class.map_or(NO_DIAGNOSIS, Class::as_str), is_correct)).or_default() += 1;
     }
     let most = votes.into_iter().max_by_key(|(_, count)| *count).map(|(what, _)| what);
-    let (class, is_correct) = most.unwrap_or((NO_DIAGNOSIS, label == Label::Calm));
+    let (class, is_correct) = most.unwrap_or((NO_DIAGNOSIS, label == Label::NoFault));
     for (at, diagnosed) in samples {
         let lost = diagnosed
             .iter()
             .find(|found| found.confirmed && matches!(found.class, Class::RegionLost { .. }));
         if let Some(found) = lost.filter(|_| !fault.loses_a_region()) {
-            world.violation(format!(
+            world.record_violation(format!(
                 "no_link_is_a_loss: {} is called at {at:?} while its links work: {:?}",
                 found.class, found.evidence
             ));
@@ -234,25 +234,27 @@ fn check_no_false_promotion(world: &World, cluster: &Cluster, label: Label) {
         own.map(|promotion| format!("{}: {:?}", promotion.id, promotion.reason))
     });
     if let Some(request) = request {
-        world.violation(format!("no_false_promotion: {label} and yet {request}"));
+        world.record_violation(format!("no_false_promotion: {label} and yet {request}"));
     }
 }
 
 /// Checks that the health reports which a node made while it had no quorum reach the other nodes' report histories
 /// after it reconnects.
 pub(crate) fn check_late_reports(world: &World, cluster: &Cluster) {
-    let kept = cluster.nodes.iter().map(|(id, remains)| (*id, reports_of(&remains.history)));
+    let kept = cluster.nodes.iter().map(|(id, remains)| (*id, reports_of(&remains.history_disk)));
     let kept: BTreeMap<u64, HistoryReports> = kept.collect();
     let uncommitted_count: usize = kept.values().map(|reports| reports.uncommitted.len()).sum();
     if uncommitted_count < 10 {
-        world.violation(format!(
+        world.record_violation(format!(
             "told_late: {uncommitted_count} reports in a minute without a quorum"
         ));
     }
     for ((id, own), (other, others)) in kept.iter().flat_map(|a| kept.iter().map(move |b| (a, b))) {
-        let missing = own.uncommitted.difference(&others.late).count();
+        let missing = own.uncommitted.difference(&others.delivered_late).count();
         if id != other && missing > 0 {
-            world.violation(format!("told_late: {missing} reports of {id} never came to {other}"));
+            world.record_violation(format!(
+                "told_late: {missing} reports of {id} never came to {other}"
+            ));
         }
     }
 }
@@ -263,7 +265,7 @@ struct HistoryReports {
     /// The node's own health reports that were not committed to the log.
     uncommitted: BTreeSet<WallTime>,
     /// Other nodes' health reports that were delivered late.
-    late: BTreeSet<WallTime>,
+    delivered_late: BTreeSet<WallTime>,
 }
 
 fn reports_of(disk: &SimDisk) -> HistoryReports {
@@ -279,7 +281,7 @@ fn reports_of(disk: &SimDisk) -> HistoryReports {
                     found.uncommitted.insert(own.report.wall);
                 }
                 LineBody::Late(late_report) => {
-                    found.late.insert(late_report.report.wall);
+                    found.delivered_late.insert(late_report.report.wall);
                 }
                 LineBody::Report(_) | LineBody::Records(_) => {}
             },
@@ -337,7 +339,7 @@ impl fmt::Display for ConfusionMatrix {
             let mut after = self.times_to_detect.get(label).cloned().unwrap_or_default();
             after.sort_unstable();
             let (median, most) = match label {
-                Label::Calm => ("–".to_owned(), "–".to_owned()),
+                Label::NoFault => ("–".to_owned(), "–".to_owned()),
                 _ => (format_secs(after.get(after.len() / 2)), format_secs(after.last())),
             };
             writeln!(f, "| `{label}` | {runs} | {right} | {others} | {median} | {most} |")?;

@@ -1,7 +1,7 @@
 //! Setup helpers for directed runs, which follow a script instead of injecting random faults.
 
 use crate::api_client;
-use crate::cluster::{Cluster, NODES, region, warm};
+use crate::cluster::{Cluster, NODES, region, warm_scope};
 use crate::network::USER;
 use crate::node::NodeHandle;
 use crate::world::World;
@@ -36,7 +36,7 @@ pub(crate) async fn wait_until_stable(world: &World, cluster: &Cluster) -> bool 
     for _ in 0..60 {
         tokio::time::sleep(POLL_INTERVAL).await;
         let held = cluster.query_leader(|machine| {
-            machine.live_lease(&warm()).is_some()
+            machine.live_lease(&warm_scope()).is_some()
                 && machine.regions().values().all(|record| record.reported_at.is_some())
         });
         if held == Some(true) {
@@ -44,7 +44,7 @@ pub(crate) async fn wait_until_stable(world: &World, cluster: &Cluster) -> bool 
             return true;
         }
     }
-    world.violation("rests: no holder after a minute without faults".to_owned());
+    world.record_violation("rests: no holder after a minute without faults".to_owned());
     false
 }
 
@@ -71,7 +71,10 @@ pub(crate) async fn transfer_leadership(world: &World, leader: &NodeHandle, node
 pub(crate) fn holder(cluster: &Cluster) -> Option<u64> {
     let leader = cluster.leader()?;
     let assigned = leader.node.with_machine(|machine| {
-        machine.live_lease(&warm()).and(machine.scopes().get(&warm())).map(|s| s.assigned.clone())
+        machine
+            .live_lease(&warm_scope())
+            .and(machine.scopes().get(&warm_scope()))
+            .map(|s| s.assigned.clone())
     })?;
     NODES.into_iter().find(|region_id| assigned.as_str() == region(*region_id))
 }

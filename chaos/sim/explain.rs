@@ -7,7 +7,7 @@ use cryptorun_raft::probe::AppliedEntry;
 use std::fmt::Write as _;
 
 /// Returns a short description of an applied entry.
-pub(crate) fn entry(seen: AppliedEntry<'_>) -> String {
+pub(crate) fn describe_entry(seen: AppliedEntry<'_>) -> String {
     let Some(entry) = entry_of(&seen) else { return "blank".to_owned() };
     let actor = &entry.actor;
     match &entry.command {
@@ -60,7 +60,7 @@ pub fn render_run(outcome: &Outcome) -> String {
     for (what, n) in &outcome.tally.0 {
         let _ = writeln!(output, "  {what:28} {n}");
     }
-    let _ = writeln!(output, "\nseed {} hash {:016x}", outcome.seed, outcome.hash);
+    let _ = writeln!(output, "\nseed {} hash {:016x}", outcome.seed, outcome.trace_hash);
     for violation in &outcome.violations {
         let _ = writeln!(output, "VIOLATION {violation}");
     }

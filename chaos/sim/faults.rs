@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::directed::other_regions;
 use crate::network::{WORKER, addresses_of};
 use crate::world::World;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use std::time::Duration;
 
 impl World {
@@ -49,10 +49,10 @@ impl World {
     /// Freezes a process for `span`, or until it is thawed. Returns `false` if it is not running.
     pub fn freeze(&self, address: u64, span: Duration) -> bool {
         let mut state = self.state();
-        if !state.alive.contains_key(&address) {
+        if !state.lifetime_ids.contains_key(&address) {
             return false;
         }
-        state.frozen.insert(address, self.now() + span);
+        state.frozen_until.insert(address, self.now() + span);
         state.nodes.get(&address).iter().for_each(|node| node.tasks.freeze());
         state.workers.get(&address).iter().for_each(|worker| worker.tasks.freeze());
         true
@@ -60,7 +60,7 @@ impl World {
 
     pub fn thaw(&self, address: u64) {
         let mut state = self.state();
-        state.frozen.remove(&address);
+        state.frozen_until.remove(&address);
         let held = state.nodes.get(&address).map_or(0, |node| node.tasks.thaw());
         let held = held + state.workers.get(&address).map_or(0, |worker| worker.tasks.thaw());
         if held > 0 && address > WORKER {
@@ -74,8 +74,8 @@ impl World {
 impl Cluster {
     /// Kills a region's node and worker. Their disks keep all writes.
     pub fn kill_region(&mut self, region_id: u64) {
-        self.crash_node(region_id, Keep::Everything);
-        self.crash_worker(region_id, Keep::Everything);
+        self.crash_node(region_id, CrashSurvival::Everything);
+        self.crash_worker(region_id, CrashSurvival::Everything);
     }
 
     /// Returns the disk of the node or worker at `address`.
@@ -98,6 +98,6 @@ impl Cluster {
 /// Returns a copy of a disk as a power cut would leave it.
 pub(crate) fn after_power_cut(disk: &SimDisk) -> SimDisk {
     let image = disk.copy();
-    image.crash(Keep::Nothing);
+    image.crash(CrashSurvival::Nothing);
     image.restarted()
 }

@@ -26,8 +26,8 @@ pub(crate) async fn check(world: &Arc<World>, node: &NodeHandle) {
     }
     for worker in workers {
         let end = worker.address;
-        if let Err(why) = Reader::new(world.clone(), worker).candles().await {
-            world.violation(format!("counted_once: {end}: {why}"));
+        if let Err(why) = Reader::new(world.clone(), worker).candle_trades().await {
+            world.record_violation(format!("counted_once: {end}: {why}"));
         }
     }
 }
@@ -40,7 +40,10 @@ async fn check_one_chain(world: &World, sinks: &BTreeMap<u64, Sink>) {
             && end.seq <= sink.view().end.seq
             && let Err(error) = sink.read(end, 1).await
         {
-            world.violation(format!("one_chain: {}: {a} and {b} differ: {error}", sink.scope()));
+            world.record_violation(format!(
+                "one_chain: {}: {a} and {b} differ: {error}",
+                sink.scope()
+            ));
         }
     }
 }
@@ -69,7 +72,7 @@ fn check_forks_kept(world: &World, sinks: &BTreeMap<u64, Sink>, epochs: &[Epoch]
                     .any(|fork| fork.token == token && (fork.from_seq..=fork.to_seq).contains(&seq))
             };
             if let Some(lost) = (from..=to).find(|seq| !kept(*seq)) {
-                world.violation(format!(
+                world.record_violation(format!(
                     "forks_kept: {}: {worker} showed record {lost} under {token}; it is beyond the next \
                      epoch's start and in no fork of {:?}",
                     sink.scope(), view.forks

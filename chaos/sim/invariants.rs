@@ -30,7 +30,7 @@ mod tokens_grow;
 mod vacancies_reported;
 mod visible_once;
 
-use crate::cluster::warm;
+use crate::cluster::warm_scope;
 use crate::state_coverage::RareStateCounter;
 use crate::tally::Tally;
 use crate::world::Theme;
@@ -52,7 +52,7 @@ pub enum Event<'a> {
     /// A node applied a log entry. `is_first` is set if no node has applied this or a later index before.
     Applied { node: u64, seen: AppliedEntry<'a>, is_first: bool },
     /// A node installed a snapshot from a peer.
-    Installed {
+    SnapshotInstalled {
         node: u64,
         /// The last index that the snapshot covers.
         index: u64,
@@ -65,7 +65,7 @@ pub enum Event<'a> {
     Acknowledged {
         command: &'a Command,
         /// Whether the command had an idempotency key, in which case the response may be that of an earlier entry.
-        keyed: bool,
+        has_idempotency_key: bool,
         committed: &'a Committed,
     },
     /// A node served a linearizable read.
@@ -79,7 +79,7 @@ pub enum Event<'a> {
     /// A client's register operation completed, or was abandoned with an unknown outcome.
     Operation { operation: &'a Operation },
     /// A client's register write definitely failed, so its value must never appear in the register.
-    Denied { value: &'a str },
+    WriteRejected { value: &'a str },
     /// A worker sends or retries a renewal.
     RenewalSent {
         worker: u64,
@@ -88,9 +88,9 @@ pub enum Event<'a> {
         seq: u64,
     },
     /// A worker believes that it may write under `token` up to `until`.
-    Holds { worker: u64, token: Token, until: Duration },
+    HoldsLease { worker: u64, token: Token, until: Duration },
     /// A worker stopped holding its lease.
-    Stopped { worker: u64 },
+    StoppedHolding { worker: u64 },
     /// An application's program runs, and is killed at `until` unless its lease is renewed.
     ProgramRuns { worker: u64, token: Token, until: Duration },
     /// An application's program has exited.
@@ -102,11 +102,11 @@ pub enum Event<'a> {
     /// A disk that failed accepts writes again.
     DiskWorks { address: u64 },
     /// A dead worker's disk was replaced with an empty or an older one.
-    Wiped { worker: u64 },
+    DiskWiped { worker: u64 },
     /// A sink's state changed.
-    Sink { worker: u64, lifetime_id: u64, view: &'a SinkView },
+    SinkChanged { worker: u64, lifetime_id: u64, view: &'a SinkView },
     /// A worker's own write became visible to readers.
-    Visible { worker: u64, token: Token, at: Position },
+    WriteVisible { worker: u64, token: Token, at: Position },
     /// The run is over and the nodes have converged on this state.
     End { machine: &'a Machine },
 }
@@ -155,7 +155,7 @@ impl Invariants {
         all.add::<conservation::ForkRowsConserved>("conservation", None);
         all.add::<pauses_respected::PausesRespected>("pauses_respected", None);
         all.add::<directives_newest::DirectivesNeverRegress>("directives_newest", None);
-        all.add::<RareStateCounter>("rare_states", Some(&warm()));
+        all.add::<RareStateCounter>("rare_states", Some(&warm_scope()));
         if all.drift_bounded {
             all.add::<deadlines_honest::DeadlinesCountFromSend>("deadlines_honest", None);
             all.add::<steps_in_time::OverdueStepsEnd>("steps_in_time", None);
@@ -169,7 +169,7 @@ impl Invariants {
                 all.add::<one_program::OneProgram>("one_program", scope);
             } else {
                 all.add::<visible_once::OneVisibleWriter>("visible_once", scope);
-                all.add::<accepted_in_range::AcceptedInRange>("accepted_in_range", scope);
+                all.add::<accepted_in_range::EpochsDoNotOverlap>("accepted_in_range", scope);
                 all.add::<fence_holds::FenceHolds>("fence_holds", scope);
                 all.add::<grants_sealed::GrantsSealed>("grants_sealed", scope);
             }
@@ -201,7 +201,7 @@ impl Invariants {
         event: &Event<'_>,
         tally: &mut Tally,
     ) -> Vec<Violation> {
-        let (drift_bounded, warm, mut violations) = (self.drift_bounded, warm(), Vec::new());
+        let (drift_bounded, warm, mut violations) = (self.drift_bounded, warm_scope(), Vec::new());
         for (name, own, invariant) in &mut self.all {
             if own.as_ref().zip(event_scope).is_some_and(|(own, scope)| own != scope) {
                 continue;
@@ -227,9 +227,9 @@ pub(crate) fn entry_of<'a>(seen: &AppliedEntry<'a>) -> Option<&'a Entry> {
 
 /// Deduplicates applied entries, so that each index is processed only for the first node that applies it.
 #[derive(Debug, Default)]
-pub(crate) struct FirstApply(u64);
+pub(crate) struct AppliedIndexTracker(u64);
 
-impl FirstApply {
+impl AppliedIndexTracker {
     /// Returns whether the entry's index is higher than any seen before, and records it.
     pub fn is_new(&mut self, seen: &AppliedEntry<'_>) -> bool {
         let new = seen.log_id.index > self.0;

@@ -87,7 +87,11 @@ impl ReplicatedLog for SimLog {
             let ok = if done.answer.is_ok() { "ok" } else { "refused" };
             self.world.trace(format_args!("n{} acknowledges {} {ok}", self.node(), done.index));
             self.world.tally("acknowledged");
-            self.world.emit(&Event::Acknowledged { command: &command, keyed, committed: done });
+            self.world.emit(&Event::Acknowledged {
+                command: &command,
+                has_idempotency_key: keyed,
+                committed: done,
+            });
         }
         let mut done = done;
         if mutants::is_active("answer_of_another_index")
@@ -167,20 +171,20 @@ impl ReplicatedLog for SimLog {
         self.inner.is_joint_consensus()
     }
 
-    fn disk(&self) -> Option<u64> {
-        self.inner.disk()
+    fn disk_id(&self) -> Option<u64> {
+        self.inner.disk_id()
     }
 
     fn state_hash(&self) -> (u64, Hash) {
         self.inner.state_hash()
     }
 
-    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
-        self.inner.conditions()
+    fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        self.inner.node_conditions()
     }
 
-    fn no_space(&self) -> Option<String> {
-        self.inner.no_space()
+    fn disk_full_message(&self) -> Option<String> {
+        self.inner.disk_full_message()
     }
 
     fn state_hash_at(&self, index: u64) -> Option<Hash> {

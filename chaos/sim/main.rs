@@ -61,10 +61,10 @@ struct RunArgs {
 
 impl RunArgs {
     fn options(self, keep_trace: bool) -> Options {
-        let Self { seconds, mutant, label, boundary, story } = self;
+        let Self { seconds: fault_seconds, mutant, label, boundary, story } = self;
         let label = label.map(Theme::Label);
         let theme = label.or(boundary.map(Theme::Boundary)).or(story.map(Theme::Story));
-        Options { seconds, mutant, theme, keep_trace }
+        Options { fault_seconds, mutant, theme, keep_trace }
     }
 }
 
@@ -288,21 +288,21 @@ fn parse_mutant(name: &str) -> Result<&'static Mutant, MutantError> {
 
 fn main() -> ExitCode {
     match Arguments::parse().verb {
-        Verb::Run { seeds, from, run_args, twice, jobs, within: time_limit, table } => {
+        Verb::Run { seeds, from, run_args, twice: run_twice, jobs, within: time_limit, table } => {
             run_random_seeds(
                 from..from + seeds,
                 run_args,
-                BatchOptions { jobs, twice, time_limit },
+                BatchOptions { jobs, run_twice, time_limit },
                 table,
             )
         }
-        Verb::Detect { seeds, directed } => exit_code(detect(seeds, &directed)),
+        Verb::Detect { seeds, directed } => exit_code(run_diagnosis_tests(seeds, &directed)),
         Verb::Boundaries { seeds, directed } => exit_code(run_boundaries(seeds, &directed)),
         Verb::Stories { seeds, directed } => exit_code(run_stories(seeds, &directed)),
         Verb::Replay { seed, run_args } => {
             let outcome = run(seed, run_args.options(true));
             print!("{}", outcome.trace);
-            let (hash, violations) = (outcome.hash, &outcome.violations);
+            let (hash, violations) = (outcome.trace_hash, &outcome.violations);
             println!("seed {seed} hash {hash:016x} violations {violations:?}");
             exit_code(violations.is_empty())
         }
@@ -323,7 +323,9 @@ fn main() -> ExitCode {
         Verb::CorruptInput { runs, seed } => exit_code(run_fuzzer(runs, seed)),
         Verb::PowerCut { cuts, seed } => run_power_cuts(cuts, seed),
         // The child process is expected to end with an I/O error when the power is cut.
-        Verb::PowerChild { dir, direct } => exit_code(power::child(&dir, direct).is_ok()),
+        Verb::PowerChild { dir, direct } => {
+            exit_code(power::run_child_writer(&dir, direct).is_ok())
+        }
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
             let select_mutants = select_mutants(sample, only.as_deref());
             if select_mutants.is_empty() {
@@ -343,13 +345,13 @@ fn exit_code(passed: bool) -> ExitCode {
 const MIN_CORRECT_PERMILLE: u64 = 980;
 
 /// Runs the diagnosis tests. Returns whether enough diagnoses were correct and no run had a violation.
-fn detect(seeds: Option<u64>, directed: &DirectedArgs) -> bool {
+fn run_diagnosis_tests(seeds: Option<u64>, directed: &DirectedArgs) -> bool {
     let begun = Instant::now();
     let wanted = directed.select(Label::ALL);
     let list = match seeds {
         Some(each) => directed.plan_runs(wanted.into_iter().map(Theme::Label), each),
         None => {
-            let held_out = diagnosis::held_out().into_iter();
+            let held_out = diagnosis::held_out_runs().into_iter();
             let held_out = held_out.filter(|(_, label)| wanted.contains(label));
             held_out.map(|(seed, label)| (seed, Theme::Label(label))).collect()
         }
@@ -386,7 +388,7 @@ fn run_boundaries(each: u64, directed: &DirectedArgs) -> bool {
         list.len(),
         wanted.len(),
         begun.elapsed().as_secs_f64(),
-        ends.missed
+        ends.missed_runs
     );
     bad == 0 && all_reached("reached", &wanted, ends.missing(&wanted))
 }
@@ -417,18 +419,18 @@ struct Progress {
     total: u64,
     begun: Instant,
     /// The number of finished runs, and the number of progress lines printed.
-    done: Mutex<(u64, u32)>,
+    finished_and_printed: Mutex<(u64, u32)>,
 }
 
 impl Progress {
     const INTERVAL: Duration = Duration::from_secs(30);
 
     fn new(total: u64) -> Self {
-        Self { total, begun: Instant::now(), done: Mutex::default() }
+        Self { total, begun: Instant::now(), finished_and_printed: Mutex::default() }
     }
 
     fn increment(&self) {
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut done = self.finished_and_printed.lock().unwrap_or_else(PoisonError::into_inner);
         let (done, printed) = &mut *done;
         *done += 1;
         let took = self.begun.elapsed();
@@ -460,7 +462,7 @@ fn run_random_seeds(
         println!("    {command} --seconds {seconds}");
     });
     let took = begun.elapsed().as_secs_f64();
-    let Batch { seeds, failed, tally, events } = batch;
+    let Batch { seeds, failed, coverage: tally, events } = batch;
     if table {
         print_table(&tally);
     }
@@ -489,7 +491,7 @@ fn run_random_seeds(
             requested - seeds
         );
     }
-    let missing = tally.missing();
+    let missing = tally.unreached();
     if !missing.is_empty() {
         println!("never reached: {}", missing.join(", "));
     }
@@ -518,10 +520,10 @@ fn run_crash_tests(crash_options: crash::CrashOptions, only: Option<&str>) -> bo
     let begun = Instant::now();
     let report = crash::run(crash_options, only);
     println!("| part | kind | points |\n| --- | --- | --- |");
-    for ((part, kind), count) in &report.points {
+    for ((part, kind), count) in &report.case_counts {
         println!("| {part} | {kind} | {count} |");
     }
-    for what in &report.messages {
+    for what in &report.failure_messages {
         println!("WRONG {what}");
     }
     let total = report.total();
@@ -529,7 +531,7 @@ fn run_crash_tests(crash_options: crash::CrashOptions, only: Option<&str>) -> bo
         "{total} points in {:.1} s: {} wrong, {} damages refused with a reason",
         begun.elapsed().as_secs_f64(),
         report.failed,
-        report.refused
+        report.refused_cases
     );
     let enough = total >= MIN_CRASH_CASES
         || only.is_some()
@@ -597,7 +599,7 @@ fn select_mutants(sample: Option<usize>, only: Option<&str>) -> Vec<&'static Mut
         built.filter(|mutant| only.is_none_or(|text| mutant.name.contains(text))).collect();
     match sample {
         Some(size) if size > 0 && size < all.len() => {
-            let quick: Vec<_> = all.into_iter().filter(|mutant| !mutant.slow).collect();
+            let quick: Vec<_> = all.into_iter().filter(|mutant| !mutant.is_slow_to_find).collect();
             (0..size.min(quick.len())).map(|n| quick[n * quick.len() / size]).collect()
         }
         _ => all,
@@ -606,18 +608,18 @@ fn select_mutants(sample: Option<usize>, only: Option<&str>) -> Vec<&'static Mut
 
 /// The number of seeds that it took to catch a mutant, and the check that caught it.
 struct MutantDetection {
-    seeds: u64,
-    by: String,
+    seeds_needed: u64,
+    caught_by: String,
 }
 
-fn find_mutant(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<MutantDetection> {
+fn find_mutant(mutant: &'static Mutant, start: u64, fault_seconds: u64) -> Option<MutantDetection> {
     let theme = mutant.story.map(Theme::Story);
-    let options = Options { seconds, mutant: Some(mutant), theme, ..Options::default() };
+    let options = Options { fault_seconds, mutant: Some(mutant), theme, ..Options::default() };
     (start..start + MAX_SEEDS_PER_SEARCH).find_map(|seed| {
         let outcome = run(seed, options);
         let first = outcome.violations.first()?;
-        let by = first.split(':').next().unwrap_or("?").to_owned();
-        Some(MutantDetection { seeds: seed - start + 1, by })
+        let caught_by = first.split(':').next().unwrap_or("?").to_owned();
+        Some(MutantDetection { seeds_needed: seed - start + 1, caught_by })
     })
 }
 
@@ -628,7 +630,7 @@ fn run_mutants(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: u
         let begun = Instant::now();
         let caught: Vec<Option<MutantDetection>> =
             START_SEEDS[..starts].iter().map(|s| find_mutant(mutant, *s, seconds)).collect();
-        let seeds = caught.iter().map(|caught| caught.as_ref().map(|c| c.seeds));
+        let seeds = caught.iter().map(|caught| caught.as_ref().map(|c| c.seeds_needed));
         let (seeds, took): (Vec<_>, _) = (seeds.collect(), begun.elapsed());
         eprintln!("{}: {seeds:?} seeds in {:.0} s", mutant.name, took.as_secs_f64());
         caught
@@ -637,10 +639,10 @@ fn run_mutants(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: u
     println!("| --- | --- | --- | --- | --- |");
     let (mut all, mut medians) = (true, Vec::new());
     for (mutant, caught) in mutants.iter().zip(rows) {
-        let mut by: Vec<&str> = caught.iter().flatten().map(|c| c.by.as_str()).collect();
+        let mut by: Vec<&str> = caught.iter().flatten().map(|c| c.caught_by.as_str()).collect();
         by.sort_unstable();
         by.dedup();
-        let mut seeds: Vec<u64> = caught.iter().flatten().map(|c| c.seeds).collect();
+        let mut seeds: Vec<u64> = caught.iter().flatten().map(|c| c.seeds_needed).collect();
         seeds.sort_unstable();
         let escaped = caught.len() - seeds.len();
         // A search that missed the mutant counts as longer than all successful ones.

@@ -2,7 +2,7 @@
 //!
 //! A trade is a function of its symbol and id, so the list is the same for every caller at any time.
 
-use crate::clock::EPOCH_MS;
+use crate::clock::START_WALL_MS;
 use crate::world::World;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
@@ -30,13 +30,13 @@ pub(crate) struct VenueState {
     /// Whether requests for missing trades by id are blocked, both to the venue and to other regions.
     pub are_repairs_blocked: bool,
     /// For each source, the trade id up to which the venue has dropped trades from its history.
-    pub forgotten_to: BTreeMap<Source, u64>,
+    pub history_dropped_up_to: BTreeMap<Source, u64>,
 }
 
 impl VenueState {
     /// Returns the ids of the trades that the venue's history lists at `now_us`.
-    pub fn listed(&self, source: &Source, now_us: u64) -> IdSet {
-        let forgotten_to = self.forgotten_to.get(source).copied().unwrap_or(0);
+    pub fn listed_ids(&self, source: &Source, now_us: u64) -> IdSet {
+        let forgotten_to = self.history_dropped_up_to.get(source).copied().unwrap_or(0);
         IdSet::span(0, last_id(source, now_us)).without(&IdSet::span(0, forgotten_to))
     }
 }
@@ -54,13 +54,13 @@ pub(crate) fn busiest_source() -> Source {
 
 /// Returns the venue's wall clock in microseconds. That clock is always accurate.
 pub(crate) fn now_us(world: &World) -> u64 {
-    epoch_us() + u64::try_from(world.now().as_micros()).unwrap_or(0)
+    run_start_us() + u64::try_from(world.now().as_micros()).unwrap_or(0)
 }
 
 /// Returns the trade with this id. Ids start at 1, and trade `n` occurs in the `n`th interval of the symbol's mean time
 /// between trades.
 pub(crate) fn trade(source: &Source, id: u64) -> Trade {
-    let period_us = period_us(source);
+    let period_us = mean_trade_interval_us(source);
     let noise = (id ^ period_us).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
     Trade {
         source: source.clone(),
@@ -70,7 +70,7 @@ pub(crate) fn trade(source: &Source, id: u64) -> Trade {
         price_scale: PRICE_SCALE,
         qty_scale: QTY_SCALE,
         taker: if noise.is_multiple_of(3) { Side::Sell } else { Side::Buy },
-        at_us: epoch_us() + id.saturating_sub(1) * period_us + noise % (period_us / 2),
+        at_us: run_start_us() + id.saturating_sub(1) * period_us + noise % (period_us / 2),
     }
 }
 
@@ -80,8 +80,8 @@ pub(crate) fn trades(source: &Source, ids: &IdSet) -> Vec<Trade> {
 
 /// Returns the id of the last trade at or before `at_us`, or 0.
 pub(crate) fn last_id(source: &Source, at_us: u64) -> u64 {
-    let Some(elapsed_us) = at_us.checked_sub(epoch_us()) else { return 0 };
-    let id = 1 + elapsed_us / period_us(source);
+    let Some(elapsed_us) = at_us.checked_sub(run_start_us()) else { return 0 };
+    let id = 1 + elapsed_us / mean_trade_interval_us(source);
     id - u64::from(trade(source, id).at_us > at_us)
 }
 
@@ -91,11 +91,11 @@ pub(crate) fn ids_within(source: &Source, times_us: Range<u64>) -> IdSet {
     before(times_us.end).without(&before(times_us.start))
 }
 
-fn period_us(source: &Source) -> u64 {
+fn mean_trade_interval_us(source: &Source) -> u64 {
     let known = SYMBOLS.iter().find(|(symbol, _)| *symbol == source.symbol.as_str());
     known.map_or(MINUTE_US, |(_, period_us)| *period_us)
 }
 
-fn epoch_us() -> u64 {
-    EPOCH_MS.cast_unsigned() * 1000
+fn run_start_us() -> u64 {
+    START_WALL_MS.cast_unsigned() * 1000
 }

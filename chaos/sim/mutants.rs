@@ -26,23 +26,23 @@ pub struct Mutant {
     /// The scripted incident in which to search for the bug, if random runs rarely trigger it.
     pub story: Option<Story>,
     /// Whether the bug takes tens of seeds or more to find (see `docs/testing.md`). `--sample` leaves such bugs out.
-    pub slow: bool,
+    pub is_slow_to_find: bool,
 }
 
 const fn wrapped(name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: false, story: None, slow: false }
+    Mutant { name, bug, seeded: false, story: None, is_slow_to_find: false }
 }
 
 const fn seeded(name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: true, story: None, slow: false }
+    Mutant { name, bug, seeded: true, story: None, is_slow_to_find: false }
 }
 
 const fn seeded_in(story: Story, name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: true, story: Some(story), slow: false }
+    Mutant { name, bug, seeded: true, story: Some(story), is_slow_to_find: false }
 }
 
 const fn slow(name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: true, story: None, slow: true }
+    Mutant { name, bug, seeded: true, story: None, is_slow_to_find: true }
 }
 
 pub const ALL: &[Mutant] = &[
@@ -180,20 +180,20 @@ pub(crate) enum DiskOwner {
 }
 
 /// Returns the disk for a process, wrapped to skip syncs if the active mutant requires that.
-pub(crate) fn disk(disk: Arc<SimDisk>, owner: DiskOwner) -> Arc<dyn Disk> {
+pub(crate) fn wrap_disk(wrap_disk: Arc<SimDisk>, owner: DiskOwner) -> Arc<dyn Disk> {
     // A log frame is recognized by its first bytes: its kind and codec version.
     let skipped = match (owner, ASKED.get()) {
         (DiskOwner::Node, "append_before_sync") => SkippedSyncs::Frames([17, 1, 0]),
         (DiskOwner::Node, "vote_before_sync") => SkippedSyncs::Frames([16, 1, 0]),
         (DiskOwner::Worker, "warm_log_lies") => SkippedSyncs::Folder("warm-global/log"),
         (DiskOwner::Worker, "queue_before_sync") => SkippedSyncs::Folder("queue"),
-        _ => return disk,
+        _ => return wrap_disk,
     };
-    Arc::new(LyingDisk { disk, skipped })
+    Arc::new(LyingDisk { wrap_disk, skipped })
 }
 
 /// Erases the end of a crashed node's log if the `log_tail_lost` mutant is active.
-pub(crate) fn after_crash(disk: &SimDisk) {
+pub(crate) fn maybe_erase_log_tail(disk: &SimDisk) {
     if !is_active("log_tail_lost") {
         return;
     }
@@ -212,7 +212,7 @@ pub(crate) fn after_crash(disk: &SimDisk) {
 }
 
 /// Returns the state store for a node, wrapped to lose a record if the active mutant requires that.
-pub(crate) fn store(store: MemoryStore) -> Arc<dyn StateStore> {
+pub(crate) fn wrap_store(store: MemoryStore) -> Arc<dyn StateStore> {
     if is_active("store_loses_a_record") { Arc::new(LossyStore(store)) } else { Arc::new(store) }
 }
 
@@ -246,7 +246,7 @@ enum SkippedSyncs {
 
 /// A disk that reports success for selected syncs without performing them.
 struct LyingDisk {
-    disk: Arc<SimDisk>,
+    wrap_disk: Arc<SimDisk>,
     skipped: SkippedSyncs,
 }
 
@@ -279,52 +279,52 @@ impl DiskFile for LyingFile {
 
 impl Disk for LyingDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.disk.create_dir_all(dir)
+        self.wrap_disk.create_dir_all(dir)
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
+        self.wrap_disk.list(dir)
     }
     fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.disk.list_dirs(dir)
+        self.wrap_disk.list_dirs(dir)
     }
     fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
-        self.disk.file_info(path)
+        self.wrap_disk.file_info(path)
     }
     fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
-        self.disk.set_modified(path, at)
+        self.wrap_disk.set_modified(path, at)
     }
     fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
-        self.disk.sync_files(paths)
+        self.wrap_disk.sync_files(paths)
     }
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.disk.read(path)
+        self.wrap_disk.read(path)
     }
     fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let file = self.disk.open(path, open)?;
+        let file = self.wrap_disk.open(path, open)?;
         let skips_sync = matches!(self.skipped, SkippedSyncs::Folder(dir) if path.starts_with(dir));
         // Newly created files are synced properly: a missing header would prevent startup altogether.
         let skips_sync = skips_sync && open != OpenMode::Create;
         Ok(Box::new(LyingFile { file, skipped: self.skipped, skips_sync }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(from, to)
+        self.wrap_disk.rename(from, to)
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove(path)
+        self.wrap_disk.remove(path)
     }
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.disk.sync_dir(dir)
+        self.wrap_disk.sync_dir(dir)
     }
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.disk.exists(path)
+        self.wrap_disk.exists(path)
     }
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        self.disk.lock(path)
+        self.wrap_disk.lock(path)
     }
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        self.disk.free_bytes(path)
+        self.wrap_disk.free_bytes(path)
     }
     fn display_path(&self, path: &Path) -> PathBuf {
-        self.disk.display_path(path)
+        self.wrap_disk.display_path(path)
     }
 }

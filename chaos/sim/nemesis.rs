@@ -9,7 +9,7 @@ mod restore;
 
 use crate::api_client;
 use crate::clock::MAX_DRIFT_PPM;
-use crate::cluster::{Cluster, NODES, warm};
+use crate::cluster::{Cluster, NODES, warm_scope};
 use crate::directed::other_regions;
 use crate::invariants::Event;
 use crate::net::spawn;
@@ -24,7 +24,7 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, TransferRequest};
 use cryptorun_platform::clock::Clock as _;
-use cryptorun_platform::disk::{DiskFault, Keep};
+use cryptorun_platform::disk::{CrashSurvival, DiskFault};
 use cryptorun_worker::storage::fenced_log::fence::SinkError;
 use cryptorun_worker::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use std::collections::BTreeMap;
@@ -42,27 +42,27 @@ enum Recovery {
     Thaw(u64),
     Reconnect(&'static str),
     /// Ends message loss, duplication and delay, but not link cuts.
-    Network,
+    HealNetwork,
     /// Repairs the disk at this address. For a full disk, the second field is the number of disk changes after which
     /// writes began to fail.
-    Disk(u64, Option<u64>),
+    RepairDisk(u64, Option<u64>),
     ReconnectVenue(u64),
     /// Makes the venue's history available again.
-    History,
+    RestoreVenueHistory,
     /// Lets the venue's streams carry trades again.
-    Streams,
+    ResumeVenueStreams,
     /// Restarts this region's worker with no symbols omitted from its settings.
-    Symbols(u64),
-    WallClock(u64),
-    ClockRate(u64),
+    RestoreSymbols(u64),
+    ResetWallClock(u64),
+    ResetClockRate(u64),
     /// Cuts the link between two regions; the last field is the number of cuts that follow.
-    FlapOn(u64, u64, u64),
-    FlapOff(u64, u64, u64),
+    CutFlappingLink(u64, u64, u64),
+    RestoreFlappingLink(u64, u64, u64),
 }
 
 pub(crate) struct Nemesis {
     world: Arc<World>,
-    timeline: BTreeMap<(Duration, u64), Recovery>,
+    scheduled_recoveries: BTreeMap<(Duration, u64), Recovery>,
     next_seq: u64,
     images: restore::DiskImages,
 }
@@ -71,7 +71,7 @@ impl Nemesis {
     pub fn new(world: Arc<World>) -> Self {
         Self {
             world,
-            timeline: BTreeMap::new(),
+            scheduled_recoveries: BTreeMap::new(),
             next_seq: 0,
             images: restore::DiskImages::default(),
         }
@@ -79,7 +79,7 @@ impl Nemesis {
 
     fn schedule(&mut self, after: Duration, recovery: Recovery) {
         self.next_seq += 1;
-        self.timeline.insert((self.world.now() + after, self.next_seq), recovery);
+        self.scheduled_recoveries.insert((self.world.now() + after, self.next_seq), recovery);
     }
 
     /// Schedules `recovery` after a random delay of `from_ms..to_ms`.
@@ -91,13 +91,13 @@ impl Nemesis {
     pub async fn step(&mut self, cluster: &mut Cluster) {
         let until = self.world.now() + self.world.random_ms(150, 1900);
         loop {
-            let due = self.timeline.first_key_value().map(|((at, _), _)| *at);
+            let due = self.scheduled_recoveries.first_key_value().map(|((at, _), _)| *at);
             let wake = due.map_or(until, |at| at.min(until));
             tokio::time::sleep(wake.saturating_sub(self.world.now())).await;
-            for address in cluster.reap() {
+            for address in cluster.remove_stopped_processes() {
                 self.schedule_in(100, 3000, Recovery::Start(address));
             }
-            match self.timeline.first_entry() {
+            match self.scheduled_recoveries.first_entry() {
                 Some(first) if first.key().0 <= self.world.now() => {
                     let recovery = first.remove();
                     self.recover(cluster, recovery).await;
@@ -125,15 +125,15 @@ impl Nemesis {
                 world.trace(format_args!("mend {label}"));
                 world.reconnect(label);
             }
-            Recovery::Network => {
+            Recovery::HealNetwork => {
                 world.trace(format_args!("the network is quiet"));
                 let mut state = world.state();
                 let cut = std::mem::take(&mut state.network.cut);
                 state.network.heal();
                 state.network.cut = cut;
             }
-            Recovery::Disk(address, full) => {
-                if full.is_some_and(|from| cluster.disk(address).changes() > from) {
+            Recovery::RepairDisk(address, full) => {
+                if full.is_some_and(|from| cluster.disk(address).change_count() > from) {
                     world.tally("disk_full");
                 }
                 heal_disk(cluster, address);
@@ -141,26 +141,26 @@ impl Nemesis {
             Recovery::ReconnectVenue(region_id) => {
                 world.state().venue.disconnected_regions.remove(&region_id);
             }
-            Recovery::Streams => world.state().venue.are_streams_silent = false,
-            Recovery::History => world.state().venue.is_history_down = false,
-            Recovery::Symbols(region_id) => {
+            Recovery::ResumeVenueStreams => world.state().venue.are_streams_silent = false,
+            Recovery::RestoreVenueHistory => world.state().venue.is_history_down = false,
+            Recovery::RestoreSymbols(region_id) => {
                 world.trace(format_args!("w{region_id} is configured with all symbols"));
                 if let Some(host) = cluster.workers.get_mut(&region_id) {
-                    host.omitted.clear();
+                    host.omitted_sources.clear();
                 }
-                cluster.crash_worker(region_id, Keep::Everything);
+                cluster.crash_worker(region_id, CrashSurvival::Everything);
                 self.schedule(Duration::ZERO, Recovery::Start(WORKER + region_id));
             }
-            Recovery::WallClock(address) => cluster.clock(address).set_wall(0),
-            Recovery::ClockRate(address) => cluster.clock(address).set_rate(0),
-            Recovery::FlapOn(a, b, left) => {
+            Recovery::ResetWallClock(address) => cluster.clock(address).set_wall(0),
+            Recovery::ResetClockRate(address) => cluster.clock(address).set_rate(0),
+            Recovery::CutFlappingLink(a, b, left) => {
                 world.cut_link(a, b, "flapping_link");
-                self.schedule_in(100, 900, Recovery::FlapOff(a, b, left));
+                self.schedule_in(100, 900, Recovery::RestoreFlappingLink(a, b, left));
             }
-            Recovery::FlapOff(a, b, left) => {
+            Recovery::RestoreFlappingLink(a, b, left) => {
                 world.reconnect("flapping_link");
                 if left > 0 {
-                    self.schedule_in(100, 900, Recovery::FlapOn(a, b, left - 1));
+                    self.schedule_in(100, 900, Recovery::CutFlappingLink(a, b, left - 1));
                 } else {
                     world.tally("flapping");
                 }
@@ -171,8 +171,8 @@ impl Nemesis {
     /// Ends all faults: restarts processes, and restores the network, disks and clocks.
     pub async fn heal(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
-        for recovery in std::mem::take(&mut self.timeline).into_values() {
-            if matches!(recovery, Recovery::Thaw(_) | Recovery::Symbols(_)) {
+        for recovery in std::mem::take(&mut self.scheduled_recoveries).into_values() {
+            if matches!(recovery, Recovery::Thaw(_) | Recovery::RestoreSymbols(_)) {
                 self.recover(cluster, recovery).await;
             }
         }
@@ -190,7 +190,7 @@ impl Nemesis {
                 cluster.clock(address).set_wall(0);
             }
         }
-        cluster.reap();
+        cluster.remove_stopped_processes();
         if world.theme == Theme::Wild {
             // A process that has detected clock drift holds no lease for minutes, so restart it as an operator would.
             for region_id in NODES {
@@ -203,12 +203,14 @@ impl Nemesis {
         }
     }
 
-    fn random_keep(&self) -> Keep {
+    fn random_surviving_writes(&self) -> CrashSurvival {
         match self.world.random_below(4) {
-            0 => Keep::Nothing,
-            1 => Keep::Everything,
-            2 => Keep::Torn { bytes: usize::try_from(self.world.random_below(5000)).unwrap_or(0) },
-            _ => Keep::Sectors { seed: self.world.random_u64() },
+            0 => CrashSurvival::Nothing,
+            1 => CrashSurvival::Everything,
+            2 => CrashSurvival::Torn {
+                bytes: usize::try_from(self.world.random_below(5000)).unwrap_or(0),
+            },
+            _ => CrashSurvival::Sectors { seed: self.world.random_u64() },
         }
     }
 
@@ -217,9 +219,9 @@ impl Nemesis {
         match self.world.theme {
             Theme::OneLink => self.cut_link(true),
             Theme::ControlOnly => self.inject_control_fault(cluster).await,
-            Theme::PartialPartition if !self.timeline.is_empty() => {}
+            Theme::PartialPartition if !self.scheduled_recoveries.is_empty() => {}
             Theme::PartialPartition => match self.world.random_below(2) {
-                0 => self.hide_holder(),
+                0 => self.make_holder_region_appear_lost(),
                 _ => self.isolate_holder(),
             },
             Theme::Label(_) | Theme::Boundary(_) | Theme::Story(_) => {}
@@ -233,7 +235,7 @@ impl Nemesis {
                 70..79 => self.freeze(),
                 79..86 => self.shift_clock(cluster),
                 86..91 => self.transfer_leadership(cluster),
-                91..94 => snapshot(cluster),
+                91..94 => snapshot_random_node(cluster),
                 94..97 => self.disconnect_venue(),
                 97 => self.propose_early_grants(cluster),
                 98 | 99 => self.resume_stale_writer(cluster),
@@ -245,12 +247,12 @@ impl Nemesis {
     /// Disturbs one node at a time and nothing else, which must not affect the holders.
     async fn inject_control_fault(&mut self, cluster: &mut Cluster) {
         // Let each election finish before the next fault, so that the run tests the effect of a single election.
-        if self.timeline.is_empty() && cluster.leader().is_some() {
+        if self.scheduled_recoveries.is_empty() && cluster.leader().is_some() {
             tokio::time::sleep(Duration::from_secs(6)).await;
             match self.world.random_below(4) {
                 0 | 1 => self.crash_node(cluster).await,
                 2 => self.transfer_leadership(cluster),
-                _ => snapshot(cluster),
+                _ => snapshot_random_node(cluster),
             }
         }
     }
@@ -264,7 +266,7 @@ impl Nemesis {
         let quiet = world.theme == Theme::ControlOnly;
         if !quiet && world.random_below(12) == 0 {
             for id in &up {
-                cluster.crash_node(*id, self.random_keep());
+                cluster.crash_node(*id, self.random_surviving_writes());
                 // The nodes restart in random order.
                 self.schedule_in(100, 4000, Recovery::Start(*id));
             }
@@ -283,14 +285,17 @@ impl Nemesis {
         if world.random_below(8) == 0 {
             return self.stop_node(cluster, id).await;
         }
-        wait_for_unsynced_writes(|| world.node(id).is_some_and(|it| it.disk.pending() > 0)).await;
-        cluster.crash_node(id, self.random_keep());
+        wait_for_unsynced_writes(|| {
+            world.node(id).is_some_and(|it| it.disk.unsynced_change_count() > 0)
+        })
+        .await;
+        cluster.crash_node(id, self.random_surviving_writes());
         if world.random_below(6) == 0 {
             let again = world.random_ms(20, 300);
             tokio::time::sleep(world.random_ms(20, 200)).await;
             if cluster.start_node(id).await {
                 tokio::time::sleep(again).await;
-                cluster.crash_node(id, self.random_keep());
+                cluster.crash_node(id, self.random_surviving_writes());
                 world.tally("crash_again");
             }
         }
@@ -307,7 +312,7 @@ impl Nemesis {
         if done.await.is_ok() && led {
             world.tally("node_stopped");
         }
-        cluster.crash_node(id, Keep::Everything);
+        cluster.crash_node(id, CrashSurvival::Everything);
         self.schedule_in(100, 3000, Recovery::Start(id));
     }
 
@@ -326,17 +331,17 @@ impl Nemesis {
             world.trace(format_args!("w{region_id} is stopped in order"));
             worker.stop().await;
             world.tally("worker_stopped");
-            cluster.crash_worker(region_id, Keep::Everything);
+            cluster.crash_worker(region_id, CrashSurvival::Everything);
         } else {
-            wait_for_unsynced_writes(|| worker.disk.pending() > 0).await;
-            cluster.crash_worker(region_id, self.random_keep());
+            wait_for_unsynced_writes(|| worker.disk.unsynced_change_count() > 0).await;
+            cluster.crash_worker(region_id, self.random_surviving_writes());
         }
         let (from_ms, to_ms) = *world.pick(&[(50, 1500), (2000, 15_000)]);
         self.schedule_in(from_ms, to_ms, Recovery::Start(WORKER + region_id));
     }
 
     /// Partitions a worker from the other workers but not from the nodes, so that it falls behind and no lease moves.
-    fn cut_data(&mut self, region_id: u64) {
+    fn cut_replication(&mut self, region_id: u64) {
         self.world.trace(format_args!("cut data_cut at {region_id}"));
         self.world.cut_data_path(region_id, "data_cut");
         self.schedule_in(2000, 18_000, Recovery::Reconnect("data_cut"));
@@ -344,7 +349,7 @@ impl Nemesis {
 
     /// Makes the holder's region appear lost to the other regions, while its worker keeps renewing its lease through
     /// the other regions' nodes.
-    fn hide_holder(&mut self) {
+    fn make_holder_region_appear_lost(&mut self) {
         let world = self.world.clone();
         let region_id = self.holder().unwrap_or(1 + world.random_below(3));
         world.trace(format_args!("cut hidden at {region_id}"));
@@ -383,10 +388,10 @@ impl Nemesis {
         let region_id = holder.unwrap_or(1 + world.random_below(3));
         if world.random_below(2) == 0 {
             // Let a region that may become the next holder fall behind the third region in replication.
-            self.cut_data(1 + (region_id + world.random_below(2)) % 3);
+            self.cut_replication(1 + (region_id + world.random_below(2)) % 3);
             tokio::time::sleep(world.random_ms(1500, 4000)).await;
         }
-        let (keep, other) = (self.random_keep(), self.random_keep());
+        let (keep, other) = (self.random_surviving_writes(), self.random_surviving_writes());
         world.trace(format_args!("region {region_id} is lost"));
         world.tally("region_lost");
         cluster.crash_node(region_id, keep);
@@ -397,7 +402,7 @@ impl Nemesis {
 
     /// Returns the region whose worker believes that it holds the warm scope.
     fn holder(&self) -> Option<u64> {
-        self.holder_of(&warm())
+        self.holder_of(&warm_scope())
     }
 
     fn holder_of(&self, scope: &ScopeId) -> Option<u64> {
@@ -430,11 +435,12 @@ impl Nemesis {
         let (label, from, to): (_, Vec<u64>, Vec<u64>) = match world.random_below(10) {
             0..4 => return self.cut_link(false),
             4..6 => ("region_cut", addresses_of(a).to_vec(), far),
-            6 => return self.cut_data(a),
+            6 => return self.cut_replication(a),
             7 => ("node_cut", vec![a], [far, vec![WORKER + a, USER + a]].concat()),
             8 => ("control_cut", vec![WORKER + a], NODES.to_vec()),
             _ => {
-                let flap = Recovery::FlapOn(a, *world.pick(&others), 3 + world.random_below(4));
+                let flap =
+                    Recovery::CutFlappingLink(a, *world.pick(&others), 3 + world.random_below(4));
                 return self.schedule(Duration::ZERO, flap);
             }
         };
@@ -457,11 +463,11 @@ impl Nemesis {
                 3 => state.network.reorder_ms = 20 + state.random_below(200),
                 _ if a != b => {
                     let more = 300 + state.random_below(700);
-                    state.network.slow.insert((a.min(b), a.max(b)), more);
+                    state.network.extra_delay_ms.insert((a.min(b), a.max(b)), more);
                 }
                 _ => {}
             }
-            let text = format!("{:?}", state.network.slow);
+            let text = format!("{:?}", state.network.extra_delay_ms);
             let now = world.now().as_micros();
             let n = &state.network;
             let (loss, lost) = (n.loss_percent, n.response_loss_percent);
@@ -473,7 +479,7 @@ impl Nemesis {
                 ),
             );
         }
-        self.schedule_in(1000, 9000, Recovery::Network);
+        self.schedule_in(1000, 9000, Recovery::HealNetwork);
     }
 
     fn inject_disk_fault(&mut self, cluster: &mut Cluster) {
@@ -510,11 +516,11 @@ impl Nemesis {
         let after = self.world.random_below(6);
         disk.fail_after(after, fault);
         self.world.trace(format_args!("disk of {address} fails: {fault:?} after {after} changes"));
-        let full = (fault == DiskFault::Full).then_some(disk.changes() + after);
+        let full = (fault == DiskFault::Full).then_some(disk.change_count() + after);
         let span = self.world.random_ms(300, 4000);
         self.world.emit(&Event::DiskFails { address });
         cluster.faulty_disks.insert(address);
-        self.schedule(span, Recovery::Disk(address, full));
+        self.schedule(span, Recovery::RepairDisk(address, full));
     }
 
     /// Freezes a process, often for about the duration of a lease.
@@ -530,7 +536,7 @@ impl Nemesis {
             1 => world.random_ms(3500, 6500),
             _ => world.random_ms(1000, 12_000),
         };
-        if world.state().frozen.contains_key(&address) || !world.freeze(address, span) {
+        if world.state().frozen_until.contains_key(&address) || !world.freeze(address, span) {
             return;
         }
         world.trace(format_args!("{address} stands still for {span:?}"));
@@ -549,7 +555,7 @@ impl Nemesis {
                 world.trace(format_args!("wall clock of {address} by {by} ms"));
                 world.tally("wall_step");
                 clock.step_wall(by);
-                self.schedule_in(500, 8000, Recovery::WallClock(address));
+                self.schedule_in(500, 8000, Recovery::ResetWallClock(address));
             }
             1 | 2 => {
                 let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0);
@@ -563,7 +569,7 @@ impl Nemesis {
                 world.trace(format_args!("clock of {address} WILD at {rate} ppm"));
                 world.tally("clock_wild");
                 clock.set_rate(rate);
-                self.schedule_in(2000, 30_000, Recovery::ClockRate(address));
+                self.schedule_in(2000, 30_000, Recovery::ResetClockRate(address));
             }
         }
     }
@@ -598,11 +604,11 @@ impl Nemesis {
             for _ in 0..40 {
                 tokio::time::sleep(world.random_ms(20, 200)).await;
                 let token = leader.node.with_machine(|machine| {
-                    let scope = machine.scopes().get(&warm())?;
+                    let scope = machine.scopes().get(&warm_scope())?;
                     scope.reservation.as_ref().map(|reservation| reservation.token)
                 });
                 let Some(token) = token else { continue };
-                let grant = Grant { scope: warm(), token };
+                let grant = Grant { scope: warm_scope(), token };
                 let command = Command::Grant(grant);
                 let proposal =
                     Proposal { actor: Actor::Controller, via: None, request: None, command };
@@ -659,8 +665,8 @@ async fn write_after_deadline(worker: &WorkerHandle) {
     let view = worker.sink.view();
     let journal = worker.sink.journal();
     let own = journal.iter().rev().find(|range| range.fate == Fate::Visible);
-    let held = worker.state.holds(&warm()).is_some();
-    if held || view.last.is_none_or(|last| last.token != view.highest_token) {
+    let held = worker.state.holds(&warm_scope()).is_some();
+    if held || view.last_header.is_none_or(|last| last.token != view.highest_token) {
         return;
     }
     if let Some(own) = own.filter(|own| own.token == view.highest_token) {
@@ -687,7 +693,7 @@ async fn check_stale_token_rejected(world: &World, worker: &WorkerHandle) {
     }
     let token = Token { epoch: 1 + world.random_below(highest.epoch - 1), ..highest };
     match write_heartbeat(worker, token).await {
-        Ok(at) => world.violation(format!(
+        Ok(at) => world.record_violation(format!(
             "fence_holds: {} took {at} under {token} below {highest}",
             worker.address
         )),
@@ -702,10 +708,10 @@ async fn check_stale_token_rejected(world: &World, worker: &WorkerHandle) {
 fn heal_disk(cluster: &mut Cluster, address: u64) {
     cluster.faulty_disks.remove(&address);
     cluster.world.emit(&Event::DiskWorks { address });
-    cluster.disk(address).heal();
+    cluster.disk(address).clear_fault();
 }
 
-fn snapshot(cluster: &mut Cluster) {
+fn snapshot_random_node(cluster: &mut Cluster) {
     let world = cluster.world.clone();
     let up = cluster.nodes_up();
     if up.is_empty() {
@@ -723,6 +729,6 @@ fn snapshot(cluster: &mut Cluster) {
 }
 
 /// Returns the scope that serves as the register with this group name.
-pub(crate) fn register(group: &str) -> ScopeId {
+pub(crate) fn register_scope(group: &str) -> ScopeId {
     ScopeId::new(cryptorun_core::model::scope::Tier::Warm, group)
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// The number of messages that a stream buffers in each direction, on each side of the link.
-const STREAM_BOUND: usize = 64;
+const STREAM_BUFFER_MESSAGES: usize = 64;
 /// The lowest stream kind that belongs to the hot tier. Streams of this kind compare event logs, and streams of higher
 /// kinds carry the venues' trades.
 const FIRST_HOT_STREAM: u8 = 14;
@@ -47,7 +47,7 @@ pub(crate) fn identity(address: u64, name: &str) -> SpiffeId {
     };
     SpiffeId {
         trust_domain: "sim".to_owned(),
-        cluster: crate::cluster::NAME.to_owned(),
+        cluster: crate::cluster::CLUSTER_NAME.to_owned(),
         class,
         region: crate::cluster::region(region_id_of(address)).to_owned(),
         id: name.to_owned(),
@@ -57,7 +57,7 @@ pub(crate) fn identity(address: u64, name: &str) -> SpiffeId {
 fn peer(address: u64) -> Peer {
     let name = match address {
         0..WORKER => format!("node-{address}"),
-        _ => crate::worker::name(address),
+        _ => crate::worker::certificate_name(address),
     };
     Peer::named(([127, 0, 0, 1], 1).into(), identity(address, &name))
 }
@@ -85,7 +85,7 @@ impl World {
     /// Waits until the process at this address is not frozen.
     pub async fn wait_until_thawed(&self, address: u64) {
         loop {
-            let until = self.state().frozen.get(&address).copied();
+            let until = self.state().frozen_until.get(&address).copied();
             let now = self.now();
             match until {
                 Some(until) if until > now => {
@@ -105,14 +105,14 @@ impl World {
         let Some(delay) = self.send_delay(from, to, answer) else { return false };
         tokio::time::sleep(delay).await;
         self.wait_until_thawed(to).await;
-        self.arrives(from, to)
+        self.is_link_intact(from, to)
     }
 
     /// Returns the delay of a message that is sent at this moment, or `None` if it is lost.
     pub fn send_delay(&self, from: u64, to: u64, answer: bool) -> Option<Duration> {
         let now = self.now();
         let mut state = self.state();
-        if let Some(label) = state.network.cut_by(from, to) {
+        if let Some(label) = state.network.cut_label(from, to) {
             state.outcome.tally.add(label, 1);
             return None;
         }
@@ -127,15 +127,15 @@ impl World {
     }
 
     /// Returns whether the link is intact. If it is cut, counts a dropped message for the fault that cut it.
-    fn arrives(&self, from: u64, to: u64) -> bool {
-        let cut_by = self.state().network.cut_by(from, to);
+    fn is_link_intact(&self, from: u64, to: u64) -> bool {
+        let cut_by = self.state().network.cut_label(from, to);
         cut_by.inspect(|label| self.tally(label)).is_none()
     }
 
     /// Returns the peer call handler and the lifetime id of the running process at `address`.
     fn service(&self, address: u64) -> Option<(Arc<dyn Service>, u64)> {
         let state = self.state();
-        state.services.get(&address).cloned().zip(state.alive.get(&address).copied())
+        state.services.get(&address).cloned().zip(state.lifetime_ids.get(&address).copied())
     }
 }
 
@@ -227,8 +227,8 @@ impl Peers for SimPeers {
         if !self.world.is_alive(self.address, self.lifetime_id) {
             return Err(CallError::Unreachable);
         }
-        let (near, near_far) = Duplex::pair(STREAM_BOUND);
-        let (far_near, far) = Duplex::pair(STREAM_BOUND);
+        let (near, near_far) = Duplex::pair(STREAM_BUFFER_MESSAGES);
+        let (far_near, far) = Duplex::pair(STREAM_BUFFER_MESSAGES);
         let (me, mine) = (self.address, self.lifetime_id);
         let there = StreamDirection {
             world: self.world.clone(),
@@ -289,7 +289,7 @@ impl StreamDirection {
         while let Some((at, bytes)) = arriving.recv().await {
             tokio::time::sleep_until(at).await;
             world.wait_until_thawed(to.0).await;
-            if !world.arrives(from.0, to.0) || !world.is_alive(to.0, to.1) {
+            if !world.is_link_intact(from.0, to.0) || !world.is_alive(to.0, to.1) {
                 return;
             }
             world.trace(format_args!("stream {}>{} {} bytes", from.0, to.0, bytes.len()));

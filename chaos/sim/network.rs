@@ -36,7 +36,7 @@ pub(crate) struct Network {
     /// Additional jitter, which reorders messages.
     pub reorder_ms: u64,
     /// The additional delay in milliseconds between two regions, in both directions.
-    pub slow: BTreeMap<(u64, u64), u64>,
+    pub extra_delay_ms: BTreeMap<(u64, u64), u64>,
     base_ms: BTreeMap<(u64, u64), u64>,
     jitter_ms: u64,
     /// The latest arrival time on each link, used to detect reordering.
@@ -67,7 +67,7 @@ impl Network {
     /// Removes all network faults.
     pub fn heal(&mut self) {
         self.cut.clear();
-        self.slow.clear();
+        self.extra_delay_ms.clear();
         (self.loss_percent, self.response_loss_percent) = (0, 0);
         (self.duplicate_percent, self.reorder_ms) = (0, 0);
     }
@@ -82,7 +82,7 @@ impl Network {
     }
 
     /// Returns the label of the fault that has cut this link, if any.
-    pub fn cut_by(&self, from: u64, to: u64) -> Option<&'static str> {
+    pub fn cut_label(&self, from: u64, to: u64) -> Option<&'static str> {
         self.cut.get(&(from, to)).copied()
     }
 
@@ -107,7 +107,7 @@ impl Network {
         let base =
             if near { 0 } else { self.base_ms.get(&region_pair(from, to)).copied().unwrap_or(0) };
         let jitter = below(if near { 1 } else { self.jitter_ms });
-        let slow = self.slow.get(&region_pair(from, to)).copied().unwrap_or(0);
+        let slow = self.extra_delay_ms.get(&region_pair(from, to)).copied().unwrap_or(0);
         if slow > 0 {
             effects.insert("slow_link");
         }

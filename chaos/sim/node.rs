@@ -2,7 +2,7 @@
 //! the detector and the controller.
 
 use crate::clock::SimClock;
-use crate::cluster::{NAME, NODES, region, timing};
+use crate::cluster::{CLUSTER_NAME, NODES, region, timing};
 use crate::faults::after_power_cut;
 use crate::invariants::{Event, Violation};
 use crate::log::SimLog;
@@ -62,7 +62,7 @@ pub(crate) struct NodeHost {
     /// The disk for the history of health reports and decisions, on which no guarantee depends. It is a separate disk
     /// because crashes are timed to hit unsynced writes, and the history's unsynced writes would otherwise trigger
     /// every such crash.
-    pub history: SimDisk,
+    pub history_disk: SimDisk,
     pub store: MemoryStore,
     pub clock: Arc<SimClock>,
 }
@@ -79,7 +79,7 @@ pub(crate) fn member(id: u64) -> Member {
 
 pub(crate) fn settings(id: u64) -> RaftSettings {
     let known = NODES.iter().map(|id| (*id, member(*id))).collect();
-    RaftSettings::new(id, NAME, PathBuf::from("n"), timing(), known)
+    RaftSettings::new(id, CLUSTER_NAME, PathBuf::from("n"), timing(), known)
 }
 
 /// Returns how many batches of a peer's log this node would still know of after a power cut.
@@ -90,7 +90,7 @@ pub(crate) fn remembered_peer_batches(id: u64, host: &NodeHost, peer: u64) -> u6
         sync_delay: Arc::new(std::time::Duration::default),
     };
     let disk = Arc::new(after_power_cut(&host.disk));
-    probe::remembered_batches(peer, disk, &settings.dir, settings.owner(), driver)
+    probe::recorded_peer_batch_count(peer, disk, &settings.dir, settings.owner(), driver)
         .unwrap_or_default()
 }
 
@@ -107,7 +107,7 @@ impl RaftProbe for InvariantProbe {
             return; // A crashed node's tasks keep running, but must have no effect.
         }
         let AppliedEntry { log_id, hash, .. } = seen;
-        let (node, entry) = (self.node, crate::explain::entry(seen));
+        let (node, entry) = (self.node, crate::explain::describe_entry(seen));
         self.world.trace(format_args!("n{node} applies {log_id} {} {entry}", hash.short()));
         let is_first = self.world.state().first_apply.is_new(&seen);
         self.world.emit(&Event::Applied { node, seen, is_first });
@@ -116,7 +116,7 @@ impl RaftProbe for InvariantProbe {
     fn installed(&self, index: u64, hash: Hash) {
         self.world.trace(format_args!("n{} installs {index} {}", self.node, hash.short()));
         self.world.tally("snapshot_installed");
-        self.world.emit(&Event::Installed { node: self.node, index, hash });
+        self.world.emit(&Event::SnapshotInstalled { node: self.node, index, hash });
     }
 }
 
@@ -128,7 +128,7 @@ pub(crate) async fn start(
 ) -> Result<(), Violation> {
     let lifetime_id = world.next_lifetime_id();
     host.disk = host.disk.restarted();
-    host.history = host.history.restarted();
+    host.history_disk = host.history_disk.restarted();
     let mut settings = settings(id);
     let sync = world.clone();
     settings.io = IoMode::Tasks(Arc::new(move || sync.sync_latency(id)));
@@ -136,22 +136,22 @@ pub(crate) async fn start(
     (settings.snapshot_every, settings.keep_entries) = (120, 40);
     settings.probe = Some(Arc::new(InvariantProbe { world: world.clone(), node: id, lifetime_id }));
     let tasks = Arc::new(TaskGroup::default());
-    let disk = mutants::disk(Arc::new(host.disk.clone()), DiskOwner::Node);
+    let disk = mutants::wrap_disk(Arc::new(host.disk.clone()), DiskOwner::Node);
     let platform = world.platform(&host.clock, &tasks, disk);
     world.trace(format_args!("n{id} starts, life {lifetime_id}"));
-    world.state().alive.insert(id, lifetime_id);
+    world.state().lifetime_ids.insert(id, lifetime_id);
     let peers =
         Arc::new(SimPeers { address: id, lifetime_id, world: world.clone(), peer_addresses: None });
-    let store = mutants::store(host.store.clone());
+    let store = mutants::wrap_store(host.store.clone());
     let started = Node::start(settings, platform.clone(), peers, store).await;
     let node = Arc::new(started.map_err(|error| {
-        world.state().alive.remove(&id);
+        world.state().lifetime_ids.remove(&id);
         error_chain(&error)
     })?);
     let log = SimLog::wrap(node.clone(), world.clone(), lifetime_id);
     let metrics = Metrics::new();
     let pager = Pager { world: world.clone(), node: id, lifetime_id };
-    let api = api(pager, &log, &platform, &host.history, &metrics).ok_or("no history")?;
+    let api = api(pager, &log, &platform, &host.history_disk, &metrics).ok_or("no history")?;
     log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
     let spawner = SimSpawn(tasks.clone());
     spawner.spawn("detector", Box::pin(detector::detect(api.clone())));
@@ -162,7 +162,10 @@ pub(crate) async fn start(
         // leader in place for ten minutes.
         spawner.spawn("upkeep", Box::pin(upkeep::run(api.clone())));
     }
-    spawner.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone())));
+    spawner.spawn(
+        "controller",
+        Box::pin(controller::run_controller_loop(log.clone(), platform.clone())),
+    );
     let disk = host.disk.clone();
     let _collectors = Arc::new(CollectorGuard(metrics.clone()));
     let handle =

@@ -34,7 +34,7 @@ pub(crate) struct DeliveredNotice {
 
 /// Returns the notification settings: two escalation levels in every story and in a quarter of the seeds, and otherwise
 /// none.
-pub(crate) fn notify(world: &World) -> Notify {
+pub(crate) fn notification_settings(world: &World) -> Notify {
     let later = match world.theme {
         Theme::Story(_) => Millis::mins(1),
         Theme::All if world.seed() % 4 == 2 => Millis::secs(4),
@@ -53,7 +53,7 @@ pub(crate) fn notify(world: &World) -> Notify {
 
 /// Returns the `on_silence` policy, under which one approval suffices after a wait. Set in the `OnSilence` story and in
 /// half of the random runs that have notifications.
-pub(crate) fn on_silence(world: &World) -> Option<OnSilence> {
+pub(crate) fn on_silence_policy(world: &World) -> Option<OnSilence> {
     let after = match world.theme {
         Theme::All if world.seed() % 8 == 2 => Millis(400),
         Theme::Story(Story::OnSilence) => Millis::mins(10),
@@ -92,7 +92,13 @@ impl NotificationSender for Pager {
         world.trace(format_args!("n{} notifies {name}: {id}", self.node));
         world.tally("notified");
         let (text, command) = (notice.text.clone(), notice.command.clone());
-        world.state().delivered.push(DeliveredNotice { at, driver: name, id, text, command });
+        world.state().delivered_notices.push(DeliveredNotice {
+            at,
+            driver: name,
+            id,
+            text,
+            command,
+        });
         if flaky && world.random_below(8) == 0 {
             world.tally("pager_answer_lost");
             return Err("its answer was lost".to_owned().into());
@@ -128,7 +134,7 @@ impl Pager {
         if known {
             let text =
                 format!("notifies_once: n{} notifies {driver} again: {}", self.node, notice.id);
-            self.world.violation(text);
+            self.world.record_violation(text);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 pub(crate) mod served;
 
-use crate::cluster::cold;
+use crate::cluster::cold_scope;
 use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US, PRICE_SCALE, QTY_SCALE};
 use crate::worker::WorkerHandle;
@@ -31,16 +31,16 @@ const TABLE_SCALE: u32 = 18;
 /// most a few hours ahead, whereas a worker's clock can jump by days.
 const VERSION_AHEAD_MAX_MS: u64 = 12 * 60 * 60 * 1000;
 
-pub(crate) type SourceIds = BTreeMap<Source, IdSet>;
+pub(crate) type TradeIdsBySource = BTreeMap<Source, IdSet>;
 
 /// The content of a region's tables, as a reader sees it.
 #[derive(Default)]
 pub(crate) struct Tables {
-    pub trades: SourceIds,
+    pub trades: TradeIdsBySource,
     /// The highest revision of each candle and that revision's number of trades, by source and minute.
     pub candles: BTreeMap<(Source, u64), (u32, u64)>,
     /// Files that the bit-flip fault damaged and that are not repaired yet. Their rows are left out.
-    pub damaged: Vec<PathBuf>,
+    pub damaged_files: Vec<PathBuf>,
     /// Whether a table was skipped because its older versions are still being copied.
     pub has_gap: bool,
 }
@@ -56,18 +56,18 @@ pub(crate) struct Reader {
     world: Arc<World>,
     pub worker: WorkerHandle,
     log_position: LogOffset,
-    logged: SourceIds,
+    event_log_ids: TradeIdsBySource,
     files: BTreeMap<Hash, FileRows>,
 }
 
 impl Reader {
     pub fn new(world: Arc<World>, worker: WorkerHandle) -> Self {
-        let (log_position, logged, files) = Default::default();
-        Self { world, worker, log_position, logged, files }
+        let (log_position, event_log_ids, files) = Default::default();
+        Self { world, worker, log_position, event_log_ids, files }
     }
 
     /// Returns the ids of the trades in the event log.
-    pub fn event_log(&mut self) -> Result<SourceIds, Violation> {
+    pub fn event_log_trades(&mut self) -> Result<TradeIdsBySource, Violation> {
         loop {
             let read = self.worker.shared.log.read(self.log_position);
             let (events, next) =
@@ -79,17 +79,17 @@ impl Reader {
                         "the event log has {trade:?}, which the venue never issued"
                     ));
                 }
-                self.logged.entry(trade.source).or_default().insert(trade.id);
+                self.event_log_ids.entry(trade.source).or_default().insert(trade.id);
             }
             if std::mem::replace(&mut self.log_position, next) == next {
-                return Ok(self.logged.clone());
+                return Ok(self.event_log_ids.clone());
             }
         }
     }
 
     /// Returns the ids of the trades that are counted in candles, including candles that are withheld from readers.
-    pub async fn candles(&self) -> Result<SourceIds, Violation> {
-        let (mut counted, candles) = (SourceIds::new(), &self.worker.candles);
+    pub async fn candle_trades(&self) -> Result<TradeIdsBySource, Violation> {
+        let (mut counted, candles) = (TradeIdsBySource::new(), &self.worker.candles);
         for source in market::sources() {
             let latest = candles.latest(&source, 0..u64::MAX, usize::from(u16::MAX)).await;
             let rows = latest.map_err(|error| format!("cannot read candles: {error}"))?.rows;
@@ -102,7 +102,7 @@ impl Reader {
                     quote_volume: row.quote_volume,
                     trades: row.trades,
                 };
-                let in_minute = ids.within(&minute(&source, row.open_us));
+                let in_minute = ids.within(&trade_ids_in_minute(&source, row.open_us));
                 if in_minute != ids
                     || stored != CandleAggregates::of(&market::trades(&source, &ids))
                 {
@@ -116,19 +116,19 @@ impl Reader {
 
     /// Returns the trades in the cold scope's intact files, provided that the scope has records that no second region
     /// holds yet. The table versions in such records are stored, but are not published until they are replicated.
-    pub async fn unreplicated_trades(&self) -> Result<SourceIds, Violation> {
+    pub async fn unreplicated_trades(&self) -> Result<TradeIdsBySource, Violation> {
         let mut found = Tables::default();
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) =
-            self.worker.shared.handles.get(&cold())
+            self.worker.shared.handles.get(&cold_scope())
         else {
             return Ok(found.trades);
         };
-        if sink.view().replicated >= sink.view().end.seq {
+        if sink.view().replicated_seq >= sink.view().end.seq {
             return Ok(found.trades);
         }
         let files =
             replica.copier.versions.run_query(|store| store.live_files(trades::TABLE)).await;
-        let root = removed_scopes::folder(&cold()).join(trades::TABLE);
+        let root = removed_scopes::scope_folder(&cold_scope()).join(trades::TABLE);
         for file in files.map_err(|error| error.to_string())?.into_iter().map(|it| it.file) {
             let bytes = self.worker.disk.read(&root.join(file.path())).ok();
             if let Some(bytes) = bytes.filter(|bytes| Hash::of(bytes) == file.hash) {
@@ -151,7 +151,7 @@ impl Reader {
                         let path = path.display();
                         return Err(format!("{path} is in the table, but is missing or damaged"));
                     }
-                    found.damaged.push(path);
+                    found.damaged_files.push(path);
                     continue;
                 };
                 if !self.files.contains_key(&file.hash) {
@@ -176,7 +176,7 @@ pub(crate) fn live_files(
     worker: &WorkerHandle,
     table: &str,
 ) -> Result<Option<BTreeMap<PathBuf, DataFile>>, Violation> {
-    let root = removed_scopes::folder(&cold()).join(table);
+    let root = removed_scopes::scope_folder(&cold_scope()).join(table);
     let (log, mut files) = (root.join("_delta_log"), BTreeMap::new());
     let names = worker.disk.list(&log).unwrap_or_default();
     for (number, name) in (0..).zip(names.iter().filter(|name| name.ends_with(".json"))) {
@@ -204,7 +204,7 @@ pub(crate) fn live_files(
 }
 
 /// Returns the ids of the trades in the minute that starts at `open_us`.
-pub(crate) fn minute(source: &Source, open_us: u64) -> IdSet {
+pub(crate) fn trade_ids_in_minute(source: &Source, open_us: u64) -> IdSet {
     market::ids_within(source, open_us..open_us + MINUTE_US)
 }
 
@@ -284,7 +284,10 @@ fn verified_candles(world: &World, file: Bytes) -> Result<FileRows, Violation> {
     for row in rows.iter().filter(|row| row.complete) {
         world.tally("complete_table_candles");
         let source = source_of(&row.symbol);
-        let issued = CandleAggregates::of(&market::trades(&source, &minute(&source, row.open_us)));
+        let issued = CandleAggregates::of(&market::trades(
+            &source,
+            &trade_ids_in_minute(&source, row.open_us),
+        ));
         let stored = CandleAggregates {
             prices: [row.open, row.high, row.low, row.close],
             volume: row.volume,

@@ -3,7 +3,7 @@
 use crate::api_client::{SimControl, caller};
 use crate::clock::SimClock;
 use crate::invariants::Event;
-use crate::worker::name;
+use crate::worker::certificate_name;
 use crate::world::World;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::state::SessionState;
@@ -35,12 +35,12 @@ pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: S
             Some(lease) => {
                 held = true;
                 let until = worker.clock.true_time(lease.deadline);
-                let event = Event::Holds { worker: worker.address, token: lease.token, until };
+                let event = Event::HoldsLease { worker: worker.address, token: lease.token, until };
                 world.emit_in_scope(&scope, &event);
             }
             None if held => {
                 held = false;
-                world.emit_in_scope(&scope, &Event::Stopped { worker: worker.address });
+                world.emit_in_scope(&scope, &Event::StoppedHolding { worker: worker.address });
             }
             None => {}
         }
@@ -64,7 +64,9 @@ pub(crate) async fn push_directives(world: Arc<World>, worker: SimSession) {
         let Some(session) = worker.client.session() else { continue };
         let node = SimControl::node_for_endpoint(worker.address, if turn % 4 == 0 { 1 } else { 0 });
         let Some(handle) = world.node(node) else { continue };
-        let Some(caller) = caller(worker.address, &name(worker.address)) else { return };
+        let Some(caller) = caller(worker.address, &certificate_name(worker.address)) else {
+            return;
+        };
         if !world.transmit(worker.address, node, false).await {
             continue;
         }

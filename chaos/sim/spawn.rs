@@ -59,8 +59,12 @@ pub(crate) struct SimSpawn(pub Arc<TaskGroup>);
 
 impl Spawn for SimSpawn {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Task {
-        let gated =
-            FreezableTask { name, task, group: self.0.clone(), polled: (Instant::now(), 0) };
+        let gated = FreezableTask {
+            name,
+            task,
+            group: self.0.clone(),
+            last_poll_and_repeats: (Instant::now(), 0),
+        };
         let handle = cryptorun_raft::runtime::spawn(gated);
         let mut tasks = lock(&self.0.tasks);
         if tasks.len() > 256 {
@@ -82,7 +86,7 @@ struct FreezableTask {
     task: BoxFuture<'static, ()>,
     group: Arc<TaskGroup>,
     /// The instant of the last poll, and the number of repeated polls at that instant.
-    polled: (Instant, u32),
+    last_poll_and_repeats: (Instant, u32),
 }
 
 impl Future for FreezableTask {
@@ -95,9 +99,9 @@ impl Future for FreezableTask {
             lock(&self.group.waiting).push(context.waker().clone());
             return Poll::Pending;
         }
-        let (at, polls) = self.polled;
+        let (at, polls) = self.last_poll_and_repeats;
         let now = Instant::now();
-        self.polled = (now, if at == now { polls + 1 } else { 0 });
+        self.last_poll_and_repeats = (now, if at == now { polls + 1 } else { 0 });
         assert!(polls < POLLS_MAX, "{} spins, and no time passes", self.name);
         self.task.as_mut().poll(context)
     }

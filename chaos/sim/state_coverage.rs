@@ -1,6 +1,6 @@
 //! Counts the rare states that a run reaches, by observing log entries and sinks. Never reports a violation.
 
-use crate::cluster::warm;
+use crate::cluster::warm_scope;
 use crate::invariants::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Done, Entry};
@@ -17,18 +17,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub struct RareStateCounter {
-    seen: Vec<&'static str>,
+    reached_states: Vec<&'static str>,
     lease: Option<Lease>,
     lease_expired: bool,
-    granted: Token,
+    granted_token: Token,
     paused: bool,
     is_regrant_reserved: bool,
-    ended: BTreeSet<PromotionId>,
+    ended_promotions: BTreeSet<PromotionId>,
     seen_promotions: BTreeSet<PromotionId>,
     leaders_by_promotion: BTreeMap<PromotionId, BTreeSet<(u64, u64)>>,
     request_keys: BTreeSet<RequestKey>,
     leader: (u64, u64),
-    forks: BTreeMap<u64, usize>,
+    fork_counts: BTreeMap<u64, usize>,
     last_merge_id: u64,
 }
 
@@ -44,18 +44,18 @@ impl Invariant for RareStateCounter {
                     self.observe_promotions(seen.machine);
                 }
             }
-            Event::Sink { worker, view, .. } => {
-                let before = self.forks.insert(*worker, view.forks.len()).unwrap_or(0);
+            Event::SinkChanged { worker, view, .. } => {
+                let before = self.fork_counts.insert(*worker, view.forks.len()).unwrap_or(0);
                 if view.forks.len() > before {
-                    self.seen.push("fork_kept");
+                    self.reached_states.push("fork_kept");
                     if view.forks.iter().any(Fork::is_isolated) {
-                        self.seen.push("written_apart");
+                        self.reached_states.push("written_apart");
                     }
                 }
             }
             _ => {}
         }
-        self.seen.drain(..).for_each(|state| context.tally.add(state, 1));
+        self.reached_states.drain(..).for_each(|state| context.tally.add(state, 1));
         Ok(())
     }
 }
@@ -64,9 +64,9 @@ impl RareStateCounter {
     fn observe_leader(&mut self, by: (u64, u64)) {
         if self.leader != by {
             if self.leader.0 > 0 {
-                self.seen.push("leader_change");
+                self.reached_states.push("leader_change");
                 if by.0 > self.leader.0 + 1 {
-                    self.seen.push("same_term_other_leader");
+                    self.reached_states.push("same_term_other_leader");
                 }
             }
             self.leader = by;
@@ -77,23 +77,27 @@ impl RareStateCounter {
         if let Some(key) = &entry.request
             && !self.request_keys.insert(key.clone())
         {
-            self.seen.push("key_answered_again");
+            self.reached_states.push("key_answered_again");
         }
         match &entry.command {
             Command::Renew(renew) if machine.live_session(&renew.session).is_none() => {
                 let barred = machine.sessions().get(&renew.session).is_some_and(|s| s.barred);
-                self.seen.push(if barred { "barred_session" } else { "renewal_too_late" });
+                self.reached_states.push(if barred {
+                    "barred_session"
+                } else {
+                    "renewal_too_late"
+                });
             }
             Command::OpenSession(open) => {
                 let mut siblings = machine.sessions().values();
                 if siblings.any(|s| s.barred && s.key.worker == open.session.worker) {
-                    self.seen.push("barred_session");
+                    self.reached_states.push("barred_session");
                 }
             }
             Command::BreakGlass(it)
                 if machine.unreviewed_break_glass().contains_key(&it.promotion) =>
             {
-                self.seen.push("glass_broken");
+                self.reached_states.push("glass_broken");
             }
             Command::StepStarted(it) => self.observe_step(it.promotion, by),
             Command::StepDone(it) => {
@@ -101,12 +105,12 @@ impl RareStateCounter {
                 if let (Step::FetchTail, Done::Note(note)) = (it.step, &it.done)
                     && !note.starts_with("0 ")
                 {
-                    self.seen.push("tail_fetched");
+                    self.reached_states.push("tail_fetched");
                 }
             }
             Command::SetLink(set) => match set.link {
-                Link::Isolated { .. } => self.seen.push("region_isolated"),
-                Link::Reconciling { .. } => self.seen.push("region_reconciling"),
+                Link::Isolated { .. } => self.reached_states.push("region_isolated"),
+                Link::Reconciling { .. } => self.reached_states.push("region_reconciling"),
                 Link::Connected => {}
             },
             _ => {}
@@ -116,12 +120,12 @@ impl RareStateCounter {
     fn observe_step(&mut self, promotion: PromotionId, by: (u64, u64)) {
         let drivers = self.leaders_by_promotion.entry(promotion).or_default();
         if drivers.insert(by) && drivers.len() == 2 {
-            self.seen.push("promotion_across_leaders");
+            self.reached_states.push("promotion_across_leaders");
         }
     }
 
     fn observe_scope(&mut self, entry: &Entry, machine: &Machine) {
-        let Some(scope) = machine.scopes().get(&warm()) else { return };
+        let Some(scope) = machine.scopes().get(&warm_scope()) else { return };
         let before = self.lease.take();
         let gone = before.as_ref().is_some_and(|before| {
             scope.lease.as_ref().is_none_or(|lease| lease.token != before.token)
@@ -134,27 +138,27 @@ impl RareStateCounter {
             self.lease_expired = true;
         }
         match entry.command {
-            Command::Release(_) if gone => self.seen.push("released"),
-            Command::Handover(_) if gone => self.seen.push("handover"),
+            Command::Release(_) if gone => self.reached_states.push("released"),
+            Command::Handover(_) if gone => self.reached_states.push("handover"),
             _ => {}
         }
         let withheld_reason =
             |lease: &Option<Lease>| lease.as_ref().and_then(|lease| lease.withheld_why);
         if withheld_reason(&scope.lease) != withheld_reason(&before) {
             match withheld_reason(&scope.lease) {
-                Some(Withheld::Reserved) => self.seen.push("withheld_reserved"),
-                Some(Withheld::NoProgress) => self.seen.push("withheld_stalled"),
+                Some(Withheld::Reserved) => self.reached_states.push("withheld_reserved"),
+                Some(Withheld::NoProgress) => self.reached_states.push("withheld_stalled"),
                 Some(Withheld::Expired) | None => {}
             }
         }
         self.lease = scope.lease.clone();
-        if let Some(epoch) = scope.epoch().filter(|epoch| epoch.token > self.granted) {
-            self.granted = epoch.token;
-            self.seen.push("grants");
+        if let Some(epoch) = scope.epoch().filter(|epoch| epoch.token > self.granted_token) {
+            self.granted_token = epoch.token;
+            self.reached_states.push("grants");
             if std::mem::take(&mut self.lease_expired) {
-                self.seen.push("grant_after_run_out");
+                self.reached_states.push("grant_after_run_out");
             }
-            self.seen.push(match (epoch.promotion, scope.history.len()) {
+            self.reached_states.push(match (epoch.promotion, scope.history.len()) {
                 (None, 1) => "grant_first",
                 (None, _) => "regrant",
                 (Some(_), _) => "granted_to_promotion",
@@ -165,33 +169,33 @@ impl RareStateCounter {
             && !regrant
             && matches!(entry.command, Command::Rollback(_))
         {
-            self.seen.push("regrant_undone");
+            self.reached_states.push("regrant_undone");
         }
-        let last = machine.reconciliations().get(&warm());
+        let last = machine.reconciliations().get(&warm_scope());
         if let Some(Reconciliation { order, ended: Some((End::Settled { .. }, _)), .. }) = last
             && std::mem::replace(&mut self.last_merge_id, order.id) != order.id
         {
-            self.seen.push("reconciled");
+            self.reached_states.push("reconciled");
         }
         let paused = scope.pause.is_some();
         if !std::mem::replace(&mut self.paused, paused) && paused {
-            self.seen.push("paused");
+            self.reached_states.push("paused");
         }
     }
 
     fn observe_promotions(&mut self, machine: &Machine) {
         for (id, promotion) in machine.promotions().iter().rev() {
             if self.seen_promotions.insert(*id) {
-                self.seen.push("promotions");
+                self.reached_states.push("promotions");
             }
             if let State::Ended(outcome) = &promotion.state
-                && self.ended.insert(*id)
+                && self.ended_promotions.insert(*id)
             {
                 let policy = machine.scopes().get(&promotion.scope).map(|s| s.policy.people);
                 let fewer = policy.is_some_and(|people| promotion.people_needed < people)
                     && !machine.unreviewed_break_glass().contains_key(id);
                 if *outcome == Outcome::Done && fewer && promotion.people_needed > 0 {
-                    self.seen.push("went_in_silence");
+                    self.reached_states.push("went_in_silence");
                 }
                 self.observe_outcome(promotion, outcome);
             }
@@ -200,31 +204,31 @@ impl RareStateCounter {
 
     fn observe_outcome(&mut self, promotion: &Promotion, outcome: &Outcome) {
         if !promotion.unsealed.is_empty() {
-            self.seen.push("unsealed_sink");
+            self.reached_states.push("unsealed_sink");
         }
         match outcome {
             Outcome::Done => {
-                self.seen.push("promotion_done");
-                self.seen.push(match promotion.kind.as_str() {
+                self.reached_states.push("promotion_done");
+                self.reached_states.push(match promotion.kind.as_str() {
                     "switchover" => "done_switchover",
                     "failover" => "done_failover",
                     _ => "done_emergency",
                 });
                 if promotion.requester == Actor::Controller {
-                    self.seen.push("by_controller");
+                    self.reached_states.push("by_controller");
                 }
             }
             Outcome::RolledBack { .. } => {
-                self.seen.push("promotion_rolled_back");
+                self.reached_states.push("promotion_rolled_back");
                 if promotion.token.is_some() {
-                    self.seen.push("rolled_back_past_reserve");
+                    self.reached_states.push("rolled_back_past_reserve");
                 }
             }
-            Outcome::Superseded { .. } => self.seen.push("promotion_superseded"),
-            Outcome::Denied { .. } => self.seen.push("promotion_denied"),
-            Outcome::Cancelled { .. } => self.seen.push("promotion_cancelled"),
-            Outcome::Expired => self.seen.push("promotion_expired"),
-            Outcome::Void { .. } => self.seen.push("promotion_void"),
+            Outcome::Superseded { .. } => self.reached_states.push("promotion_superseded"),
+            Outcome::Denied { .. } => self.reached_states.push("promotion_denied"),
+            Outcome::Cancelled { .. } => self.reached_states.push("promotion_cancelled"),
+            Outcome::Expired => self.reached_states.push("promotion_expired"),
+            Outcome::Void { .. } => self.reached_states.push("promotion_void"),
         }
     }
 }

@@ -22,7 +22,7 @@ mod tests;
 pub use table::StorySummary;
 
 use crate::api_client;
-use crate::cluster::{Cluster, region, warm};
+use crate::cluster::{Cluster, region, warm_scope};
 use crate::directed::{UnknownName, find_by_name, holder, randomize_leader, wait_until_stable};
 use crate::network::USER;
 use crate::worker::WorkerHandle;
@@ -51,9 +51,9 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Story {
     /// The holder's region is partitioned for 43 s, and no user approves a promotion.
-    Cut,
+    PartitionWithoutPromotion,
     /// The holder's region is partitioned for 43 s, and two users move the scope meanwhile.
-    CutForced,
+    PartitionWithPromotion,
     /// One link, or every link of the holder's region, flaps for ten minutes.
     Flapping,
     /// The holder's region is lost permanently, and only one of two approvers responds.
@@ -77,8 +77,8 @@ pub enum Story {
 
 impl Story {
     pub const ALL: [Self; 11] = [
-        Self::Cut,
-        Self::CutForced,
+        Self::PartitionWithoutPromotion,
+        Self::PartitionWithPromotion,
         Self::Flapping,
         Self::AbsentApprover,
         Self::OnSilence,
@@ -92,8 +92,8 @@ impl Story {
 
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Cut => "cut_43s",
-            Self::CutForced => "cut_43s_forced",
+            Self::PartitionWithoutPromotion => "cut_43s",
+            Self::PartitionWithPromotion => "cut_43s_forced",
             Self::Flapping => "flapping",
             Self::AbsentApprover => "one_awake",
             Self::OnSilence => "on_silence",
@@ -126,7 +126,7 @@ impl FromStr for Story {
 pub struct StoryResult {
     pub story: Story,
     /// Whether the situation that the story tests actually occurred.
-    pub occurred: bool,
+    pub incident_occurred: bool,
     /// The story's own counters, by name.
     pub counters: BTreeMap<&'static str, u64>,
 }
@@ -144,7 +144,7 @@ struct Run<'a> {
     world: &'a Arc<World>,
     cluster: &'a mut Cluster,
     /// The region that held the scope when the story began.
-    holder: u64,
+    initial_holder: u64,
     initial_assignment: ScopeAssignment,
     result: StoryResult,
 }
@@ -158,7 +158,7 @@ struct ScopeAssignment {
 
 impl ScopeAssignment {
     fn of(machine: &Machine) -> Option<Self> {
-        let scope = machine.scopes().get(&warm())?;
+        let scope = machine.scopes().get(&warm_scope())?;
         Some(Self { region: scope.assigned.clone(), version: scope.assignment_version })
     }
 }
@@ -171,14 +171,15 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story)
     randomize_leader(world, cluster).await;
     let initial_assignment = cluster.query_leader(ScopeAssignment::of).flatten();
     let Some((holder, initial_assignment)) = holder(cluster).zip(initial_assignment) else {
-        return world.violation(format!("{story}: the scope has no holder before the first fault"));
+        return world
+            .record_violation(format!("{story}: the scope has no holder before the first fault"));
     };
     world.trace(format_args!("story {story}: {holder} holds"));
-    let result = StoryResult { story, occurred: false, counters: BTreeMap::new() };
-    let mut run = Run { world, cluster, holder, initial_assignment, result };
+    let result = StoryResult { story, incident_occurred: false, counters: BTreeMap::new() };
+    let mut run = Run { world, cluster, initial_holder: holder, initial_assignment, result };
     match story {
-        Story::Cut => link_cut::run_without_approval(&mut run).await,
-        Story::CutForced => link_cut::run_with_approval(&mut run).await,
+        Story::PartitionWithoutPromotion => link_cut::run_without_approval(&mut run).await,
+        Story::PartitionWithPromotion => link_cut::run_with_approval(&mut run).await,
         Story::Flapping => flapping::run(&mut run).await,
         Story::AbsentApprover => absent_approver::run(&mut run).await,
         Story::OnSilence => silence::run(&mut run).await,
@@ -197,7 +198,7 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story)
 impl Run<'_> {
     /// Records a violation under the story's name.
     fn fail(&self, reason: impl fmt::Display) {
-        self.world.violation(format!("{}: {reason}", self.result.story));
+        self.world.record_violation(format!("{}: {reason}", self.result.story));
     }
 
     fn count(&mut self, what: &'static str, n: u64) {
@@ -244,7 +245,7 @@ impl Run<'_> {
             }
             if self.world.now() >= end {
                 let scope_state = self.query_leader(|machine| {
-                    let scope = machine.scopes().get(&warm());
+                    let scope = machine.scopes().get(&warm_scope());
                     let state =
                         scope.map(|s| (s.phase.clone(), s.assigned.clone(), s.lease.clone()));
                     let open = machine.promotions().values().filter(|p| p.is_open());
@@ -287,7 +288,7 @@ impl Run<'_> {
             !p.is_open() || p.state == State::Waiting && p.requester != Actor::Controller
         };
         let settled = |machine: &Machine| {
-            machine.live_lease(&warm()).is_some() && machine.promotions().values().all(over)
+            machine.live_lease(&warm_scope()).is_some() && machine.promotions().values().all(over)
         };
         self.wait_until("it is held and nothing is asked for", SETTLE_TIMEOUT, settled).await
     }
@@ -317,7 +318,7 @@ impl Run<'_> {
     ) -> Option<Duration> {
         let about = format!("{}/{event}/", promotion.id);
         let state = self.world.state();
-        let mut taken = state.delivered.iter();
+        let mut taken = state.delivered_notices.iter();
         taken.find(|call| call.driver == driver && call.id.starts_with(&about)).map(|call| call.at)
     }
 
@@ -339,7 +340,7 @@ impl Run<'_> {
     async fn request_promotion(&self, region_id: u64, user: &str, kind: Kind, to: u64) {
         let me = USER + region_id;
         let Some(caller) = api_client::caller(me, user) else { return };
-        let request = workload::request_for(Some(kind), region(to));
+        let request = workload::build_promotion_request(Some(kind), region(to));
         let key = format!("story-{}", self.world.random_u64());
         workload::request_promotion(UserCall::new(self.world, me, &caller, key), request).await;
     }
@@ -381,7 +382,8 @@ impl Run<'_> {
 
 /// Returns whether the warm scope is held and no promotion is open.
 fn is_held_and_idle(machine: &Machine) -> bool {
-    machine.live_lease(&warm()).is_some() && machine.promotions().values().all(|p| !p.is_open())
+    machine.live_lease(&warm_scope()).is_some()
+        && machine.promotions().values().all(|p| !p.is_open())
 }
 
 /// Returns the failovers and emergencies that are waiting for approval, newest first.

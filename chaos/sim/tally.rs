@@ -168,7 +168,7 @@ impl Tally {
     }
 
     /// Returns the kinds of faults and the rare states that were never reached.
-    pub fn missing(&self) -> Vec<&'static str> {
+    pub fn unreached(&self) -> Vec<&'static str> {
         let all = FAULTS.iter().chain(RARE_STATES).map(|(name, _)| *name);
         all.filter(|name| self.get(name) == 0).collect()
     }

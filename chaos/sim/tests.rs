@@ -3,15 +3,19 @@
 use super::*;
 
 /// Simulated seconds of faults per seed. Shorter than the default, so that the tests can run more seeds.
-const SECONDS: u64 = 20;
+const FAULT_SECONDS: u64 = 20;
 
 fn options() -> Options {
-    Options { seconds: SECONDS, ..Options::default() }
+    Options { fault_seconds: FAULT_SECONDS, ..Options::default() }
 }
 
 fn assert_seeds_pass(seeds: std::ops::Range<u64>, options: Options) {
-    let batch =
-        run_seeds(seeds, BatchOptions { jobs: 1, twice: false, time_limit: None }, options, |_| {});
+    let batch = run_seeds(
+        seeds,
+        BatchOptions { jobs: 1, run_twice: false, time_limit: None },
+        options,
+        |_| {},
+    );
     let wrong: Vec<String> = batch
         .failed
         .iter()

@@ -91,7 +91,7 @@ impl TradeHistory for SimVenue {
     ) -> Result<Vec<Trade>, HistoryError> {
         sleep(HISTORY_DELAY).await;
         let to = to.min(market::now_us(&self.world) + 1);
-        let ids = self.listed(source)?.within(&market::ids_within(source, from..to));
+        let ids = self.listed_ids(source)?.within(&market::ids_within(source, from..to));
         Ok(market::trades(source, &ids))
     }
 
@@ -107,13 +107,13 @@ impl TradeHistory for SimVenue {
         // Imitate a venue that lists its history by time: it returns no trade from before the start of the requested
         // time range.
         trades.retain(|trade| trade.at_us >= *times_us.start());
-        let covered = IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(0)));
-        Ok(ListedTrades { trades, covered, skipped: IdSet::new() })
+        let covered_ids = IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(0)));
+        Ok(ListedTrades { trades, covered_ids, skipped_ids: IdSet::new() })
     }
 }
 
 impl SimVenue {
-    fn listed(&self, source: &Source) -> Result<IdSet, HistoryError> {
+    fn listed_ids(&self, source: &Source) -> Result<IdSet, HistoryError> {
         let now_us = market::now_us(&self.world);
         let mut state = self.world.state();
         if state.venue.is_history_down {
@@ -123,14 +123,14 @@ impl SimVenue {
         if state.venue.disconnected_regions.contains(&self.region_id) {
             return Err(HistoryError::Unavailable("the venue is unreachable"));
         }
-        Ok(state.venue.listed(source, now_us))
+        Ok(state.venue.listed_ids(source, now_us))
     }
 
     fn listed_for_repair(&self, source: &Source) -> Result<IdSet, HistoryError> {
         if self.world.state().venue.are_repairs_blocked {
             return Err(HistoryError::Unavailable("the venue does not list trades by id"));
         }
-        self.listed(source)
+        self.listed_ids(source)
     }
 }
 
@@ -158,7 +158,7 @@ impl Connection {
                 biased;
                 () = sleep_until(next_burst) => {
                     next_burst = Instant::now() + BURST_INTERVAL;
-                    self.burst(&mut actions);
+                    self.deliver_burst(&mut actions);
                     self.publish_report();
                 }
                 Some(update) = updates.recv() => self.apply(update, &mut actions),
@@ -173,7 +173,7 @@ impl Connection {
         }
     }
 
-    fn burst(&mut self, out: &mut Vec<IntakeAction>) {
+    fn deliver_burst(&mut self, out: &mut Vec<IntakeAction>) {
         let SimVenue { world, region_id, clock } = self.venue.clone();
         let (now, now_us) = (clock.boot(), market::now_us(&world));
         if world.state().venue.disconnected_regions.contains(&region_id) {
@@ -201,9 +201,9 @@ impl Connection {
                 subscribe(stream, now);
             }
             let mut requests = Vec::new();
-            stream.repair(now, self.adapter.as_ref(), &mut requests);
+            stream.request_missing_trades(now, self.adapter.as_ref(), &mut requests);
             if let Some((priority, _)) = stream.confirmation_due(now, now_us) {
-                stream.confirm(priority, self.adapter.as_ref(), &mut requests);
+                stream.request_latest_trades(priority, self.adapter.as_ref(), &mut requests);
             }
             // Loop, because a page of history that fills only part of a gap causes a request for the next page.
             while !requests.is_empty() {
@@ -217,13 +217,13 @@ impl Connection {
                 let page = |ids: &IdSet| TradePage {
                     trades: market::trades(&stream.source, ids),
                     next: None,
-                    unreadable: 0,
+                    unreadable_rows: 0,
                 };
                 match (fetch.kind, self.venue.listed_for_repair(&stream.source)) {
                     (FetchKind::Trades, Ok(ids)) => {
                         stream.on_gap_page(now, page(&ids), self.adapter.as_ref(), &mut requests);
                     }
-                    (FetchKind::Trades, Err(_)) => stream.page_failed(now),
+                    (FetchKind::Trades, Err(_)) => stream.on_gap_page_failed(now),
                     (_, Ok(ids)) => {
                         let latest = ids.last().map(|id| IdSet::span(id, id)).unwrap_or_default();
                         stream.on_latest_trades(now, page(&latest), now_us, true, out);
@@ -259,7 +259,7 @@ impl Connection {
             }
             Update::Evidence { source, fact } => {
                 if let Some(stream) = self.streams.get_mut(&source.symbol) {
-                    stream.on_fact(now, fact, out);
+                    stream.on_region_evidence(now, fact, out);
                 }
             }
         }
@@ -276,7 +276,7 @@ impl Connection {
             venue: self.streams.values().next().map(|stream| stream.source.venue),
             phase: if live { ConnectionPhase::Live } else { ConnectionPhase::Disconnected },
             live,
-            last_data: self.last_data,
+            last_data_at: self.last_data,
             symbols: self.streams.iter().map(symbol).collect(),
             ..FeedReport::default()
         }));
@@ -291,5 +291,5 @@ fn subscribe(stream: &mut Stream, now: BootTime) {
         Some(Instrument { symbol, price_scale: PRICE_SCALE, qty_scale: QTY_SCALE, status }),
     );
     stream.request_sent(now, Channel::Trade, 1);
-    stream.acknowledged(now, Channel::Trade);
+    stream.on_subscription_acknowledged(now, Channel::Trade);
 }

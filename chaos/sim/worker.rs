@@ -2,14 +2,14 @@
 
 use crate::api_client::SimControl;
 use crate::clock::SimClock;
-use crate::cluster::{NAME, REGIONS, region, warm};
+use crate::cluster::{CLUSTER_NAME, REGIONS, region, warm_scope};
 use crate::invariants::{Event, Violation, data_complete};
 use crate::market;
 use crate::mutants::{self, DiskOwner};
 use crate::net::{SimPeers, spawn};
 use crate::network::{APPLICATION, WORKER, region_id_of};
 use crate::node::CollectorGuard;
-use crate::reader::{Reader, SourceIds};
+use crate::reader::{Reader, TradeIdsBySource};
 use crate::session::{SimSession, push_directives, watch_leases};
 use crate::spawn::TaskGroup;
 use crate::venue::SimVenue;
@@ -79,15 +79,15 @@ pub(crate) struct WorkerHost {
     pub disk: SimDisk,
     pub clock: Arc<SimClock>,
     /// The trades that the event log on this disk has acknowledged.
-    pub acknowledged: SourceIds,
+    pub acknowledged_trades: TradeIdsBySource,
     /// The number of times that the disk was wiped or restored to an earlier state.
     pub disks_lost: u32,
     /// Symbols that the worker's settings leave out of a scope.
-    pub omitted: BTreeSet<(ScopeId, Source)>,
+    pub omitted_sources: BTreeSet<(ScopeId, Source)>,
 }
 
 /// Returns the id in the certificate of a worker or an application.
-pub(crate) fn name(address: u64) -> String {
+pub(crate) fn certificate_name(address: u64) -> String {
     match address {
         APPLICATION.. => crate::application::SERVICE.to_owned(),
         _ => format!("w-{}", region(region_id_of(address))),
@@ -95,7 +95,7 @@ pub(crate) fn name(address: u64) -> String {
 }
 
 fn owner(address: u64) -> Owner {
-    let hash = Hash::of(format!("worker {NAME}/{address}").as_bytes()).0;
+    let hash = Hash::of(format!("worker {CLUSTER_NAME}/{address}").as_bytes()).0;
     let mut tag = [0; 16];
     tag.copy_from_slice(&hash[..16]);
     Owner(tag)
@@ -111,7 +111,7 @@ pub(crate) fn start(
     host.disk = host.disk.restarted();
     host.disk.set_clock(host.clock.clone());
     let tasks = Arc::new(TaskGroup::default());
-    let disk = mutants::disk(Arc::new(host.disk.clone()), DiskOwner::Worker);
+    let disk = mutants::wrap_disk(Arc::new(host.disk.clone()), DiskOwner::Worker);
     let platform = world.platform(&host.clock, &tasks, disk);
     world.trace(format_args!("w{region_id} starts, life {lifetime_id}"));
     let environment = environment(world, &platform, (address, lifetime_id), host.disks_lost);
@@ -122,7 +122,7 @@ pub(crate) fn start(
     })?;
     let shared = worker.shared.clone();
     let Some(ScopeHandle { sink, rows: ScopeData::Candles(candles), status, .. }) =
-        shared.handles.get(&warm()).cloned()
+        shared.handles.get(&warm_scope()).cloned()
     else {
         return Err("the warm scope has no candles".to_owned());
     };
@@ -141,12 +141,12 @@ pub(crate) fn start(
         shared,
         running: Arc::new(Mutex::new(Some(worker.start()))),
     };
-    if let Err(reason) = check_acknowledged_kept(world, &handle, &host.acknowledged) {
-        world.violation(format!("queue_kept: worker {address}: {reason}"));
+    if let Err(reason) = check_acknowledged_kept(world, &handle, &host.acknowledged_trades) {
+        world.record_violation(format!("queue_kept: worker {address}: {reason}"));
     }
     {
         let mut state = world.state();
-        state.alive.insert(address, lifetime_id);
+        state.lifetime_ids.insert(address, lifetime_id);
         state.services.insert(address, Arc::new(worker.data_service()));
         state.workers.insert(address, handle.clone());
     }
@@ -168,7 +168,7 @@ pub(crate) fn start(
 fn settings(world: &World, region_id: u64, host: &WorkerHost) -> Result<WorkerSettings, Violation> {
     let scope = |id: &ScopeId| {
         let mut sources = market::sources();
-        sources.retain(|source| !host.omitted.contains(&(id.clone(), source.clone())));
+        sources.retain(|source| !host.omitted_sources.contains(&(id.clone(), source.clone())));
         let symbols: Vec<&str> = sources.iter().map(|source| source.symbol.as_str()).collect();
         match id.tier {
             Tier::Hot | Tier::App => format!("{id}: {{}}"),
@@ -207,19 +207,23 @@ fn environment(
         };
     };
     Environment {
-        id: name(address),
+        id: certificate_name(address),
         instance,
         stores: StoreOptions {
             owner: owner(address),
             driver: Arc::new(driver),
             segment_bytes: Some(SEGMENT_BYTES),
-            data: None,
+            data_dir: None,
             bucket: None,
             read_group: None,
         },
         peers: Arc::new(peers),
-        locate: Box::new(locate),
-        control: Caller::new(Arc::new(SimControl { world: world.clone(), address, lifetime_id })),
+        set_peer_address: Box::new(locate),
+        control_plane: Caller::new(Arc::new(SimControl {
+            world: world.clone(),
+            address,
+            lifetime_id,
+        })),
         venues: Arc::new(SimVenue {
             world: world.clone(),
             region_id: region_id_of(address),
@@ -233,9 +237,9 @@ fn environment(
 fn check_acknowledged_kept(
     world: &Arc<World>,
     worker: &WorkerHandle,
-    acknowledged: &SourceIds,
+    acknowledged: &TradeIdsBySource,
 ) -> Result<(), Violation> {
-    let logged = Reader::new(world.clone(), worker.clone()).event_log()?;
+    let logged = Reader::new(world.clone(), worker.clone()).event_log_trades()?;
     for (source, ids) in acknowledged {
         let gone = logged.get(source).map_or_else(|| ids.clone(), |logged| ids.without(logged));
         if !gone.is_empty() {
@@ -247,7 +251,7 @@ fn check_acknowledged_kept(
 
 impl WorkerHandle {
     /// Returns the trades that the event log has acknowledged so far.
-    pub fn acknowledged(&self) -> SourceIds {
+    pub fn acknowledged_trades(&self) -> TradeIdsBySource {
         let received = |source| {
             let ids = self.shared.hot.ledger().received(&source);
             (source, ids)
@@ -258,7 +262,7 @@ impl WorkerHandle {
     /// Returns the fatal error that would make the real process exit, if one has occurred.
     pub fn failure(&self) -> Option<String> {
         let mut running = lock(&self.running);
-        running.as_mut()?.failure().now_or_never().map(|error| error.to_string())
+        running.as_mut()?.wait_for_failure().now_or_never().map(|error| error.to_string())
     }
 
     /// Stops the worker gracefully: its scopes stop first, then its session ends.
@@ -281,7 +285,10 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
             return;
         }
         let (address, lifetime_id) = (worker.address, worker.lifetime_id);
-        world.emit_in_scope(scope, &Event::Sink { worker: address, lifetime_id, view: &view });
+        world.emit_in_scope(
+            scope,
+            &Event::SinkChanged { worker: address, lifetime_id, view: &view },
+        );
         if view.rejected_writes > fenced {
             fenced = view.rejected_writes;
             world.tally("late_write");
@@ -295,7 +302,10 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
                 let (at, region_id) = (view.end, region_id_of(address));
                 world.trace(format_args!("w{region_id} wrote {at} of {scope} under {token}"));
                 world.tally("visible_writes");
-                world.emit_in_scope(scope, &Event::Visible { worker: worker.address, token, at });
+                world.emit_in_scope(
+                    scope,
+                    &Event::WriteVisible { worker: worker.address, token, at },
+                );
             }
         }
         if views.changed().await.is_err() {

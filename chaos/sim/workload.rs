@@ -4,7 +4,7 @@
 //! An operation without a response is retried with the same idempotency key, or its outcome stays unknown.
 
 use crate::api_client::{self, RequestError, call_api};
-use crate::cluster::{APPROVERS, REGIONS, REGISTERS, warm};
+use crate::cluster::{APPROVERS, REGIONS, REGISTERS, warm_scope};
 use crate::invariants::Event;
 use crate::net::spawn;
 use crate::network::{USER, region_id_of};
@@ -76,7 +76,7 @@ where
                 target = node;
                 continue;
             }
-            Ok(Err(ApiError::OutcomeUnknown)) | Err(RequestError::Unknown) => unknown = true,
+            Ok(Err(ApiError::OutcomeUnknown)) | Err(RequestError::OutcomeUnknown) => unknown = true,
             Ok(Err(
                 error @ (ApiError::NoLeader
                 | ApiError::Overloaded
@@ -151,7 +151,7 @@ async fn run_register_client(world: Arc<World>, address: u64) {
                     continue;
                 }
                 CallOutcome::Rejected(_) => {
-                    world.emit(&Event::Denied { value: &value });
+                    world.emit(&Event::WriteRejected { value: &value });
                     continue;
                 }
             }
@@ -189,7 +189,7 @@ async fn read(
         api.status(&caller, ReadQuery::default()).await
     });
     let status = status.await.ok()?.ok()?;
-    let id = crate::nemesis::register(REGISTERS[register]);
+    let id = crate::nemesis::register_scope(REGISTERS[register]);
     let scope = status.scopes.into_iter().find(|scope| scope.scope == id)?;
     Some((scope.pause.map(|pause| pause.reason), status.at.index))
 }
@@ -238,7 +238,7 @@ async fn random_operator_action(world: &Arc<World>, address: u64, count: u64) {
             };
             call.send(2, break_glass).await;
         }
-        (15, _) => reconcile(call).await,
+        (15, _) => request_fork_merge(call).await,
         _ => request(call).await,
     }
 }
@@ -248,11 +248,11 @@ fn reason(text: &str) -> ReasonRequest {
 }
 
 /// Requests a merge of all forks of the warm scope that the first running node knows of.
-async fn reconcile(call: UserCall<'_>) {
+async fn request_fork_merge(call: UserCall<'_>) {
     let forks = {
         let state = call.world.state();
         let Some(handle) = state.nodes.values().next() else { return };
-        handle.node.with_machine(|m| m.scopes().get(&warm()).map(|scope| m.forks(scope)))
+        handle.node.with_machine(|m| m.scopes().get(&warm_scope()).map(|scope| m.forks(scope)))
     };
     let Some(forks) = forks.filter(|forks| !forks.is_empty()) else { return };
     let request = ReconcileRequest {
@@ -274,7 +274,7 @@ async fn request(call: UserCall<'_>) {
     };
     let to: &&str = world.pick(&REGIONS);
     let tier = *world.pick(&[Tier::Warm, Tier::Warm, Tier::Warm, Tier::Cold, Tier::App]);
-    let request = PromotionRequest { tier, ..request_for(kind, to) };
+    let request = PromotionRequest { tier, ..build_promotion_request(kind, to) };
     if let Some(Outcome::Promotion { id, people_missing }) = request_promotion(call, request).await
         && people_missing > 0
         && world.random_below(4) > 0
@@ -285,7 +285,7 @@ async fn request(call: UserCall<'_>) {
 }
 
 /// Builds a request to move the warm scope to region `to`.
-pub(crate) fn request_for(kind: Option<Kind>, to: &str) -> PromotionRequest {
+pub(crate) fn build_promotion_request(kind: Option<Kind>, to: &str) -> PromotionRequest {
     PromotionRequest {
         at: None,
         kind,
@@ -378,7 +378,7 @@ pub(crate) async fn resolve_open_requests(world: &Arc<World>) {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let first = world.state().nodes.values().next().cloned();
         let is_paused =
-            |it: &Machine| it.scopes().get(&warm()).is_some_and(|it| it.pause.is_some());
+            |it: &Machine| it.scopes().get(&warm_scope()).is_some_and(|it| it.pause.is_some());
         let paused = first.is_some_and(|handle| handle.node.with_machine(is_paused));
         if paused {
             unpause(world, address, &ana).await;

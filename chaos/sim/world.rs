@@ -5,7 +5,7 @@ use crate::boundaries::{Boundary, BoundaryResult, Trap};
 use crate::clock::SimClock;
 use crate::cluster;
 use crate::diagnosis::{DiagnosisResult, Label};
-use crate::invariants::{Event, FirstApply, Invariants};
+use crate::invariants::{AppliedIndexTracker, Event, Invariants};
 use crate::market::VenueState;
 use crate::mutants::Mutant;
 use crate::network::{Network, WORKER};
@@ -30,7 +30,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Simulated seconds of faults, before healing.
-    pub seconds: u64,
+    pub fault_seconds: u64,
     /// Keep the trace's text, not only its hash.
     pub keep_trace: bool,
     /// The deliberate bug to enable.
@@ -41,7 +41,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { seconds: 60, keep_trace: false, mutant: None, theme: None }
+        Self { fault_seconds: 60, keep_trace: false, mutant: None, theme: None }
     }
 }
 
@@ -50,7 +50,7 @@ impl Default for Options {
 pub struct Outcome {
     pub seed: u64,
     /// The hash of the trace. Runs with the same seed and options have the same hash.
-    pub hash: u64,
+    pub trace_hash: u64,
     /// The number of events in the trace.
     pub events: u64,
     pub violations: Vec<String>,
@@ -129,11 +129,11 @@ pub(crate) struct World {
 
 #[derive(Default)]
 pub(crate) struct State {
-    random: u64,
+    rng_state: u64,
     keep_trace: bool,
     pub outcome: Outcome,
     /// The lifetime id of each running process, by address. Every start of a process gets a new id.
-    pub alive: BTreeMap<u64, u64>,
+    pub lifetime_ids: BTreeMap<u64, u64>,
     pub nodes: BTreeMap<u64, NodeHandle>,
     pub workers: BTreeMap<u64, WorkerHandle>,
     /// The handler for peer calls at each address.
@@ -142,17 +142,17 @@ pub(crate) struct State {
     /// The extra latency per sync of each slow disk and the time at which it ends, by address.
     pub slow_disks: BTreeMap<u64, (Duration, Duration)>,
     /// The time until which each frozen process stays frozen, by address.
-    pub frozen: BTreeMap<u64, Duration>,
+    pub frozen_until: BTreeMap<u64, Duration>,
     pub venue: VenueState,
     /// Table files that a fault has damaged, each with its worker's address.
     pub damaged_files: BTreeSet<(u64, PathBuf)>,
     /// The notifications that were delivered.
-    pub delivered: Vec<DeliveredNotice>,
+    pub delivered_notices: Vec<DeliveredNotice>,
     /// The notification drivers that currently fail every delivery.
     pub failing_drivers: BTreeSet<String>,
     pub stopping: bool,
     last_lifetime_id: u64,
-    pub first_apply: FirstApply,
+    pub first_apply: AppliedIndexTracker,
     invariants: Invariants,
 }
 
@@ -236,9 +236,9 @@ impl World {
         let theme = options.theme.unwrap_or_else(|| Theme::of(seed));
         let scopes = cluster::scopes(theme, seed);
         let mut state = State {
-            random: seed,
+            rng_state: seed,
             keep_trace: options.keep_trace,
-            outcome: Outcome { seed, hash: 0xCBF2_9CE4_8422_2325, ..Outcome::default() },
+            outcome: Outcome { seed, trace_hash: 0xCBF2_9CE4_8422_2325, ..Outcome::default() },
             invariants: Invariants::new(theme, &scopes),
             ..State::default()
         };
@@ -317,7 +317,7 @@ impl World {
         self.state().outcome.tally.add(counter, 1);
     }
 
-    pub fn violation(&self, text: String) {
+    pub fn record_violation(&self, text: String) {
         self.trace(format_args!("VIOLATION {text}"));
         self.state().outcome.violations.push(text);
     }
@@ -341,7 +341,7 @@ impl World {
     }
 
     pub fn is_alive(&self, address: u64, lifetime_id: u64) -> bool {
-        self.state().alive.get(&address) == Some(&lifetime_id)
+        self.state().lifetime_ids.get(&address) == Some(&lifetime_id)
     }
 
     pub fn stopping(&self) -> bool {
@@ -378,14 +378,14 @@ impl World {
 impl State {
     /// Cuts a crashing process off from the network.
     pub fn cut_io(&mut self, address: u64) {
-        self.alive.remove(&address);
+        self.lifetime_ids.remove(&address);
         self.services.remove(&address);
-        self.frozen.remove(&address);
+        self.frozen_until.remove(&address);
     }
 
     pub fn random_u64(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.random;
+        self.rng_state = self.rng_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut z = self.rng_state;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         z ^ (z >> 31)
@@ -400,7 +400,8 @@ impl State {
         // Writing to a string does not fail.
         let _ = writeln!(line, "{micros} {text}");
         for byte in line.bytes() {
-            self.outcome.hash = (self.outcome.hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3);
+            self.outcome.trace_hash =
+                (self.outcome.trace_hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3);
         }
         self.outcome.events += 1;
         assert!(self.outcome.events < EVENTS_MAX, "more than {EVENTS_MAX} events: something spins");

@@ -3,7 +3,7 @@
 //! The body of a `Command` frame is `tag u16 | length u32 | head | payload`. The head (stamp, actor, via, request) and
 //! the payload struct use bincode. The tags are defined in [`cryptorun_core::model::command::codec`].
 
-use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_length_prefixed};
 use super::{ENTRY_MAX, get, put};
 use cryptorun_core::model::command::Entry;
 pub use cryptorun_core::model::command::codec::{TAGS, tag};
@@ -32,7 +32,7 @@ pub fn encode(entry: &Entry) -> Result<Vec<u8>, RaftCodecError> {
         out.extend_from_slice(&tag(&entry.command).to_le_bytes());
         let mut head_bytes = Vec::with_capacity(64);
         put(&mut head_bytes, &head)?;
-        put_block(out, &head_bytes)?;
+        put_length_prefixed(out, &head_bytes)?;
         Ok(put_payload(out, &entry.command)?)
     })?;
     frame::ensure_size(bytes.len(), ENTRY_MAX)?;
@@ -45,6 +45,6 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, RaftCodecError> {
     frame::ensure_size(bytes.len(), ENTRY_MAX)?;
     let mut fields = FieldReader(frame::open(bytes, FrameKind::Command, VERSION)?);
     let tag = fields.u16()?;
-    let Head { stamp, actor, via, request } = get(fields.block()?)?;
+    let Head { stamp, actor, via, request } = get(fields.length_prefixed_bytes()?)?;
     Ok(Entry { stamp, actor, via, request, command: get_payload(tag, fields.rest())? })
 }

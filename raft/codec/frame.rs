@@ -153,7 +153,7 @@ pub(crate) fn open(bytes: &[u8], kind: FrameKind, version: u16) -> Result<&[u8],
     if sum != checksum(&bytes[..7], body) {
         return Err(RaftCodecError::Checksum);
     }
-    fields.end()?;
+    fields.ensure_fully_read()?;
     if found == version { Ok(body) } else { Err(RaftCodecError::Version { kind, version: found }) }
 }
 
@@ -205,13 +205,13 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Reads a byte string prefixed with its `u32` length.
-    pub fn block(&mut self) -> Result<&'a [u8], RaftCodecError> {
+    pub fn length_prefixed_bytes(&mut self) -> Result<&'a [u8], RaftCodecError> {
         let length = self.u32()? as usize;
         self.bytes(length)
     }
 
     pub fn text(&mut self) -> Result<String, RaftCodecError> {
-        String::from_utf8(self.block()?.to_vec())
+        String::from_utf8(self.length_prefixed_bytes()?.to_vec())
             .map_err(|_| RaftCodecError::Body { why: "text is not UTF-8".to_owned() })
     }
 
@@ -220,13 +220,13 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Fails if any bytes remain unread.
-    pub fn end(self) -> Result<(), RaftCodecError> {
+    pub fn ensure_fully_read(self) -> Result<(), RaftCodecError> {
         self.0.is_empty().then_some(()).ok_or(RaftCodecError::Trailing { bytes: self.0.len() })
     }
 }
 
 /// Writes a byte string prefixed with its `u32` length.
-pub(crate) fn put_block(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), RaftCodecError> {
+pub(crate) fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), RaftCodecError> {
     let length = u32::try_from(bytes.len())
         .map_err(|_| RaftCodecError::TooLarge { bytes: bytes.len(), limit: u32::MAX as usize })?;
     out.extend_from_slice(&length.to_le_bytes());

@@ -1,6 +1,6 @@
 //! Encoding of log ids, votes, memberships, entries and log records, shared by the disk log and the peer protocol.
 
-use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_length_prefixed};
 use crate::disk_id::DiskId;
 use crate::types::{EntryPayload, LeaderId, LogEntry, LogId, Member, Membership, Payload, Vote};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +59,7 @@ pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), Ra
             LogRecord::Append(entries) => put_entries(out, entries)?,
             LogRecord::Truncate(id) | LogRecord::Committed(id) => put_log_id_opt(out, id.as_ref()),
             LogRecord::Purge(id) => put_log_id(out, id),
-            LogRecord::Disk(id) => put_disk(out, Some(*id)),
+            LogRecord::Disk(id) => put_disk_id(out, Some(*id)),
             LogRecord::Peer { node, batches } => {
                 out.extend_from_slice(&node.to_le_bytes());
                 out.extend_from_slice(&batches.to_le_bytes());
@@ -81,11 +81,11 @@ pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, RaftCodecError> {
         FrameKind::LogTruncate => LogRecord::Truncate(get_log_id_opt(&mut fields)?),
         FrameKind::LogPurge => LogRecord::Purge(get_log_id(&mut fields)?),
         FrameKind::LogCommitted => LogRecord::Committed(get_log_id_opt(&mut fields)?),
-        FrameKind::LogDisk => LogRecord::Disk(get_disk(&mut fields)?.ok_or_else(no_id)?),
+        FrameKind::LogDisk => LogRecord::Disk(get_disk_id(&mut fields)?.ok_or_else(no_id)?),
         FrameKind::LogPeer => LogRecord::Peer { node: fields.u64()?, batches: fields.u64()? },
         _ => return Err(unknown()),
     };
-    fields.end()?;
+    fields.ensure_fully_read()?;
     Ok(record)
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn get_vote(fields: &mut FieldReader<'_>) -> Result<Vote, RaftCodecEr
 }
 
 /// A bit that is set in a membership's encoded node count if each encoded node is followed by its disk id.
-const WITH_DISKS: u32 = 1 << 31;
+const HAS_DISK_IDS_FLAG: u32 = 1 << 31;
 
 pub(crate) fn put_membership(
     out: &mut Vec<u8>,
@@ -152,15 +152,15 @@ pub(crate) fn put_membership(
     }
     let with_disks = members.nodes().any(|(_, member)| member.disk.is_some());
     let nodes = u32::try_from(members.nodes().count()).unwrap_or(u32::MAX);
-    let mark = if with_disks { WITH_DISKS } else { 0 };
+    let mark = if with_disks { HAS_DISK_IDS_FLAG } else { 0 };
     out.extend_from_slice(&(nodes | mark).to_le_bytes());
     for (id, member) in members.nodes() {
         out.extend_from_slice(&id.to_le_bytes());
         for text in [member.region.as_str(), &member.name, &member.raft, &member.api] {
-            put_block(out, text.as_bytes())?;
+            put_length_prefixed(out, text.as_bytes())?;
         }
         if with_disks {
-            put_disk(out, member.disk);
+            put_disk_id(out, member.disk);
         }
     }
     Ok(())
@@ -174,14 +174,14 @@ pub(crate) fn get_membership(fields: &mut FieldReader<'_>) -> Result<Membership,
     }
     let mut nodes = BTreeMap::new();
     let nodes_and_mark = fields.u32()?;
-    for _ in 0..nodes_and_mark & !WITH_DISKS {
+    for _ in 0..nodes_and_mark & !HAS_DISK_IDS_FLAG {
         let id = fields.u64()?;
         let member = Member {
             region: fields.text()?.into(),
             name: fields.text()?,
             raft: fields.text()?,
             api: fields.text()?,
-            disk: if nodes_and_mark & WITH_DISKS == 0 { None } else { get_disk(fields)? },
+            disk: if nodes_and_mark & HAS_DISK_IDS_FLAG == 0 { None } else { get_disk_id(fields)? },
         };
         nodes.insert(id, member);
     }
@@ -192,28 +192,28 @@ pub(crate) fn get_membership(fields: &mut FieldReader<'_>) -> Result<Membership,
 }
 
 /// Writes a disk id, or zero if it is unknown.
-fn put_disk(out: &mut Vec<u8>, disk: Option<DiskId>) {
+fn put_disk_id(out: &mut Vec<u8>, disk: Option<DiskId>) {
     out.extend_from_slice(&disk.map_or(0, DiskId::number).to_le_bytes());
 }
 
-fn get_disk(fields: &mut FieldReader<'_>) -> Result<Option<DiskId>, RaftCodecError> {
+fn get_disk_id(fields: &mut FieldReader<'_>) -> Result<Option<DiskId>, RaftCodecError> {
     fields.u64().map(DiskId::new)
 }
 
-const BLANK: u8 = 0;
-const NORMAL: u8 = 1;
-const MEMBERSHIP: u8 = 2;
+const BLANK_ENTRY_TAG: u8 = 0;
+const NORMAL_ENTRY_TAG: u8 = 1;
+const MEMBERSHIP_ENTRY_TAG: u8 = 2;
 
 fn put_entry(out: &mut Vec<u8>, entry: &LogEntry) -> Result<(), RaftCodecError> {
     put_log_id(out, &entry.log_id);
     match &entry.payload {
-        EntryPayload::Blank => out.push(BLANK),
+        EntryPayload::Blank => out.push(BLANK_ENTRY_TAG),
         EntryPayload::Normal(payload) => {
-            out.push(NORMAL);
-            put_block(out, payload.bytes())?;
+            out.push(NORMAL_ENTRY_TAG);
+            put_length_prefixed(out, payload.bytes())?;
         }
         EntryPayload::Membership(members) => {
-            out.push(MEMBERSHIP);
+            out.push(MEMBERSHIP_ENTRY_TAG);
             put_membership(out, members)?;
         }
     }
@@ -223,9 +223,9 @@ fn put_entry(out: &mut Vec<u8>, entry: &LogEntry) -> Result<(), RaftCodecError> 
 fn get_entry(fields: &mut FieldReader<'_>) -> Result<LogEntry, RaftCodecError> {
     let log_id = get_log_id(fields)?;
     let payload = match fields.u8()? {
-        BLANK => EntryPayload::Blank,
-        NORMAL => EntryPayload::Normal(Payload::decode(fields.block()?)?),
-        MEMBERSHIP => EntryPayload::Membership(get_membership(fields)?),
+        BLANK_ENTRY_TAG => EntryPayload::Blank,
+        NORMAL_ENTRY_TAG => EntryPayload::Normal(Payload::decode(fields.length_prefixed_bytes()?)?),
+        MEMBERSHIP_ENTRY_TAG => EntryPayload::Membership(get_membership(fields)?),
         tag => return Err(RaftCodecError::Tag { what: "entry", tag: tag.into() }),
     };
     Ok(LogEntry { log_id, payload })

@@ -1,6 +1,6 @@
 //! Encoding of messages between nodes. Each message is one frame, and the transport identifies the sender.
 
-use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_length_prefixed};
 use super::log::{
     get_entries, get_log_id, get_log_id_opt, get_membership, get_vote, put_entries, put_log_id,
     put_log_id_opt, put_membership, put_vote,
@@ -29,7 +29,7 @@ pub(crate) struct Chunk {
     pub vote: Vote,
     pub meta: SnapshotMeta,
     /// Size of the whole snapshot in bytes.
-    pub total: u64,
+    pub total_bytes: u64,
     pub offset: u64,
     pub bytes: Vec<u8>,
 }
@@ -47,7 +47,7 @@ pub(crate) enum ChunkReply {
 /// The log index that a follower must have applied before it serves a read, and the term in which the leader confirmed
 /// that index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ReadFrom {
+pub(crate) struct ConfirmedReadIndex {
     pub index: u64,
     pub term: u64,
 }
@@ -57,20 +57,20 @@ pub(crate) struct ReadFrom {
 pub(crate) struct Progress {
     /// The number of write batches that the sender's Raft log has synced. `None` until the sender knows that its disk
     /// was not restored from a backup.
-    pub own_batches: Option<u64>,
+    pub sender_synced_batches: Option<u64>,
     /// The number of write batches that the receiver's Raft log has synced, as the sender remembers it.
-    pub peer_batches: u64,
+    pub receiver_synced_batches: u64,
     pub applied: u64,
     pub condition: Option<NodeCondition>,
     /// Set by a node with a restored disk to ask for the leader's vote and last log id ([`CatchUpTarget`]).
-    pub wants_floor: bool,
-    pub floor: Option<Floor>,
+    pub wants_catch_up_target: bool,
+    pub catch_up_target: Option<CatchUpTarget>,
 }
 
 /// The vote and last log id of a leader that a quorum has confirmed. A node with a restored disk must reach both before
 /// it votes again.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Floor {
+pub(crate) struct CatchUpTarget {
     pub vote: Vote,
     pub last: Option<LogId>,
 }
@@ -168,9 +168,9 @@ pub(crate) fn encode_chunk(chunk: &Chunk) -> Result<Vec<u8>, RaftCodecError> {
     frame::frame(FrameKind::SnapshotChunk, VERSION, |out| {
         put_vote(out, &chunk.vote);
         put_meta(out, &chunk.meta)?;
-        out.extend_from_slice(&chunk.total.to_le_bytes());
+        out.extend_from_slice(&chunk.total_bytes.to_le_bytes());
         out.extend_from_slice(&chunk.offset.to_le_bytes());
-        put_block(out, &chunk.bytes)
+        put_length_prefixed(out, &chunk.bytes)
     })
 }
 
@@ -179,9 +179,9 @@ pub(crate) fn decode_chunk(bytes: &[u8]) -> Result<Chunk, RaftCodecError> {
         Ok(Chunk {
             vote: get_vote(fields)?,
             meta: get_meta(fields)?,
-            total: fields.u64()?,
+            total_bytes: fields.u64()?,
             offset: fields.u64()?,
-            bytes: fields.block()?.to_vec(),
+            bytes: fields.length_prefixed_bytes()?.to_vec(),
         })
     })
 }
@@ -272,25 +272,43 @@ pub(crate) fn decode_read_index(bytes: &[u8]) -> Result<bool, RaftCodecError> {
     decode_message(bytes, FrameKind::ReadIndex, |fields| fields.flag("lease"))
 }
 
-pub(crate) fn encode_read_index_reply(reply: ReadFrom) -> Result<Vec<u8>, RaftCodecError> {
+pub(crate) fn encode_read_index_reply(
+    reply: ConfirmedReadIndex,
+) -> Result<Vec<u8>, RaftCodecError> {
     let body = [reply.index.to_le_bytes(), reply.term.to_le_bytes()].concat();
     frame::wrap(FrameKind::ReadIndexResponse, VERSION, &body)
 }
 
-pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ReadFrom, RaftCodecError> {
+pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ConfirmedReadIndex, RaftCodecError> {
     decode_message(bytes, FrameKind::ReadIndexResponse, |fields| {
-        Ok(ReadFrom { index: fields.u64()?, term: fields.u64()? })
+        Ok(ConfirmedReadIndex { index: fields.u64()?, term: fields.u64()? })
     })
 }
 
 pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecError> {
-    let Progress { own_batches, peer_batches, applied, condition, wants_floor, floor } = message;
+    let Progress {
+        sender_synced_batches,
+        receiver_synced_batches,
+        applied,
+        condition,
+        wants_catch_up_target,
+        catch_up_target,
+    } = message;
     frame::frame(FrameKind::Progress, VERSION, |out| {
         let mut fixed = Vec::new();
-        put(&mut fixed, &(own_batches, peer_batches, applied, condition, wants_floor))?;
-        put_block(out, &fixed)?;
-        out.push(u8::from(floor.is_some()));
-        if let Some(Floor { vote, last }) = floor {
+        put(
+            &mut fixed,
+            &(
+                sender_synced_batches,
+                receiver_synced_batches,
+                applied,
+                condition,
+                wants_catch_up_target,
+            ),
+        )?;
+        put_length_prefixed(out, &fixed)?;
+        out.push(u8::from(catch_up_target.is_some()));
+        if let Some(CatchUpTarget { vote, last }) = catch_up_target {
             put_vote(out, vote);
             put_log_id_opt(out, last.as_ref());
         }
@@ -300,12 +318,25 @@ pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecEr
 
 pub(crate) fn decode_progress(bytes: &[u8]) -> Result<Progress, RaftCodecError> {
     decode_message(bytes, FrameKind::Progress, |fields| {
-        let (own_batches, peer_batches, applied, condition, wants_floor) = get(fields.block()?)?;
-        let floor = match fields.flag("floor")? {
-            true => Some(Floor { vote: get_vote(fields)?, last: get_log_id_opt(fields)? }),
+        let (
+            sender_synced_batches,
+            receiver_synced_batches,
+            applied,
+            condition,
+            wants_catch_up_target,
+        ) = get(fields.length_prefixed_bytes()?)?;
+        let catch_up_target = match fields.flag("floor")? {
+            true => Some(CatchUpTarget { vote: get_vote(fields)?, last: get_log_id_opt(fields)? }),
             false => None,
         };
-        Ok(Progress { own_batches, peer_batches, applied, condition, wants_floor, floor })
+        Ok(Progress {
+            sender_synced_batches,
+            receiver_synced_batches,
+            applied,
+            condition,
+            wants_catch_up_target,
+            catch_up_target,
+        })
     })
 }
 
@@ -327,7 +358,7 @@ pub(crate) fn encode_audit_entries(entries: &[AuditEntry]) -> Result<Vec<u8>, Ra
             if out.len() + body.len() + 64 > MESSAGE_MAX {
                 break;
             }
-            put_block(out, &body)?;
+            put_length_prefixed(out, &body)?;
         }
         Ok(())
     })
@@ -337,7 +368,7 @@ pub(crate) fn decode_audit_entries(bytes: &[u8]) -> Result<Vec<AuditEntry>, Raft
     decode_message(bytes, FrameKind::AuditFetchResponse, |fields| {
         let mut entries = Vec::new();
         while !fields.0.is_empty() {
-            entries.push(get(fields.block()?)?);
+            entries.push(get(fields.length_prefixed_bytes()?)?);
         }
         Ok(entries)
     })
@@ -373,6 +404,6 @@ fn decode_message<T>(
     frame::ensure_size(bytes.len(), MESSAGE_MAX)?;
     let mut fields = FieldReader(frame::open(bytes, kind, VERSION)?);
     let value = body(&mut fields)?;
-    fields.end()?;
+    fields.ensure_fully_read()?;
     Ok(value)
 }

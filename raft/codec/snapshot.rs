@@ -2,7 +2,7 @@
 //!
 //! A snapshot is one frame: the applied state, then every state machine record in order.
 
-use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_length_prefixed};
 use super::record;
 use super::rpc::{get_meta, put_meta};
 use crate::types::SnapshotMeta;
@@ -37,7 +37,7 @@ pub(crate) fn encode_applied_state(state: &AppliedState) -> Result<Vec<u8>, Raft
 pub(crate) fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, RaftCodecError> {
     let mut fields = FieldReader(frame::open(bytes, FrameKind::StoreMeta, VERSION)?);
     let applied_state = get_applied_state(&mut fields)?;
-    fields.end()?;
+    fields.ensure_fully_read()?;
     Ok(applied_state)
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, Ra
         put_applied_state(out, at)?;
         for key in machine.keys() {
             if let Some(body) = machine.record(&key) {
-                put_block(out, &record::encode(body)?)?;
+                put_length_prefixed(out, &record::encode(body)?)?;
             }
         }
         Ok(())
@@ -63,7 +63,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(AppliedState, Machine), RaftCodecE
     let applied_state = get_applied_state(&mut fields)?;
     let mut machine = Machine::default();
     while !fields.0.is_empty() {
-        machine.load(record::decode(fields.block()?)?);
+        machine.load(record::decode(fields.length_prefixed_bytes()?)?);
     }
     Ok((applied_state, machine))
 }

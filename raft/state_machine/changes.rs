@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, Weak};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangedRecords {
     /// The state machine was replaced, so any record may have changed.
-    pub all: bool,
+    pub is_full_replacement: bool,
     /// Keys of the records that were written or removed.
     pub keys: BTreeSet<RecordKey>,
 }
@@ -37,14 +37,14 @@ pub struct Subscribers(Mutex<Vec<Subscriber>>);
 struct Subscriber {
     /// Selects the keys that the subscriber is interested in.
     filter: fn(&RecordKey) -> bool,
-    list: Weak<Mutex<ChangedRecords>>,
+    pending_changes: Weak<Mutex<ChangedRecords>>,
 }
 
 impl Subscribers {
     /// Subscribes to future changes of the records that `filter` selects.
     pub fn add(&self, filter: fn(&RecordKey) -> bool) -> ChangeFeed {
         let list = Arc::new(Mutex::default());
-        lock(&self.0).push(Subscriber { filter, list: Arc::downgrade(&list) });
+        lock(&self.0).push(Subscriber { filter, pending_changes: Arc::downgrade(&list) });
         ChangeFeed(list)
     }
 
@@ -56,13 +56,13 @@ impl Subscribers {
     }
 
     /// Records that the whole state machine was replaced.
-    pub fn record_all(&self) {
-        self.update_all(|_, changed| changed.all = true);
+    pub fn record_full_replacement(&self) {
+        self.update_all(|_, changed| changed.is_full_replacement = true);
     }
 
     fn update_all(&self, change: impl Fn(fn(&RecordKey) -> bool, &mut ChangedRecords)) {
         lock(&self.0).retain(|subscriber| {
-            let list = subscriber.list.upgrade();
+            let list = subscriber.pending_changes.upgrade();
             list.inspect(|list| change(subscriber.filter, &mut lock(list))).is_some()
         });
     }
@@ -85,12 +85,15 @@ mod tests {
         let changes = subscribers.add(|key| matches!(key, RecordKey::Region(_)));
         let region = RecordKey::Region("us-east-1".into());
         subscribers.record(&BTreeSet::from([RecordKey::Clock, region.clone()]));
-        assert_eq!(changes.take(), ChangedRecords { all: false, keys: BTreeSet::from([region]) });
+        assert_eq!(
+            changes.take(),
+            ChangedRecords { is_full_replacement: false, keys: BTreeSet::from([region]) }
+        );
         assert_eq!(changes.take(), ChangedRecords::default());
-        subscribers.record_all();
-        assert!(changes.take().all);
+        subscribers.record_full_replacement();
+        assert!(changes.take().is_full_replacement);
         drop(changes);
-        subscribers.record_all();
+        subscribers.record_full_replacement();
         assert!(lock(&subscribers.0).is_empty());
     }
 }

@@ -50,7 +50,7 @@ async fn pruning_removes_whole_segments_and_later_entries_survive_a_restart() {
     drop(log);
     let log = open(&disk);
     log.mark_pruned_through(2000);
-    assert_eq!(log.missing(3000), None);
+    assert_eq!(log.missing_range(3000), None);
     assert_eq!(log.read(2001, 5000).unwrap(), all[2000..]);
 }
 
@@ -59,11 +59,11 @@ async fn pruned_entries_are_not_reported_as_missing() {
     let all = entries(300);
     let log = open(&SimDisk::new());
     log.put(all[250..].to_vec()); // Add only the newest entries, as installing a snapshot would.
-    assert_eq!(log.missing(300), Some(1..251));
+    assert_eq!(log.missing_range(300), Some(1..251));
     log.mark_pruned_through(100);
-    assert_eq!(log.missing(300), Some(101..251));
+    assert_eq!(log.missing_range(300), Some(101..251));
     log.put(all[100..250].to_vec());
-    assert_eq!(log.missing(300), None);
+    assert_eq!(log.missing_range(300), None);
     log.sync().await.unwrap();
     assert_eq!(log.read(1, 1000).unwrap(), all[100..]);
 }
@@ -78,7 +78,7 @@ async fn reopened_log_reads_any_page_of_old_segments() {
     log.segments().close().await.unwrap();
     drop(log);
     let log = open(&disk);
-    assert_eq!(log.last(), 3000);
+    assert_eq!(log.last_contiguous_seq(), 3000);
     for from in [1, 2, 700, 701, 1999, 2990] {
         let at = from as usize - 1;
         assert_eq!(log.read(from, 50).unwrap(), all[at..3000.min(at + 50)], "from {from}");

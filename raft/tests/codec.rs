@@ -9,7 +9,7 @@ mod samples;
 
 use super::frame::FrameKind;
 use super::log::LogRecord;
-use super::rpc::{self, Chunk, ChunkReply, ReadFrom};
+use super::rpc::{self, Chunk, ChunkReply, ConfirmedReadIndex};
 use super::snapshot::AppliedState;
 use super::*;
 use crate::disk_id::DiskId;
@@ -31,12 +31,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// Decodes bytes, and returns the value as text together with its re-encoded bytes.
-type Check = fn(&[u8]) -> Result<(String, Vec<u8>), RaftCodecError>;
+type RoundTripFn = fn(&[u8]) -> Result<(String, Vec<u8>), RaftCodecError>;
 
 fn check_golden_file(
     file: &str,
     samples: Vec<(String, Vec<u8>)>,
-    check: Check,
+    check: RoundTripFn,
 ) -> BTreeSet<String> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(file);
     if std::env::var("CRYPTORUN_GOLDEN").as_deref() == Ok("write") {
@@ -61,7 +61,7 @@ fn check_golden_file(
 fn updated_golden_text(
     path: &std::path::Path,
     samples: &[(String, Vec<u8>)],
-    check: Check,
+    check: RoundTripFn,
 ) -> String {
     let old = std::fs::read_to_string(path).unwrap_or_default();
     let known = old.lines().map(split_golden_line);
@@ -228,14 +228,14 @@ fn entries() -> Vec<LogEntry> {
     ]
 }
 
-fn disk(number: u64) -> DiskId {
+fn sample_disk_id(number: u64) -> DiskId {
     DiskId::new(number).expect("is not zero")
 }
 
-fn joined_with_disks() -> LogEntry {
+fn membership_entry_with_disk_ids() -> LogEntry {
     let nodes: BTreeMap<u64, Member> = membership()
         .nodes()
-        .map(|(id, member)| (*id, Member { disk: Some(disk(*id)), ..member.clone() }))
+        .map(|(id, member)| (*id, Member { disk: Some(sample_disk_id(*id)), ..member.clone() }))
         .collect();
     let members = Membership::new(vec![BTreeSet::from([1, 2, 3])], nodes).expect("is valid");
     LogEntry { log_id: id(3, 10), payload: EntryPayload::Membership(members) }
@@ -256,8 +256,8 @@ fn log_records_keep_their_bytes() {
         ("truncate", LogRecord::Truncate(None)),
         ("purge", LogRecord::Purge(id(3, 9))),
         ("committed", LogRecord::Committed(Some(id(3, 9)))),
-        ("append_with_disks", LogRecord::Append(vec![joined_with_disks()])),
-        ("disk", LogRecord::Disk(disk(0x0D15_C001))),
+        ("append_with_disks", LogRecord::Append(vec![membership_entry_with_disk_ids()])),
+        ("disk", LogRecord::Disk(sample_disk_id(0x0D15_C001))),
         ("peer", LogRecord::Peer { node: 2, batches: 812 }),
     ];
     let encode = |record: &LogRecord| {
@@ -276,7 +276,7 @@ fn log_records_keep_their_bytes() {
 
 /// Decodes and re-encodes a message according to its frame kind.
 fn round_trip_message(bytes: &[u8]) -> Result<(String, Vec<u8>), RaftCodecError> {
-    fn both<T: std::fmt::Debug>(
+    fn describe_and_reencode<T: std::fmt::Debug>(
         value: T,
         again: impl FnOnce(&T) -> Result<Vec<u8>, RaftCodecError>,
     ) -> Result<(String, Vec<u8>), RaftCodecError> {
@@ -286,37 +286,50 @@ fn round_trip_message(bytes: &[u8]) -> Result<(String, Vec<u8>), RaftCodecError>
     let kind = bytes.first().copied().unwrap_or(0);
     let is = |one: FrameKind| kind == one as u8;
     if is(FrameKind::AppendRequest) {
-        both(rpc::decode_append(bytes)?, rpc::encode_append)
+        describe_and_reencode(rpc::decode_append(bytes)?, rpc::encode_append)
     } else if is(FrameKind::AppendResponse) {
-        both(rpc::decode_append_reply(bytes)?, rpc::encode_append_reply)
+        describe_and_reencode(rpc::decode_append_reply(bytes)?, rpc::encode_append_reply)
     } else if is(FrameKind::VoteRequest) {
-        both(rpc::decode_vote_request(bytes)?, rpc::encode_vote_request)
+        describe_and_reencode(rpc::decode_vote_request(bytes)?, rpc::encode_vote_request)
     } else if is(FrameKind::VoteResponse) {
-        both(rpc::decode_vote_reply(bytes)?, rpc::encode_vote_reply)
+        describe_and_reencode(rpc::decode_vote_reply(bytes)?, rpc::encode_vote_reply)
     } else if is(FrameKind::SnapshotChunk) {
-        both(rpc::decode_chunk(bytes)?, rpc::encode_chunk)
+        describe_and_reencode(rpc::decode_chunk(bytes)?, rpc::encode_chunk)
     } else if is(FrameKind::SnapshotChunkResponse) {
-        both(rpc::decode_chunk_reply(bytes)?, rpc::encode_chunk_reply)
+        describe_and_reencode(rpc::decode_chunk_reply(bytes)?, rpc::encode_chunk_reply)
     } else if is(FrameKind::TransferLeader) {
-        both(rpc::decode_transfer(bytes)?, rpc::encode_transfer)
+        describe_and_reencode(rpc::decode_transfer(bytes)?, rpc::encode_transfer)
     } else if is(FrameKind::TransferLeaderResponse) {
-        both(rpc::decode_transfer_reply(bytes)?, rpc::encode_transfer_reply)
+        describe_and_reencode(rpc::decode_transfer_reply(bytes)?, rpc::encode_transfer_reply)
     } else if is(FrameKind::ReadIndex) {
-        both(rpc::decode_read_index(bytes)?, |lease| rpc::encode_read_index(*lease))
+        describe_and_reencode(rpc::decode_read_index(bytes)?, |lease| {
+            rpc::encode_read_index(*lease)
+        })
     } else if is(FrameKind::ReadIndexResponse) {
-        both(rpc::decode_read_index_reply(bytes)?, |from| rpc::encode_read_index_reply(*from))
+        describe_and_reencode(rpc::decode_read_index_reply(bytes)?, |from| {
+            rpc::encode_read_index_reply(*from)
+        })
     } else if is(FrameKind::AuditFetch) {
-        both(rpc::decode_audit_fetch(bytes)?, |(from, max)| rpc::encode_audit_fetch(*from, *max))
+        describe_and_reencode(rpc::decode_audit_fetch(bytes)?, |(from, max)| {
+            rpc::encode_audit_fetch(*from, *max)
+        })
     } else if is(FrameKind::AuditFetchResponse) {
-        both(rpc::decode_audit_entries(bytes)?, |bodies| rpc::encode_audit_entries(bodies))
+        describe_and_reencode(rpc::decode_audit_entries(bytes)?, |bodies| {
+            rpc::encode_audit_entries(bodies)
+        })
     } else if is(FrameKind::Progress) {
-        both(rpc::decode_progress(bytes)?, rpc::encode_progress)
+        describe_and_reencode(rpc::decode_progress(bytes)?, rpc::encode_progress)
     } else if is(FrameKind::StoreMeta) {
-        both(snapshot::decode_applied_state(bytes)?, snapshot::encode_applied_state)
+        describe_and_reencode(
+            snapshot::decode_applied_state(bytes)?,
+            snapshot::encode_applied_state,
+        )
     } else if is(FrameKind::Snapshot) {
-        both(snapshot::decode(bytes)?, |(at, machine)| snapshot::encode(machine, at))
+        describe_and_reencode(snapshot::decode(bytes)?, |(at, machine)| {
+            snapshot::encode(machine, at)
+        })
     } else {
-        both(rpc::decode_opaque(bytes, FrameKind::Forward)?.to_vec(), |body| {
+        describe_and_reencode(rpc::decode_opaque(bytes, FrameKind::Forward)?.to_vec(), |body| {
             rpc::encode_opaque(FrameKind::Forward, body)
         })
     }
@@ -338,14 +351,14 @@ fn messages_and_snapshots_keep_their_bytes() {
     ask.leadership_transfer = true;
     let voted = rpc::VoteReply { vote, vote_granted: true, last_log_id: Some(id(3, 9)) };
     let progress = rpc::Progress {
-        own_batches: Some(7),
-        peer_batches: 812,
+        sender_synced_batches: Some(7),
+        receiver_synced_batches: 812,
         applied: 9,
         condition: Some(cryptorun_core::model::node_condition::NodeCondition::Behind),
-        wants_floor: true,
-        floor: Some(rpc::Floor { vote, last: Some(id(3, 9)) }),
+        wants_catch_up_target: true,
+        catch_up_target: Some(rpc::CatchUpTarget { vote, last: Some(id(3, 9)) }),
     };
-    let chunk = Chunk { vote, meta: meta(), total: 10, offset: 4, bytes: b"piece".to_vec() };
+    let chunk = Chunk { vote, meta: meta(), total_bytes: 10, offset: 4, bytes: b"piece".to_vec() };
     let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(5, 1) };
     let unflushed = TransferLeaderError::LogNotFlushed { expected: Some(id(3, 9)), actual: None };
     let audited: Vec<_> = machine.audit().values().take(2).cloned().collect();
@@ -368,7 +381,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("transferred changed", rpc::encode_transfer_reply(&Err(changed))),
         ("transferred unflushed", rpc::encode_transfer_reply(&Err(unflushed))),
         ("read index", rpc::encode_read_index(true)),
-        ("read from", rpc::encode_read_index_reply(ReadFrom { index: 9, term: 4 })),
+        ("read from", rpc::encode_read_index_reply(ConfirmedReadIndex { index: 9, term: 4 })),
         ("audit fetch", rpc::encode_audit_fetch(5, 100)),
         ("audit bodies", rpc::encode_audit_entries(&audited)),
         ("forward", rpc::encode_opaque(FrameKind::Forward, b"opaque")),
@@ -469,7 +482,7 @@ fn outdated_program_reports_what_to_install() {
     };
     assert_eq!(at(CLUSTER_VERSION), Ok(()));
     let left = at(CLUSTER_VERSION + 1).unwrap_err();
-    assert_eq!((left.cluster, left.program), (CLUSTER_VERSION + 1, CLUSTER_VERSION));
+    assert_eq!((left.cluster, left.highest_supported), (CLUSTER_VERSION + 1, CLUSTER_VERSION));
     assert!(left.to_string().contains("install the newer program"));
     assert_eq!(Outdated::check(&Machine::default()), Ok(()), "not initialized yet");
 }

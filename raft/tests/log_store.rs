@@ -9,7 +9,7 @@ use crate::state_store::MemoryStore;
 use crate::types::{EntryPayload, LeaderId};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
 use openraft::StorageError;
@@ -27,7 +27,8 @@ pub(crate) fn open(disk: &SimDisk) -> Result<LogStore, RaftStartError> {
 }
 
 fn open_as(disk: &SimDisk, node: u64, id: DiskId) -> Result<LogStore, RaftStartError> {
-    let (disk, owner, gate) = (Arc::new(disk.clone()), Owner::new(1, node), Arc::new(NoGate));
+    let (disk, owner, gate) =
+        (Arc::new(disk.clone()), Owner::new(1, node), Arc::new(AllowAllPurges));
     LogStore::open(disk, Path::new("log"), owner, Some(64 << 10), writer_mode(), gate, id)
 }
 
@@ -48,7 +49,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             id: 1,
             clock: Arc::new(ManualClock::new(WallTime(0))),
             store: Arc::new(MemoryStore::default()),
-            stored: Ok(None),
+            loaded_state: Ok(None),
             snapshots: Snapshots::open(disk, Path::new("snapshots")).expect("opens"),
             audit: audit.expect("opens"),
             blocking: Blocking::Inline,
@@ -70,12 +71,16 @@ pub(crate) fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 1 }, index)
 }
 
-pub(crate) fn blank(term: u64, index: u64) -> LogEntry {
+pub(crate) fn blank_entry(term: u64, index: u64) -> LogEntry {
     LogEntry { log_id: id(term, index), payload: EntryPayload::Blank }
 }
 
-pub(crate) async fn fill(log: &mut LogStore, term: u64, range: std::ops::Range<u64>) {
-    let entries: Vec<LogEntry> = range.map(|index| blank(term, index)).collect();
+pub(crate) async fn append_blank_entries(
+    log: &mut LogStore,
+    term: u64,
+    range: std::ops::Range<u64>,
+) {
+    let entries: Vec<LogEntry> = range.map(|index| blank_entry(term, index)).collect();
     log.blocking_append(entries).await.expect("appends");
 }
 
@@ -89,12 +94,12 @@ async fn acknowledged_writes_survive_power_loss() {
     let disk = SimDisk::new();
     let mut log = open(&disk).expect("opens");
     log.save_vote(&Vote::new(3, 2)).await.expect("saves");
-    fill(&mut log, 3, 0..6).await;
+    append_blank_entries(&mut log, 3, 0..6).await;
     log.truncate_after(Some(id(3, 3))).await.expect("truncates");
-    fill(&mut log, 4, 4..8).await;
+    append_blank_entries(&mut log, 4, 4..8).await;
     log.save_vote(&Vote::new_committed(4, 2)).await.expect("saves");
     log.purge(id(3, 1)).await.expect("purges");
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
 
     let mut log = open(&disk.restarted()).expect("opens");
     assert_eq!(log.read_vote().await.expect("reads"), Some(Vote::new_committed(4, 2)));
@@ -108,17 +113,17 @@ async fn disk_id_survives_purges_but_not_a_wipe() {
     let on = |disk: &SimDisk, id| open_as(disk, 1, DiskId::new(id).unwrap()).expect("opens");
     let disk = SimDisk::new();
     let mut log = on(&disk, 1);
-    let first = log.disk();
+    let first = log.disk_id();
     for start in (0..20_000).step_by(500) {
-        fill(&mut log, 9, start..start + 500).await;
+        append_blank_entries(&mut log, 9, start..start + 500).await;
         if start >= 1000 {
             log.purge(id(9, start - 600)).await.expect("purges");
         }
     }
     assert!(log.segments().first_segment() > 1, "nothing was removed");
-    disk.crash(Keep::Nothing);
-    assert_eq!(on(&disk.restarted(), 2).disk(), first);
-    assert_ne!(on(&SimDisk::new(), 2).disk(), first);
+    disk.crash(CrashSurvival::Nothing);
+    assert_eq!(on(&disk.restarted(), 2).disk_id(), first);
+    assert_ne!(on(&SimDisk::new(), 2).disk_id(), first);
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,14 +132,14 @@ async fn removing_old_segments_keeps_the_vote_and_purge_mark() {
     let mut log = open(&disk).expect("opens");
     log.save_vote(&Vote::new_committed(9, 1)).await.expect("saves");
     for start in (0..20_000).step_by(500) {
-        fill(&mut log, 9, start..start + 500).await;
+        append_blank_entries(&mut log, 9, start..start + 500).await;
         if start >= 1000 {
             log.save_committed(Some(id(9, start))).await.expect("saves");
             log.purge(id(9, start - 600)).await.expect("purges");
         }
     }
     assert!(log.segments().first_segment() > 1, "nothing was removed");
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
 
     let mut log = open(&disk.restarted()).expect("opens");
     assert_eq!(log.read_vote().await.expect("reads"), Some(Vote::new_committed(9, 1)));
@@ -146,10 +151,10 @@ async fn removing_old_segments_keeps_the_vote_and_purge_mark() {
 async fn commit_mark_is_clamped_to_the_last_entry() {
     let disk = SimDisk::new();
     let mut log = open(&disk).expect("opens");
-    fill(&mut log, 1, 0..3).await;
+    append_blank_entries(&mut log, 1, 0..3).await;
     log.save_committed(Some(id(1, 9))).await.expect("saves");
     log.segments().flush().await.expect("flushes");
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
     let mut log = open(&disk.restarted()).expect("opens");
     assert_eq!(log.read_committed().await.expect("reads"), Some(id(1, 2)));
 }
@@ -159,7 +164,7 @@ async fn another_nodes_disk_is_refused() {
     let disk = SimDisk::new();
     let log = open(&disk).expect("opens");
     log.segments().close().await.expect("closes");
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
     let opened = open_as(&disk.restarted(), 2, new_disk_id());
     assert!(matches!(opened.err(), Some(RaftStartError::Log(_))));
 }

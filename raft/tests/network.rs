@@ -1,5 +1,5 @@
 use super::*;
-use crate::log_store::tests::{blank, id};
+use crate::log_store::tests::{blank_entry, id};
 use async_trait::async_trait;
 use cryptorun_core::types::time::{Profile, Timing};
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ impl Peers for OnePeer {
 /// Returns an append request with the entries after `prev` up to `last`, and this commit index.
 fn append(prev: u64, last: u64, committed: u64) -> AppendRequest {
     let vote = Vote::new_committed(1, 1);
-    let entries = (prev + 1..=last).map(|index| blank(1, index)).collect();
+    let entries = (prev + 1..=last).map(|index| blank_entry(1, index)).collect();
     AppendRequest {
         vote,
         prev_log_id: Some(id(1, prev)),
@@ -42,7 +42,7 @@ struct TestPipeline {
 async fn start_pipeline() -> TestPipeline {
     let (ours, peer) = Duplex::pair(8);
     let peers = Arc::new(OnePeer(Arc::new(Mutex::new(Some(ours)))));
-    let next_index = crate::next_index::tests::empty();
+    let next_index = crate::next_index::tests::empty_next_index();
     let (applied, timing) = (tokio::sync::watch::channel(0).1, Timing::of(Profile::Local));
     let recovery = Arc::new(Recovery::new(1, next_index.log(), peers.clone(), applied, &timing));
     let connection = Box::leak(Box::new(Connection { peers, next_index, recovery, to: 2 }));

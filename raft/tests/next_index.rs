@@ -1,21 +1,21 @@
 use super::*;
 use crate::log_store::APPEND_ENTRIES_MAX;
-use crate::log_store::tests::{blank, fill, id, open};
+use crate::log_store::tests::{append_blank_entries, blank_entry, id, open};
 use crate::types::Vote;
 use cryptorun_platform::disk::SimDisk;
 
 const FOLLOWER: u64 = 2;
 
 /// Returns the `NextIndex` of a node with an empty log.
-pub(crate) fn empty() -> NextIndex {
+pub(crate) fn empty_next_index() -> NextIndex {
     NextIndex::new(open(&SimDisk::new()).expect("opens"))
 }
 
 /// Returns the `NextIndex` of a leader of term 9, whose own entries start at `own` and follow entries of term 1.
-async fn leading(own: u64) -> NextIndex {
-    let mut next = empty();
-    fill(&mut next.log, 1, 0..own).await;
-    fill(&mut next.log, 9, own..own + 2).await;
+async fn next_index_of_leader(own: u64) -> NextIndex {
+    let mut next = empty_next_index();
+    append_blank_entries(&mut next.log, 1, 0..own).await;
+    append_blank_entries(&mut next.log, 9, own..own + 2).await;
     next
 }
 
@@ -28,7 +28,7 @@ fn record_vote(next: &NextIndex, term: u64, granted: bool, end: LogId) {
 
 /// Returns the append with which openraft's binary search would probe at index `middle`.
 fn probe_at(middle: u64) -> AppendRequest {
-    let entries = vec![blank(1, middle + 1)];
+    let entries = vec![blank_entry(1, middle + 1)];
     let prev_log_id = Some(id(1, middle));
     AppendRequest { vote: Vote::new_committed(9, 1), prev_log_id, entries, leader_commit: None }
 }
@@ -41,7 +41,7 @@ fn rewritten_probe(next: &NextIndex, middle: u64) -> Option<(Option<LogId>, Vec<
 
 #[tokio::test(start_paused = true)]
 async fn first_append_starts_at_the_voters_reported_log_end() {
-    let next = leading(100).await;
+    let next = next_index_of_leader(100).await;
     record_vote(&next, 9, true, id(1, 97));
     let missing = vec![id(1, 98), id(1, 99), id(9, 100)];
     for _ in 0..2 {
@@ -53,7 +53,7 @@ async fn first_append_starts_at_the_voters_reported_log_end() {
 
 #[tokio::test(start_paused = true)]
 async fn lagging_follower_is_probed_and_gets_a_bounded_batch() {
-    let next = leading(1000).await;
+    let next = next_index_of_leader(1000).await;
     let end = id(1, 10);
     record_vote(&next, 9, true, end);
     // A probe beyond the follower's last entry is not replaced, because the response would then be below the index that
@@ -66,7 +66,7 @@ async fn lagging_follower_is_probed_and_gets_a_bounded_batch() {
 
 #[tokio::test(start_paused = true)]
 async fn uncertain_log_end_falls_back_to_binary_search() {
-    let next = leading(100).await;
+    let next = next_index_of_leader(100).await;
     assert_eq!(rewritten_probe(&next, 50), None, "the follower has not voted");
     for (why, term, granted, end) in [
         ("another leader's", 8, true, id(1, 97)),

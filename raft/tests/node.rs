@@ -18,7 +18,7 @@ use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::time::{LogTime, Millis, Profile, WallTime};
 use cryptorun_core::wire::Consistency;
 use cryptorun_platform::clock::{Clock, TokioClock};
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::net::{Duplex, Peer, ServiceError};
 use cryptorun_platform::random::SeededRandom;
@@ -136,14 +136,14 @@ impl Cluster {
 
     /// Returns the member entry with which node `id` joins, including its disk id.
     fn member_with_disk(&self, id: u64) -> Member {
-        Member { disk: Some(self.node(id).disk()), ..member(id) }
+        Member { disk: Some(self.node(id).disk_id()), ..member(id) }
     }
 
     /// Simulates a power loss on a node, and returns its disk as it is after the crash.
     fn crash(&mut self, id: u64) -> SimDisk {
         lock(&self.services).remove(&id);
         let (node, disk) = self.nodes.remove(&id).expect("is on");
-        disk.crash(Keep::Nothing);
+        disk.crash(CrashSurvival::Nothing);
         tokio::spawn(async move { node.0.raft.shutdown().await });
         disk.restarted()
     }
@@ -584,12 +584,12 @@ async fn restarted_follower_does_not_vote_during_the_leader_lease() {
     cluster.start(follower, disk).await;
     lock(&cluster.services).clear();
     let progress = rpc::Progress {
-        own_batches: None,
-        peer_batches: 0,
+        sender_synced_batches: None,
+        receiver_synced_batches: 0,
         applied: 0,
         condition: None,
-        wants_floor: false,
-        floor: None,
+        wants_catch_up_target: false,
+        catch_up_target: None,
     };
     let progress = rpc::encode_progress(&progress).expect("encodes");
     cluster.call(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
@@ -674,7 +674,7 @@ async fn cluster_with_old_disk_image() -> (Cluster, u64, (u64, SimDisk), u64) {
     let leader = cluster.leader().await;
     let (old, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let image = cluster.nodes[&old].1.copy();
-    image.crash(Keep::Nothing);
+    image.crash(CrashSurvival::Nothing);
     for number in 0..4 {
         cluster.propose(worker(), open_session(number)).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -690,12 +690,12 @@ async fn assert_no_leader_for_a_minute(cluster: &Cluster) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restored_node_catches_up_and_counts_again() {
+async fn restored_node_catches_up_and_counts_as_a_voter_again() {
     let (mut cluster, _, (old, image), other) = cluster_with_old_disk_image().await;
     cluster.crash(old);
     cluster.start(old, image).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(cluster.node(other).conditions(), BTreeMap::new());
+    assert_eq!(cluster.node(other).node_conditions(), BTreeMap::new());
     cluster.crash(other);
     cluster.propose(worker(), open_session(9)).await;
     cluster.wait_until_caught_up().await;
@@ -711,12 +711,12 @@ async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged()
     cluster.start(old, image).await;
     cluster.start(other, lagging).await;
     assert_no_leader_for_a_minute(&cluster).await;
-    assert_eq!(cluster.node(other).conditions(), [(old, NodeCondition::Restored)].into());
+    assert_eq!(cluster.node(other).node_conditions(), [(old, NodeCondition::Restored)].into());
 
     cluster.start(leader, complete).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     for (node, _) in cluster.nodes.values() {
-        assert!(node.hash_at(acknowledged.index).is_some() && node.conditions().is_empty());
+        assert!(node.hash_at(acknowledged.index).is_some() && node.node_conditions().is_empty());
         let expected = cluster.node(leader).hash_at(acknowledged.index);
         assert_eq!(node.hash_at(acknowledged.index), expected);
     }
@@ -726,7 +726,7 @@ async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged()
 async fn two_restored_nodes_stop_the_cluster() {
     let (mut cluster, leader, (old, image), other) = cluster_with_old_disk_image().await;
     let second = cluster.nodes[&other].1.copy();
-    second.crash(Keep::Nothing);
+    second.crash(CrashSurvival::Nothing);
     cluster.propose(worker(), open_session(9)).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     for (id, disk) in [(old, image), (other, second.restarted())] {
@@ -738,7 +738,10 @@ async fn two_restored_nodes_stop_the_cluster() {
     assert!(
         node.read(Consistency::Linearizable).await.is_err() && node.quorum_lost_for().is_some()
     );
-    assert_eq!(node.conditions().into_values().collect::<Vec<_>>(), [NodeCondition::Restored; 2]);
+    assert_eq!(
+        node.node_conditions().into_values().collect::<Vec<_>>(),
+        [NodeCondition::Restored; 2]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -747,5 +750,5 @@ async fn wiped_node_is_reported_by_its_peers() {
     cluster.crash(old);
     cluster.start(old, SimDisk::new()).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(cluster.node(leader).conditions(), [(old, NodeCondition::Wiped)].into());
+    assert_eq!(cluster.node(leader).node_conditions(), [(old, NodeCondition::Wiped)].into());
 }

@@ -45,7 +45,7 @@ fn west() -> RegionName {
     "us-west-2".into()
 }
 
-fn warm() -> ScopeId {
+fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
@@ -61,7 +61,7 @@ fn session() -> SessionKey {
     SessionKey { worker: "w-east".into(), boot: 0xB007 }
 }
 
-fn at(ms: u64) -> Stamp {
+fn stamp_at(ms: u64) -> Stamp {
     Stamp { log: LogTime(ms), wall: WallTime(1_735_689_600_000 + ms) }
 }
 
@@ -96,10 +96,10 @@ pub fn config() -> ClusterConfig {
         timing: Timing::of(Profile::Wan),
         regions: BTreeMap::from([(east(), region)]),
         people: BTreeMap::from([(OperatorId::from("ana"), Person { grants: vec![role] })]),
-        scopes: BTreeMap::from([(warm(), policy())]),
+        scopes: BTreeMap::from([(warm_scope(), policy())]),
         limits: Limits::default(),
-        notify: notify(),
-        traffic: notify().drivers,
+        notify: notification_config(),
+        traffic: notification_config().drivers,
         market: Default::default(),
         services: Default::default(),
         detection: Default::default(),
@@ -122,7 +122,7 @@ fn worker_report() -> WorkerReport {
         ..ScopeReport::default()
     };
     WorkerReport {
-        scopes: BTreeMap::from([(warm(), scope)]),
+        scopes: BTreeMap::from([(warm_scope(), scope)]),
         clock_offset_ms: -12,
         clock_within_ms: 40,
         queue_bytes: 4096,
@@ -163,14 +163,14 @@ pub fn commands() -> Vec<Command> {
         Command::Renew(Renew { session: session(), seq: 5, report: worker_report() }),
         Command::EndSession(EndSession { session: session() }),
         Command::Reserve(Reserve {
-            scope: warm(),
+            scope: warm_scope(),
             promotion: Some(promotion),
             candidate: session(),
         }),
-        Command::Grant(Grant { scope: warm(), token: token() }),
+        Command::Grant(Grant { scope: warm_scope(), token: token() }),
         Command::Release(Release {
             session: session(),
-            scope: warm(),
+            scope: warm_scope(),
             token: token(),
             end: position(),
             keep_for: Some(Millis(60_000)),
@@ -183,7 +183,7 @@ pub fn commands() -> Vec<Command> {
         }),
         Command::RequestPromotion(RequestPromotion {
             kind: Kind::Emergency,
-            scope: warm(),
+            scope: warm_scope(),
             from: Some(east()),
             to: west(),
             reason: Some(why()),
@@ -204,12 +204,12 @@ pub fn commands() -> Vec<Command> {
             done: Done::Sealed { ends: vec![(east(), position())], unsealed: vec![west()] },
         }),
         Command::StepFailed(StepFailed { promotion, step: Step::Drain, attempt: 1, why: why() }),
-        Command::Rollback(Rollback { scope: warm(), promotion: Some(promotion), why: why() }),
+        Command::Rollback(Rollback { scope: warm_scope(), promotion: Some(promotion), why: why() }),
         Command::Report(Report { region: east(), report: region_report() }),
         Command::SetLink(SetLink { region: east(), link: Link::Isolated { since: LogTime(77) } }),
-        Command::Pause(PauseScope { scope: warm(), reason: why(), span: Millis(90_000) }),
-        Command::Unpause(Unpause { scope: warm() }),
-        Command::OpenReview(OpenReview { scope: warm(), what: why() }),
+        Command::Pause(PauseScope { scope: warm_scope(), reason: why(), span: Millis(90_000) }),
+        Command::Unpause(Unpause { scope: warm_scope() }),
+        Command::OpenReview(OpenReview { scope: warm_scope(), what: why() }),
         Command::DecideReview(DecideReview { review: 3, decision: why() }),
         Command::SetClusterVersion(SetClusterVersion { version: 2 }),
         Command::Tick,
@@ -239,7 +239,7 @@ pub fn commands() -> Vec<Command> {
             why: "not_allowed: eve is no approver".to_owned(),
         }),
         Command::NotificationResult(NotificationResult {
-            call: call(),
+            call: call_key(),
             tries: 2,
             failed: Some("no".to_owned()),
             refused: true,
@@ -251,7 +251,7 @@ pub fn commands() -> Vec<Command> {
             certificate: Some("0a".to_owned()),
         }),
         Command::ReviewGlass(ReviewGlass { promotion: PromotionId(7), reason: "seen".to_owned() }),
-        Command::Reconcile(Reconcile { scope: warm(), forks: Hash([5; 32]), reason: why() }),
+        Command::Reconcile(Reconcile { scope: warm_scope(), forks: Hash([5; 32]), reason: why() }),
         Command::ClaimReview(ClaimReview { review: 3 }),
         Command::CompareTrades(CompareTrades {
             session: session(),
@@ -270,7 +270,7 @@ pub fn commands() -> Vec<Command> {
         Command::AuditDataAct(cryptorun_core::model::command::AuditDataAct {
             session: session(),
             act: cryptorun_core::model::data_act::DataAct {
-                scope: warm(),
+                scope: warm_scope(),
                 action: "import".to_owned(),
                 by: "ana".to_owned(),
                 detail: "7 new trades".to_owned(),
@@ -287,17 +287,17 @@ fn incident() -> OpenIncident {
         effect: "no candles".to_owned(),
         action: "approve".to_owned(),
         command: Some("cryptorun status".to_owned()),
-        scopes: vec![warm()],
+        scopes: vec![warm_scope()],
         lasting: Millis(7),
     }
 }
 
-fn call() -> CallKey {
+fn call_key() -> CallKey {
     let notice = NoticeKey { subject: "P-9".into(), event: Event::Asked, at: LogTime(10) };
     CallKey { notice, driver: "pager".into() }
 }
 
-fn notify() -> Notify {
+fn notification_config() -> Notify {
     let way = Way::Webhook { url: "https://pager.example/x".to_owned() };
     let driver = Driver { way, bearer_file: Some("/etc/token".to_owned()), may_refuse: true };
     let level = EscalationLevel { after: Millis(0), ring: vec!["pager".into()] };
@@ -308,7 +308,7 @@ fn notify() -> Notify {
 pub fn restores() -> Vec<(&'static str, Command)> {
     let records = vec![Record::Preference(vec![west()])];
     vec![
-        ("RestoreBegin", Command::Restore(restore(Act::Begin(Box::new(begin()))))),
+        ("RestoreBegin", Command::Restore(restore(Act::Begin(Box::new(restore_begin()))))),
         ("RestorePart", Command::Restore(restore(Act::Part { part: 1, records }))),
     ]
 }
@@ -317,10 +317,10 @@ fn restore(act: Act) -> Restore {
     Restore { backup: Hash([0xB0; 32]), act }
 }
 
-fn begin() -> Begin {
+fn restore_begin() -> Begin {
     Begin {
         cluster: Cluster { id: ClusterId(0xC0FFEE), version: 1, incarnation: 0, config: config() },
-        clock: Clock { now: at(1234), next_promotion: 9, next_review: 4 },
+        clock: Clock { now: stamp_at(1234), next_promotion: 9, next_review: 4 },
         audit: audit_head(),
         marks: vec![Mark { at: LogTime(5), head: AuditHead::default() }],
     }
@@ -347,19 +347,19 @@ pub fn rule() -> RuleChange {
         change: Change::Restore {
             from: ClusterId(0xC0FFEE),
             backup: Hash([0xB0; 32]),
-            taken: at(9),
+            taken: stamp_at(9),
         },
         requester: Actor::Person("ana".into()),
         reason: Some("lost two".to_owned()),
-        opened: at(70),
+        opened: stamp_at(70),
         expires: Some((LogTime(1000), WallTime(2000))),
         people_needed: 2,
         approvals: BTreeMap::from([(
             OperatorId::from("ben"),
-            Approval { at: at(71), reason: None, certificate: None },
+            Approval { at: stamp_at(71), reason: None, certificate: None },
         )]),
         state: rules::State::Ended(rules::Outcome::Denied { by: "eve".into(), why: "no".into() }),
-        ended: Some(at(72)),
+        ended: Some(stamp_at(72)),
     }
 }
 
@@ -368,14 +368,14 @@ fn restored() -> Restored {
         backup: Hash([0xB0; 32]),
         by: "ana".into(),
         from: ClusterId(0xC0FFEE),
-        progress: Progress::Arriving { begin: begin(), next: 2 },
+        progress: Progress::Arriving { begin: restore_begin(), next: 2 },
     }
 }
 
 /// Wraps a command in a log entry.
 pub fn entry(command: Command) -> Entry {
     Entry {
-        stamp: at(1234),
+        stamp: stamp_at(1234),
         actor: Actor::Person("ana".into()),
         via: Some(2),
         request: Some(RequestKey { identity: "ana".to_owned(), key: "k-1".to_owned() }),
@@ -384,16 +384,16 @@ pub fn entry(command: Command) -> Entry {
 }
 
 fn promotion() -> Promotion {
-    let plan = Plan::new(&warm(), Kind::Failover, (&east(), &west()), &policy(), 3);
+    let plan = Plan::new(&warm_scope(), Kind::Failover, (&east(), &west()), &policy(), 3);
     Promotion {
         id: PromotionId(9),
         kind: Kind::Failover,
-        scope: warm(),
+        scope: warm_scope(),
         from: east(),
         to: west(),
         requester: Actor::Controller,
         reason: Some("gone".to_owned()),
-        opened: at(10),
+        opened: stamp_at(10),
         expires_log: LogTime(1_800_010),
         expires_wall: WallTime(1_735_691_400_010),
         bound: BoundFacts {
@@ -410,19 +410,19 @@ fn promotion() -> Promotion {
         people_needed: 2,
         approvals: BTreeMap::from([(
             OperatorId::from("ben"),
-            Approval { at: at(20), reason: None, certificate: Some("0c".to_owned()) },
+            Approval { at: stamp_at(20), reason: None, certificate: Some("0c".to_owned()) },
         )]),
         state: State::Running,
-        rung: Some(at(15)),
-        agreed: Some(at(30)),
+        rung: Some(stamp_at(15)),
+        agreed: Some(stamp_at(30)),
         token: Some(token()),
         candidate: Some(session()),
         steps: vec![StepRecord {
             step: Step::Preflight,
             attempt: 1,
             state: StepState::Done { note: "pass".to_owned() },
-            started: Some(at(31)),
-            ended: Some(at(32)),
+            started: Some(stamp_at(31)),
+            ended: Some(stamp_at(32)),
         }],
         barrier: Some(position()),
         start: Some(position()),
@@ -459,17 +459,17 @@ pub fn records() -> Vec<Record> {
     kept.push(Record::Promotion(promotion()));
     kept.push(Record::Review(Review {
         id: 4,
-        scope: warm(),
+        scope: warm_scope(),
         what: "2 rows".to_owned(),
-        at: at(50),
-        claimed: Some(("ben".into(), at(55))),
-        decided: Some(("eve".into(), "east".to_owned(), at(60))),
+        at: stamp_at(50),
+        claimed: Some(("ben".into(), stamp_at(55))),
+        decided: Some(("eve".into(), "east".to_owned(), stamp_at(60))),
     }));
     kept.push(Record::Rule(rule()));
     kept.push(Record::Restored(restored()));
     kept.push(Record::Preference(vec![east()]));
-    let (at, failed) = (at(70), Some("no answer".to_owned()));
-    kept.push(Record::Receipt(Receipt { call: call(), at, tries: 3, failed, refused: true }));
+    let (at, failed) = (stamp_at(70), Some("no answer".to_owned()));
+    kept.push(Record::Receipt(Receipt { call: call_key(), at, tries: 3, failed, refused: true }));
     let scope = kept.iter().find_map(|record| match record {
         Record::Scope(scope) => Some(scope.clone()),
         _ => None,
@@ -490,13 +490,13 @@ pub fn records() -> Vec<Record> {
         at,
         until_log: LogTime(7_200_070),
         until_wall: WallTime(7_200_000),
-        left: [warm()].into(),
+        left: [warm_scope()].into(),
         stage: Stage::Away,
     }));
     let (promotion, reason) = (PromotionId(7), "nobody answers".to_owned());
     kept.push(Record::Glass(BrokenGlass { promotion, by: "ana".into(), reason, at }));
     kept.push(Record::Scheduled(Scheduled {
-        scope: warm(),
+        scope: warm_scope(),
         to: west(),
         at: WallTime(7_200_000),
         rule: RuleId(3),
@@ -507,7 +507,7 @@ pub fn records() -> Vec<Record> {
     }));
     let fates = Fates { merged: 3, duplicate: 2, superseded: 1, quarantined: 0 };
     kept.push(Record::Reconciliation(Reconciliation {
-        scope: warm(),
+        scope: warm_scope(),
         order: Order { id: 812, forks: Hash([5; 32]) },
         by: "ana".into(),
         reason: "looked at them".to_owned(),

@@ -134,23 +134,25 @@ impl<'a> BackupCommand<'a> {
         let (manifest, new_bytes) = created.map_err(io_failure)?;
         let address = self.backups.address();
         show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
-            format!("{}, {} new\nin {address}\n", it.line(), megabytes(new_bytes))
+            format!("{}, {} new\nin {address}\n", it.to_line(), megabytes(new_bytes))
         })?;
         state?;
-        self.backups.complete(&manifest, self.settings.backup.keep).map_err(io_failure)
+        self.backups
+            .mark_complete_and_prune(&manifest, self.settings.backup.keep)
+            .map_err(io_failure)
     }
 
     fn list(&mut self) -> Result<(), Failure> {
         let read = |name: &String| self.backups.manifest(name).map(|it| Summary::of(&it));
         let all: Vec<Summary> =
-            self.names()?.iter().map(read).collect::<Result<_, _>>().map_err(io_failure)?;
+            self.backup_names()?.iter().map(read).collect::<Result<_, _>>().map_err(io_failure)?;
         show(self.args.client.output, &mut self.screen, &all, |all, _| {
-            all.iter().map(|it| it.line() + "\n").collect()
+            all.iter().map(|it| it.to_line() + "\n").collect()
         })
     }
 
     fn restore(&mut self, name: Option<&str>, replace: bool) -> Result<(), Failure> {
-        let names = self.names()?;
+        let names = self.backup_names()?;
         let Some(name) = names.iter().rfind(|it| name.is_none_or(|name| name == *it)) else {
             let hint = format!("choose from {}", names.join(", "));
             return Err(Failure::usage_hint("there is no such backup", hint));
@@ -164,7 +166,7 @@ impl<'a> BackupCommand<'a> {
         );
         let (aside, state) = (aside.map_err(io_failure)?, self.settings.data.join(CLUSTER_STATE));
         show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
-            let mut text = format!("restored {}\n", it.line());
+            let mut text = format!("restored {}\n", it.to_line());
             if let Some(folder) = aside {
                 text += &format!("the earlier contents are in {}\n", folder.display());
             }
@@ -176,8 +178,8 @@ impl<'a> BackupCommand<'a> {
         })
     }
 
-    fn names(&self) -> Result<Vec<String>, Failure> {
-        let names = self.backups.names().map_err(io_failure)?;
+    fn backup_names(&self) -> Result<Vec<String>, Failure> {
+        let names = self.backups.backup_names().map_err(io_failure)?;
         if names.is_empty() {
             return Err(io_failure(format!("{} has no backup", self.backups.address())));
         }
@@ -196,7 +198,7 @@ impl Summary {
         }
     }
 
-    fn line(&self) -> String {
+    fn to_line(&self) -> String {
         let with = if self.has_cluster_state { "with" } else { "without" };
         let (name, files, size) = (&self.name, self.files, megabytes(self.bytes));
         format!("backup {name}: {files} files {with} the cluster's state, {size}")

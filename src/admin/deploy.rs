@@ -9,7 +9,7 @@ pub mod file;
 mod settings;
 mod state;
 
-use crate::process::{CANNOT_START, USAGE, fail};
+use crate::process::{EXIT_CANNOT_START, EXIT_USAGE, fail};
 use bundles::Bundles;
 use certificates::IssueOptions;
 use clap::{Args, Subcommand};
@@ -119,9 +119,11 @@ impl From<SettingsProblems> for DeployError {
 fn exit_code(result: Result<Exit, DeployError>) -> ExitCode {
     match result {
         Ok(exit) => exit.into(),
-        Err(error @ (DeployError::Settings(_) | DeployError::Context(_))) => fail(&error, USAGE),
+        Err(error @ (DeployError::Settings(_) | DeployError::Context(_))) => {
+            fail(&error, EXIT_USAGE)
+        }
         Err(error @ DeployError::Refused(_)) => fail(&error, Exit::Refused.code()),
-        Err(error) => fail(&error, CANNOT_START),
+        Err(error) => fail(&error, EXIT_CANNOT_START),
     }
 }
 
@@ -145,7 +147,9 @@ fn render(
 ) -> Result<Exit, DeployError> {
     let (deployment, out) =
         (Deployment::read(Reader::open(&location.file)?, &location.file)?, location.folder());
-    if let Some(name) = user.filter(|name| deployment.users.iter().all(|user| user.name != *name)) {
+    if let Some(name) =
+        user.filter(|name| deployment.read_users.iter().all(|user| user.name != *name))
+    {
         let reason = format!("--as {name}: {} has no such user", location.file.display());
         return Err(Failure::usage(reason).into());
     }
@@ -168,7 +172,10 @@ fn render(
     let unsigned = signer.issue(&mut bundles)?;
     bundles.write(&rendered)?;
     if let Some(name) = user {
-        say!("{}", contexts::make_current(&contexts::link(&bundles.user_folder(name), None)?)?);
+        say!(
+            "{}",
+            contexts::make_current(&contexts::add_from_bundle(&bundles.user_folder(name), None)?)?
+        );
     }
     if !unsigned.is_empty() {
         say!(

@@ -1,7 +1,7 @@
 //! `cryptorun pki`: creates a CA, and issues, renews, revokes and checks certificates.
 
 use crate::deploy::{self, Location};
-use crate::process::{CANNOT_START, fail};
+use crate::process::{EXIT_CANNOT_START, fail};
 use clap::{Args, Subcommand};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::SpiffeId;
@@ -133,7 +133,7 @@ pub fn run(args: &PkiArgs) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ PkiError::Exists { .. }) => fail(&error, Exit::Refused.code()),
-        Err(error) => fail(&error, CANNOT_START),
+        Err(error) => fail(&error, EXIT_CANNOT_START),
     }
 }
 

@@ -4,10 +4,10 @@ use cryptorun_platform::telemetry;
 use std::process::ExitCode;
 
 /// Exit code for invalid arguments or configuration.
-pub const USAGE: u8 = 2;
+pub const EXIT_USAGE: u8 = 2;
 
 /// Exit code for a problem on this host that prevents startup.
-pub const CANNOT_START: u8 = 8;
+pub const EXIT_CANNOT_START: u8 = 8;
 
 /// Prints an error with its chain of causes, and returns `code` as the exit code.
 pub fn fail(error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {

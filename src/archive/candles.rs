@@ -59,7 +59,7 @@ pub struct TableCandle {
 
 impl TableCandle {
     /// Returns the table's sort key, without the revision.
-    pub fn key(&self) -> (&str, &Symbol, u64) {
+    pub fn sort_key(&self) -> (&str, &Symbol, u64) {
         (&self.venue, &self.symbol, self.open_us)
     }
 
@@ -110,13 +110,13 @@ pub fn scan<R: ChunkReader + 'static>(
     let files = merge::open(files)?;
     merge::visit_sorted(&LAYOUT, &merge::schema(&LAYOUT, &files)?, &files, |columns, rows| {
         for row in rows.clone() {
-            visit(candle(columns, row).ok_or(FileError::Malformed { row, column: "value" })?);
+            visit(read_candle(columns, row).ok_or(FileError::Malformed { row, column: "value" })?);
         }
         Ok(rows.len())
     })
 }
 
-fn candle(columns: &[Column], row: usize) -> Option<TableCandle> {
+fn read_candle(columns: &[Column], row: usize) -> Option<TableCandle> {
     Some(TableCandle {
         venue: columns[0].text(row)?.to_owned().into(),
         symbol: Symbol::parse_exact(columns[1].text(row)?).ok()?,

@@ -93,23 +93,23 @@ pub fn write(
     put_column::<Int32Type>(&mut group, rows, |row| (row == 0).then(|| vec![READER_VERSION]))?;
     put_column::<Int32Type>(&mut group, rows, |row| (row == 0).then(|| vec![WRITER_VERSION]))?;
     put_column::<ByteArrayType>(&mut group, rows, |row| {
-        (row == 0).then(|| texts(WRITER_FEATURES))
+        (row == 0).then(|| to_byte_arrays(WRITER_FEATURES))
     })?;
 
     let configuration = settings.configuration();
     let keys = configuration.iter().map(|(key, _)| *key);
     let values = configuration.iter().map(|(_, value)| value.as_str());
     for one in [
-        texts([settings.id(table).as_str()]),
-        texts([table]),
-        texts([description(table)]),
-        texts([crate::schema::provider(table)]),
+        to_byte_arrays([settings.id(table).as_str()]),
+        to_byte_arrays([table]),
+        to_byte_arrays([description(table)]),
+        to_byte_arrays([crate::schema::format_provider(table)]),
         Vec::new(), // `format.options` is an empty map: no keys, no values.
         Vec::new(),
-        texts([schema]),
-        texts([PARTITIONED_BY]),
-        texts(keys),
-        texts(values),
+        to_byte_arrays([schema]),
+        to_byte_arrays([PARTITIONED_BY]),
+        to_byte_arrays(keys),
+        to_byte_arrays(values),
     ] {
         put_column::<ByteArrayType>(&mut group, rows, |row| (row == 1).then(|| one.clone()))?;
     }
@@ -117,7 +117,7 @@ pub fn write(
     put_column::<Int64Type>(&mut group, rows, |row| (row == 1).then(|| vec![created]))?;
 
     let add = |row: usize| row.checked_sub(HEADER_ROWS).and_then(|row| files.get(row));
-    let of = |text: &str| texts([text]);
+    let of = |text: &str| to_byte_arrays([text]);
     let long = |value: u64| vec![value.cast_signed()];
     put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.path())))?;
     put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|_| of(PARTITIONED_BY)))?;
@@ -149,7 +149,7 @@ pub fn is_from_other_release(checkpoint: Bytes) -> bool {
 /// read from the file's path are filled in.
 ///
 /// Fails if the bytes are not a checkpoint written by cryptorun.
-pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
+pub fn parse_data_files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
     let file = SerializedFileReader::new(checkpoint)?;
     let columns = file.metadata().file_metadata().schema_descr().columns();
     let path = columns.iter().position(|column| column.path().string() == "add.path");
@@ -174,7 +174,7 @@ pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
 const LAYOUT_VERSION: u64 = 2;
 
 /// Returns the content of `_last_checkpoint`, which lets readers find the checkpoint without listing the log.
-pub fn pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) -> Vec<u8> {
+pub fn encode_pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) -> Vec<u8> {
     let pointer = json!({
         "version": version,
         "size": HEADER_ROWS + files + removed,
@@ -196,7 +196,7 @@ pub fn parse_pointer(pointer: &[u8]) -> Option<(u64, Hash)> {
     Some((pointer["version"].as_u64()?, tags["blake3"].as_str()?.parse().ok()?))
 }
 
-fn texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<ByteArray> {
+fn to_byte_arrays<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<ByteArray> {
     texts.into_iter().map(|text| ByteArray::from(text.as_bytes().to_vec())).collect()
 }
 
@@ -251,12 +251,13 @@ mod tests {
         let settings = TableSettings { created: WallTime(4), retention_s: 60 };
         let bytes =
             write("trades", settings, "a schema", &files, &[(file(29), WallTime(30))]).unwrap();
-        let found = parse_pointer(&pointer(32, &bytes, files.len(), 1));
+        let found = parse_pointer(&encode_pointer(32, &bytes, files.len(), 1));
         assert_eq!(found, Some((32, Hash::of(&bytes))));
         assert_eq!(parse_pointer(b"{\"version\":32}"), None);
 
         let bytes = Bytes::from(bytes);
-        let paths = super::files(bytes.clone()).unwrap().into_iter().map(|file| file.path());
+        let paths =
+            super::parse_data_files(bytes.clone()).unwrap().into_iter().map(|file| file.path());
         assert!(paths.eq(files.iter().map(|(file, _)| file.path())));
         let read = SerializedFileReader::new(bytes).unwrap();
         let rows: Vec<_> = read.get_row_iter(None).unwrap().map(|row| row.unwrap()).collect();

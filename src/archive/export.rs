@@ -53,9 +53,9 @@ pub trait ExportRow: Sized + 'static {
 /// Encodes the rows of one API response. In JSON, the response is a header object with an added `rows` array.
 pub struct Encoder<R> {
     target: Target,
-    pending: Vec<u8>,
+    pending_bytes: Vec<u8>,
     has_rows: bool,
-    times: text::TimeWriter,
+    time_writer: text::TimeWriter,
     row: PhantomData<fn(R)>,
 }
 
@@ -69,7 +69,7 @@ impl<R: ExportRow> Encoder<R> {
     /// Creates an encoder. `header` is a JSON object with at least one member; Parquet stores it under the metadata key
     /// `cryptorun`.
     pub fn new(format: ExportFormat, header: &str) -> Result<Self, FileError> {
-        let (target, pending) = match format {
+        let (target, pending_bytes) = match format {
             ExportFormat::Json => {
                 (Target::Json, format!("{},\"rows\":[", header.strip_suffix('}').unwrap_or(header)))
             }
@@ -80,20 +80,20 @@ impl<R: ExportRow> Encoder<R> {
                 (Target::Parquet(Box::new(parquet::Writer::new::<R>(header)?)), String::new())
             }
         };
-        let (pending, times) = (pending.into(), text::TimeWriter::default());
-        Ok(Self { target, pending, has_rows: false, times, row: PhantomData })
+        let (pending_bytes, time_writer) = (pending_bytes.into(), text::TimeWriter::default());
+        Ok(Self { target, pending_bytes, has_rows: false, time_writer, row: PhantomData })
     }
 
     /// Encodes the next chunk of rows.
     pub fn encode(&mut self, rows: &[R]) -> Result<Vec<u8>, FileError> {
-        let mut out = std::mem::take(&mut self.pending);
+        let mut out = std::mem::take(&mut self.pending_bytes);
         match &mut self.target {
             Target::Parquet(writer) => return writer.write(rows),
             Target::Csv => {
                 out.reserve(rows.len() * 12 * R::COLUMNS.len());
                 for row in rows {
                     for (_, cell) in R::COLUMNS {
-                        text::csv_cell(&mut out, cell(row), &mut self.times);
+                        text::write_csv_cell(&mut out, cell(row), &mut self.time_writer);
                         out.push(b',');
                     }
                     out.pop();
@@ -105,7 +105,7 @@ impl<R: ExportRow> Encoder<R> {
                     if std::mem::replace(&mut self.has_rows, true) {
                         out.extend(b",\n");
                     }
-                    text::json_row(&mut out, row, &mut self.times);
+                    text::write_json_row(&mut out, row, &mut self.time_writer);
                 }
             }
         }
@@ -116,10 +116,10 @@ impl<R: ExportRow> Encoder<R> {
     pub fn finish(mut self) -> Result<Vec<u8>, FileError> {
         match self.target {
             Target::Parquet(writer) => return writer.finish(),
-            Target::Json => self.pending.extend(b"]}\n"),
+            Target::Json => self.pending_bytes.extend(b"]}\n"),
             Target::Csv => {}
         }
-        Ok(self.pending)
+        Ok(self.pending_bytes)
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
             ("@a\nb", "\"'@a\nb\""),
         ] {
             let mut out = Vec::new();
-            text::csv_text(&mut out, given);
+            text::write_csv_text(&mut out, given);
             assert_eq!(String::from_utf8(out).unwrap(), written);
         }
     }

@@ -62,7 +62,7 @@ impl ColumnType {
     }
 
     /// Returns the definition of a required column in Parquet's schema language.
-    pub fn field(self, name: &str) -> String {
+    pub fn parquet_field(self, name: &str) -> String {
         let (stored, annotation) = self.parquet_type();
         format!("REQUIRED {stored} {name} {annotation};")
     }
@@ -95,13 +95,18 @@ pub(crate) struct Layout {
 
 impl Layout {
     pub fn schema(&self) -> Result<TypePtr, FileError> {
-        let message = format!("message {} {{ {} }}", self.row_name, self.fields());
+        let message = format!("message {} {{ {} }}", self.row_name, self.parquet_fields());
         Ok(Arc::new(parse_message_type(&message)?))
     }
 
     /// Returns the column definitions in Parquet's schema language.
-    pub fn fields(&self) -> String {
-        self.columns.iter().copied().flatten().map(|(name, kind)| kind.field(name)).collect()
+    pub fn parquet_fields(&self) -> String {
+        self.columns
+            .iter()
+            .copied()
+            .flatten()
+            .map(|(name, kind)| kind.parquet_field(name))
+            .collect()
     }
 
     /// Returns the column names and Delta Lake types, followed by the partition column `date`.

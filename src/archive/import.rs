@@ -37,11 +37,11 @@ pub struct ImportOptions {
     pub symbol: Option<Symbol>,
     pub columns: Option<ColumnOverrides>,
     pub separator: Option<u8>,
-    pub decimal: Option<DecimalSign>,
-    pub unit: Option<TimestampUnit>,
+    pub decimal_sign: Option<DecimalSign>,
+    pub timestamp_unit: Option<TimestampUnit>,
     pub zone: Option<Zone>,
-    pub days: Option<DayOrder>,
-    pub side: Option<SidePerspective>,
+    pub day_order: Option<DayOrder>,
+    pub side_perspective: Option<SidePerspective>,
     /// Identifies rows by their time, and ignores any id column.
     pub without_ids: bool,
     /// Rows after this time are rejected as being in the future.
@@ -66,10 +66,10 @@ impl ImportError {
     }
 
     fn empty_file() -> Self {
-        Self::file("it is empty")
+        Self::for_whole_file("it is empty")
     }
 
-    fn file(reason: impl Into<String>) -> Self {
+    fn for_whole_file(reason: impl Into<String>) -> Self {
         Self { line: None, reason: reason.into(), hint: None }
     }
 
@@ -77,7 +77,7 @@ impl ImportError {
         Self { hint: Some(hint.into()), ..self }
     }
 
-    fn at(self, line: u64) -> Self {
+    fn at_line(self, line: u64) -> Self {
         Self { line: Some(line), ..self }
     }
 }

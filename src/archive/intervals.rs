@@ -37,7 +37,7 @@ pub enum Interval {
 
 impl Interval {
     /// The intervals longer than a minute, which this table stores.
-    pub const LONGER: [Self; 5] =
+    pub const ABOVE_ONE_MINUTE: [Self; 5] =
         [Self::FiveMinutes, Self::QuarterHour, Self::Hour, Self::FourHours, Self::Day];
 
     pub fn as_str(self) -> &'static str {
@@ -89,7 +89,7 @@ impl std::str::FromStr for Interval {
         // `M` is not folded to lower case, because `1M` is a month at most venues.
         let name = text.trim().replace('H', "h").replace('D', "d").replace("min", "m");
         let is_named = |it: &Self| name == it.as_str() || name == format!("{}m", it.minutes());
-        let found = [Self::Minute].into_iter().chain(Self::LONGER).find(is_named);
+        let found = [Self::Minute].into_iter().chain(Self::ABOVE_ONE_MINUTE).find(is_named);
         found
             .ok_or_else(|| InvalidOption("the intervals are 1m, 5m, 15m, 1h, 4h and 1d".to_owned()))
     }

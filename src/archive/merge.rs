@@ -82,8 +82,8 @@ pub(crate) fn visit_sorted<R: ChunkReader + 'static>(
     }
     while let Some((first, end)) = next_range(layout, &runs) {
         let run = &mut runs[first];
-        run.at += visit(&run.rows, run.at..end)?;
-        if run.at == row_count(&run.rows) && !run.read_batch()? {
+        run.next_row += visit(&run.rows, run.next_row..end)?;
+        if run.next_row == row_count(&run.rows) && !run.read_batch()? {
             runs.swap_remove(first);
         }
     }
@@ -120,12 +120,12 @@ pub(crate) fn schema<R: ChunkReader + 'static>(
 struct InputCursor<'a, R: ChunkReader> {
     file: &'a SerializedFileReader<R>,
     schema: &'a TypePtr,
-    next_group: usize,
+    next_row_group: usize,
     /// A reader for each column of `schema`; `None` if the file lacks the column.
     columns: Vec<Option<ColumnReader>>,
     /// The buffered rows, by column. `at` is the first row that has not been consumed.
     rows: Vec<Column>,
-    at: usize,
+    next_row: usize,
 }
 
 impl<'a, R: ChunkReader + 'static> InputCursor<'a, R> {
@@ -135,13 +135,13 @@ impl<'a, R: ChunkReader + 'static> InputCursor<'a, R> {
         file: &'a SerializedFileReader<R>,
     ) -> Result<Option<Self>, FileError> {
         let (columns, rows) = (Vec::new(), Vec::new());
-        let mut run = Self { file, schema, next_group: 0, columns, rows, at: 0 };
+        let mut run = Self { file, schema, next_row_group: 0, columns, rows, next_row: 0 };
         Ok(run.read_batch()?.then_some(run))
     }
 
     /// Reads the next batch of rows. Returns false at the end of the file.
     fn read_batch(&mut self) -> Result<bool, FileError> {
-        self.at = 0;
+        self.next_row = 0;
         loop {
             let read = |column: &mut Option<ColumnReader>| column.as_mut().map(Column::read);
             let found: Vec<Option<Column>> =
@@ -159,17 +159,17 @@ impl<'a, R: ChunkReader + 'static> InputCursor<'a, R> {
                 self.rows = filled.collect::<Result<_, _>>()?;
                 return Ok(true);
             }
-            if self.next_group == self.file.num_row_groups() {
+            if self.next_row_group == self.file.num_row_groups() {
                 return Ok(false);
             }
-            let group = self.file.get_row_group(self.next_group)?;
+            let group = self.file.get_row_group(self.next_row_group)?;
             let there = group.metadata().schema_descr();
             let reader = |column: &TypePtr| {
                 let place = there.columns().iter().position(|it| it.name() == column.name());
                 place.map(|place| group.get_column_reader(place)).transpose()
             };
             self.columns = self.schema.get_fields().iter().map(reader).collect::<Result<_, _>>()?;
-            self.next_group += 1;
+            self.next_row_group += 1;
         }
     }
 }
@@ -183,15 +183,15 @@ fn next_range<R: ChunkReader>(
     let compare = |(a, at): (&InputCursor<'_, R>, usize), b: &InputCursor<'_, R>| {
         let mut columns = layout.sorted_by.iter();
         let differs = |column: &usize| {
-            Some(a.rows[*column].values.compare(at, &b.rows[*column].values, b.at))
+            Some(a.rows[*column].values.compare(at, &b.rows[*column].values, b.next_row))
                 .filter(|it| it.is_ne())
         };
         columns.find_map(differs).unwrap_or(Ordering::Equal)
     };
-    let by_next_row = |a: &usize, b: &usize| compare((&runs[*a], runs[*a].at), &runs[*b]);
+    let by_next_row = |a: &usize, b: &usize| compare((&runs[*a], runs[*a].next_row), &runs[*b]);
     let first = (0..runs.len()).min_by(by_next_row)?;
     let second = (0..runs.len()).filter(|run| *run != first).min_by(by_next_row);
-    let (run, mut end) = (&runs[first], runs[first].at + 1);
+    let (run, mut end) = (&runs[first], runs[first].next_row + 1);
     while end < row_count(&run.rows)
         && second.is_none_or(|second| compare((run, end), &runs[second]).is_le())
     {
@@ -445,7 +445,7 @@ mod tests {
 
     /// Encodes a file as a newer release might: with a `fee` column that older files lack.
     fn with_fees(trades: &[TableTrade], fees: &[Option<i128>]) -> Bytes {
-        let own = trades::LAYOUT.fields();
+        let own = trades::LAYOUT.parquet_fields();
         let fee = "OPTIONAL FIXED_LEN_BYTE_ARRAY(16) fee (DECIMAL(38,18));";
         let schema = parse_message_type(&format!("message trade {{ {own} {fee} }}"));
         let schema = Arc::new(schema.unwrap());

@@ -96,7 +96,7 @@ fn group_may_contain(group: &RowGroupMetaData, column: usize, value: &str) -> bo
 /// An open file of trades or candles.
 pub struct Scanner<R: ChunkReader> {
     file: SerializedFileReader<R>,
-    next_group: usize,
+    next_row_group: usize,
 }
 
 /// The selected rows of one row group.
@@ -111,7 +111,7 @@ struct SelectedRows<'a> {
 
 impl<R: ChunkReader + 'static> Scanner<R> {
     pub fn open(file: R) -> Result<Self, FileError> {
-        Ok(Self { file: SerializedFileReader::new(file)?, next_group: 0 })
+        Ok(Self { file: SerializedFileReader::new(file)?, next_row_group: 0 })
     }
 
     /// Returns the selected rows of the next row group that has any.
@@ -187,10 +187,10 @@ impl<R: ChunkReader + 'static> Scanner<R> {
         interval: Option<Interval>,
     ) -> Result<Option<SelectedRows<'_>>, FileError> {
         const INTERVAL: usize = 2;
-        while self.next_group < self.file.num_row_groups() {
+        while self.next_row_group < self.file.num_row_groups() {
             let (group_metadata, index) =
-                (self.file.metadata().row_group(self.next_group), self.next_group);
-            self.next_group += 1;
+                (self.file.metadata().row_group(self.next_row_group), self.next_row_group);
+            self.next_row_group += 1;
             if group_metadata.num_columns() <= time + 3 {
                 return Err(FileError::SchemaMismatch);
             }

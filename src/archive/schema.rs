@@ -23,11 +23,11 @@ pub(crate) fn description(table: &str) -> &'static str {
 }
 
 /// Returns the format of a table's files.
-pub(crate) fn provider(table: &str) -> &'static str {
+pub(crate) fn format_provider(table: &str) -> &'static str {
     if table == crate::trades::CSV_TABLE { "csv" } else { "parquet" }
 }
 
-fn comment(table: &str, column: &str) -> &'static str {
+fn column_comment(table: &str, column: &str) -> &'static str {
     match column {
         "venue" => "Where it trades, such as kraken",
         "symbol" => "Base and quote currency, such as BTC/USD",
@@ -53,7 +53,7 @@ fn comment(table: &str, column: &str) -> &'static str {
 
 fn current_fields(table: &str) -> Vec<Value> {
     let field = |(name, kind)| {
-        let metadata = json!({ "comment": comment(table, name) });
+        let metadata = json!({ "comment": column_comment(table, name) });
         json!({ "name": name, "type": kind, "nullable": true, "metadata": metadata })
     };
     crate::layout(table).delta_columns().map(field).collect()

@@ -12,7 +12,7 @@ const ONE: i128 = 1_000_000_000_000_000_000;
 const DECIMAL_MAX: i128 = 10_i128.pow(38) - 1;
 
 /// Starts a candle of a longer interval from its first one-minute candle.
-pub fn begin(interval: Interval, minute: &TableCandle) -> TableCandle {
+pub fn start_longer_candle(interval: Interval, minute: &TableCandle) -> TableCandle {
     TableCandle {
         open_us: interval.floor(minute.open_us),
         revision: minute.revision + 1,
@@ -42,7 +42,7 @@ pub fn roll_up(interval: Interval, minutes: &[TableCandle]) -> Vec<TableCandle> 
         interval.floor(a.open_us) == interval.floor(b.open_us) && a.has_same_source(b)
     };
     let sum = |minutes: &[TableCandle]| {
-        let mut sum = begin(interval, &minutes[0]);
+        let mut sum = start_longer_candle(interval, &minutes[0]);
         minutes[1..].iter().for_each(|minute| add(&mut sum, minute));
         sum
     };
@@ -50,8 +50,8 @@ pub fn roll_up(interval: Interval, minutes: &[TableCandle]) -> Vec<TableCandle> 
 }
 
 /// Sorts candles by source and time, and keeps the highest revision of each.
-pub fn keep_latest(candles: &mut Vec<TableCandle>) {
-    candles.sort_by(|a, b| a.key().cmp(&b.key()).then(b.revision.cmp(&a.revision)));
+pub fn keep_latest_revisions(candles: &mut Vec<TableCandle>) {
+    candles.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()).then(b.revision.cmp(&a.revision)));
     candles.dedup_by(|a, b| a.open_us == b.open_us && a.has_same_source(b));
 }
 
@@ -62,7 +62,7 @@ pub struct MinuteSum {
     first: (u64, u64),
     last: (u64, u64),
     /// The part of the quote volume below 10^-18, in units of 10^-36.
-    remainder: i128,
+    quote_volume_remainder: i128,
 }
 
 impl MinuteSum {
@@ -82,7 +82,7 @@ impl MinuteSum {
             revision: 0,
         };
         let place = (trade.id, trade.at_us);
-        let mut sum = Self { candle, first: place, last: place, remainder: 0 };
+        let mut sum = Self { candle, first: place, last: place, quote_volume_remainder: 0 };
         sum.add(trade);
         sum
     }
@@ -107,12 +107,12 @@ impl MinuteSum {
         let split = |value: i128| (value / ONE, value - value / ONE * ONE);
         let ((price, price_part), (quantity, quantity_part)) =
             (split(trade.price), split(trade.quantity));
-        let (carry, remainder) = split(self.remainder + price_part * quantity_part);
+        let (carry, remainder) = split(self.quote_volume_remainder + price_part * quantity_part);
         let whole = price.saturating_mul(trade.quantity);
         let whole = whole.saturating_add(price_part.saturating_mul(quantity));
         let quote_volume = saturating_decimal_add(candle.quote_volume, whole);
         candle.quote_volume = saturating_decimal_add(quote_volume, carry);
-        self.remainder = remainder;
+        self.quote_volume_remainder = remainder;
     }
 
     /// Returns the ids of the opening and the closing trade, or `None` if either is synthetic.

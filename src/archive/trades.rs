@@ -57,10 +57,10 @@ impl TableTrade {
 /// Interns a venue's name, so that it can be cloned without an allocation.
 pub fn venue_name(name: &str) -> Cow<'static, str> {
     /// Limits the number of interned names, because they are never freed.
-    const SHARED_MAX: usize = 1_024;
-    static SHARED: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    if !shared.contains(name) && shared.len() < SHARED_MAX {
+    const INTERNED_NAMES_MAX: usize = 1_024;
+    static INTERNED_NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let mut shared = INTERNED_NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    if !shared.contains(name) && shared.len() < INTERNED_NAMES_MAX {
         shared.insert(name.to_owned().leak());
     }
     shared.get(name).map_or_else(|| name.to_owned().into(), |name| Cow::Borrowed(*name))

@@ -35,7 +35,7 @@ pub struct Version {
     pub at: WallTime,
     pub token: Token,
     /// The hash of all entries in the table's log before this version.
-    pub previous: Hash,
+    pub previous_hash: Hash,
     /// The table's properties. They are present in the first version and in every version that changes the table's
     /// metadata.
     pub settings: Option<TableSettings>,
@@ -134,7 +134,7 @@ impl TableSettings {
             "id": self.id(table),
             "name": table,
             "description": description(table),
-            "format": { "provider": crate::schema::provider(table), "options": {} },
+            "format": { "provider": crate::schema::format_provider(table), "options": {} },
             "schemaString": schema,
             "partitionColumns": [PARTITIONED_BY],
             "configuration": BTreeMap::from(self.configuration()),
@@ -324,8 +324,8 @@ struct Bounds {
 impl Version {
     /// Returns the hash of the table's log up to and including this version. `entry` is this version's encoded log
     /// entry.
-    pub fn head(&self, entry: &[u8]) -> Hash {
-        Chain::Manifest.append(Position { seq: self.number, hash: self.previous }, entry).hash
+    pub fn head_hash(&self, entry: &[u8]) -> Hash {
+        Chain::Manifest.append(Position { seq: self.number, hash: self.previous_hash }, entry).hash
     }
 
     /// Returns whether the version rewrites existing rows into new files, as a compaction or a correction does.
@@ -361,7 +361,7 @@ impl Version {
             engine_info: concat!("cryptorun/", env!("CARGO_PKG_VERSION")).to_owned(),
             cryptorun: CryptorunCommitInfo {
                 token: self.token,
-                previous: self.previous,
+                previous: self.previous_hash,
                 notes: self.notes.clone(),
                 ids: self.ids.iter().map(|(source, ids)| (source.clone(), pairs(ids))).collect(),
             },
@@ -411,10 +411,10 @@ impl Version {
         let spans = |ids: Vec<(u64, u64)>| {
             ids.into_iter().map(|(first, last)| IdSpan { first, last }).collect()
         };
-        let CryptorunCommitInfo { token, previous, ids, notes } = info.cryptorun;
+        let CryptorunCommitInfo { token, previous: previous_hash, ids, notes } = info.cryptorun;
         let ids = ids.into_iter().map(|(source, ids)| (source, spans(ids))).collect();
         let at = WallTime(info.in_commit_timestamp);
-        Ok(Self { number, at, token, previous, settings, files, replaced, ids, notes })
+        Ok(Self { number, at, token, previous_hash, settings, files, replaced, ids, notes })
     }
 }
 
@@ -472,7 +472,7 @@ mod tests {
             number,
             at: WallTime(1_766_000_100_000),
             token: Token { incarnation: 0, epoch: 3 },
-            previous: Hash::of(b"before"),
+            previous_hash: Hash::of(b"before"),
             settings: (number == 0)
                 .then_some(TableSettings { created: WallTime(5), retention_s: 90 }),
             files: vec![file("2026-01-10"), file("2026-01-11")],
@@ -494,7 +494,7 @@ mod tests {
         for version in [version(0), version(7), merged] {
             let entry = version.render("trades");
             assert_eq!(Version::parse(version.number, &entry), Ok(version.clone()));
-            assert_ne!(version.head(&entry), version.head(&entry[1..]));
+            assert_ne!(version.head_hash(&entry), version.head_hash(&entry[1..]));
             let text = String::from_utf8(entry).unwrap();
             assert_eq!(text.contains("\"dataChange\":true"), version.number != 8);
             for path in ["date=../../x", "/etc/passwd", "date=2026-01-10/../x.parquet"] {

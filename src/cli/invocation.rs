@@ -59,7 +59,7 @@ pub trait Checker: Send + Sync {
 /// The parts of the binary that commands need, but that this crate must not depend on.
 pub struct Host {
     /// The binary's full command definition, for shell completions.
-    pub grammar: clap::Command,
+    pub command_definition: clap::Command,
     pub checker: Box<dyn Checker>,
 }
 
@@ -106,10 +106,10 @@ pub fn show<T: Serialize>(
     let text = match format {
         Format::Table => table(value, screen),
         Format::Csv => {
-            let (header, rows) = crate::output::csv::of(value)?;
-            screen.header_once(header) + &rows
+            let (header, rows) = crate::output::csv::to_csv(value)?;
+            screen.csv_header_if_new(header) + &rows
         }
         Format::Json | Format::Yaml => crate::output::formats::serialize_result(format, value)?,
     };
-    screen.result(&text)
+    screen.write_result(&text)
 }

@@ -64,10 +64,10 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
         Verb::Replication(CommandGroup { verb: replication::Verb::Simulate(args), client })
             if args.is_offline() =>
         {
-            replication::simulate::offline(&args, host, client.output, &mut screen)
+            replication::simulate::run_offline(&args, host, client.output, &mut screen)
         }
         Verb::Audit(CommandGroup { verb, client }) if verb.is_offline() => {
-            resolve(&client).and_then(|client| audit::offline(verb, &client, &mut screen))
+            resolve(&client).and_then(|client| audit::run_offline(verb, &client, &mut screen))
         }
         Verb::Doctor(args) => return doctor::run(args, host, screen, connect).await,
         verb => return run_connected(verb, host, screen, connect).await,

@@ -99,7 +99,8 @@ impl Submission {
     ) -> Result<(Accepted, Option<ProposalId>), Failure> {
         let ids: Vec<&str> = self.id.split_whitespace().collect();
         let facts = serde_json::from_str::<Vec<Facts>>(&self.facts).ok();
-        let facts = facts.filter(|all| all.len() == ids.len()).ok_or_else(missing_facts)?;
+        let facts =
+            facts.filter(|all| all.len() == ids.len()).ok_or_else(missing_evidence_error)?;
         let mut checked = Vec::new();
         for (id, facts) in ids.into_iter().zip(facts) {
             let one = Self { id: id.to_owned(), facts: facts.encode(), ..self.clone() };
@@ -110,7 +111,7 @@ impl Submission {
         for one in checked {
             last = Some(one.decide("approve", client).await?);
         }
-        last.ok_or_else(missing_facts)
+        last.ok_or_else(missing_evidence_error)
     }
 
     /// Requests a promotion. A request counts as its author's approval, so this first repeats the dry run, and fails if
@@ -128,7 +129,8 @@ impl Submission {
         decision: &Decision,
         client: &Client,
     ) -> Result<Facts, Failure> {
-        let shown: Facts = serde_json::from_str(&self.facts).map_err(|_| missing_facts())?;
+        let shown: Facts =
+            serde_json::from_str(&self.facts).map_err(|_| missing_evidence_error())?;
         let status: Status = client.get("/v1/status").await?;
         let differences = shown.differences(decision, &status);
         if differences.is_empty() {
@@ -150,6 +152,6 @@ impl Submission {
     }
 }
 
-fn missing_facts() -> Failure {
+fn missing_evidence_error() -> Failure {
     Failure::usage("the form does not say which facts were shown; reload the page")
 }

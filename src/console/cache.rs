@@ -22,13 +22,18 @@ const ENTRIES_MAX: usize = 16;
 pub struct Reading<V> {
     pub value: Option<Arc<V>>,
     pub error: Option<String>,
-    received: Instant,
-    due: Instant,
+    received_at: Instant,
+    refresh_due_at: Instant,
 }
 
 impl<V> Reading<V> {
     pub fn pending() -> Self {
-        Self { value: None, error: None, received: Instant::now(), due: Instant::now() }
+        Self {
+            value: None,
+            error: None,
+            received_at: Instant::now(),
+            refresh_due_at: Instant::now(),
+        }
     }
 
     /// Records the result of a fetch and schedules the next one. A failure keeps the previous value.
@@ -37,10 +42,12 @@ impl<V> Reading<V> {
         match result {
             Ok(value) => {
                 let value = Some(Arc::new(value));
-                *self = Self { value, error: None, received: now, due: now + refresh };
+                *self =
+                    Self { value, error: None, received_at: now, refresh_due_at: now + refresh };
             }
             Err(failure) => {
-                (self.error, self.due) = (Some(describe_failure(&failure)), now + RETRY_DELAY)
+                (self.error, self.refresh_due_at) =
+                    (Some(describe_failure(&failure)), now + RETRY_DELAY)
             }
         }
     }
@@ -51,11 +58,11 @@ impl<V> Reading<V> {
     }
 
     pub fn age(&self) -> Duration {
-        self.received.elapsed()
+        self.received_at.elapsed()
     }
 
     pub fn is_stale(&self) -> bool {
-        self.error.is_some() || self.due.elapsed() > OVERDUE_MAX
+        self.error.is_some() || self.refresh_due_at.elapsed() > OVERDUE_MAX
     }
 }
 
@@ -67,15 +74,15 @@ impl<V> Clone for Reading<V> {
 
 /// A cache of responses by key, with least-recently-used eviction.
 pub struct ResponseCache<V> {
-    refresh: Duration,
+    refresh_interval: Duration,
     entries: Mutex<BTreeMap<String, Entry<V>>>,
 }
 
 struct Entry<V> {
     reading: watch::Sender<Reading<V>>,
     fetch: Option<JoinHandle<()>>,
-    started: Instant,
-    used: Instant,
+    fetch_started_at: Instant,
+    last_used_at: Instant,
 }
 
 impl<V> Drop for Entry<V> {
@@ -85,8 +92,8 @@ impl<V> Drop for Entry<V> {
 }
 
 impl<V: Send + Sync + 'static> ResponseCache<V> {
-    pub fn new(refresh: Duration) -> Self {
-        Self { refresh, entries: Mutex::default() }
+    pub fn new(refresh_interval: Duration) -> Self {
+        Self { refresh_interval, entries: Mutex::default() }
     }
 
     /// Returns the cached value for `key`, and starts a refresh if one is due. `fetch` receives the previous value.
@@ -112,18 +119,19 @@ impl<V: Send + Sync + 'static> ResponseCache<V> {
     {
         let mut entries = lock(&self.entries);
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {
-            let unused = entries.iter().min_by_key(|(_, it)| it.used).map(|(key, _)| key.clone());
+            let unused =
+                entries.iter().min_by_key(|(_, it)| it.last_used_at).map(|(key, _)| key.clone());
             entries.retain(|key, _| Some(key) != unused.as_ref());
         }
         let entry = entries.entry(key.to_owned()).or_insert_with(|| {
             let (reading, now) = (watch::Sender::new(Reading::pending()), Instant::now());
-            Entry { reading, fetch: None, started: now, used: now }
+            Entry { reading, fetch: None, fetch_started_at: now, last_used_at: now }
         });
         let (last, now) = (entry.reading.borrow().clone(), Instant::now());
-        if last.due <= now && entry.fetch.as_ref().is_none_or(JoinHandle::is_finished) {
+        if last.refresh_due_at <= now && entry.fetch.as_ref().is_none_or(JoinHandle::is_finished) {
             let (request, reading, refresh) =
-                (fetch(last.value), entry.reading.clone(), self.refresh);
-            entry.started = now;
+                (fetch(last.value), entry.reading.clone(), self.refresh_interval);
+            entry.fetch_started_at = now;
             entry.fetch = Some(tokio::spawn(async move {
                 let result = request.await;
                 reading.send_modify(|it| {
@@ -131,8 +139,8 @@ impl<V: Send + Sync + 'static> ResponseCache<V> {
                 });
             }));
         }
-        entry.used = now;
-        (entry.reading.subscribe(), entry.started)
+        entry.last_used_at = now;
+        (entry.reading.subscribe(), entry.fetch_started_at)
     }
 }
 

@@ -36,7 +36,7 @@ impl AccessToken {
         Self(format!("{:016x}{:016x}", OsRandom.next_u64(), OsRandom.next_u64()))
     }
 
-    fn is_in(&self, path: &str) -> bool {
+    fn is_in_path(&self, path: &str) -> bool {
         let given = path.split('/').nth(1).unwrap_or_default();
         given.as_bytes().ct_eq(self.0.as_bytes()).into()
     }
@@ -50,7 +50,7 @@ impl fmt::Display for AccessToken {
 
 /// Rejects requests with a wrong host, origin or token, and adds the security headers to every response.
 pub async fn admit(State(token): State<AccessToken>, request: Request, next: Next) -> Response {
-    let mut response = match refusal(&token, request.uri().path(), request.headers()) {
+    let mut response = match rejection_reason(&token, request.uri().path(), request.headers()) {
         Some(cause) => (StatusCode::FORBIDDEN, format!("refused: {cause}\n")).into_response(),
         None => next.run(request).await,
     };
@@ -60,7 +60,7 @@ pub async fn admit(State(token): State<AccessToken>, request: Request, next: Nex
     response
 }
 
-fn refusal(token: &AccessToken, path: &str, headers: &HeaderMap) -> Option<&'static str> {
+fn rejection_reason(token: &AccessToken, path: &str, headers: &HeaderMap) -> Option<&'static str> {
     let host = headers.get(header::HOST).and_then(|it| it.to_str().ok()).unwrap_or_default();
     let is_loopback = |it: Authority| LOOPBACK_HOSTS.contains(&it.host()) && !host.contains('@');
     if !host.parse().is_ok_and(is_loopback) {
@@ -69,7 +69,7 @@ fn refusal(token: &AccessToken, path: &str, headers: &HeaderMap) -> Option<&'sta
     if headers.get_all(header::ORIGIN).iter().any(|origin| *origin != format!("http://{host}")) {
         return Some("the request comes from another site");
     }
-    (!token.is_in(path)).then_some(
+    (!token.is_in_path(path)).then_some(
         "the address has no valid token; open the whole address that `cryptorun console` printed. \
          It changes with each start",
     )

@@ -58,13 +58,13 @@ pub struct PolledNode {
 
 impl PolledNode {
     /// Returns the node's view if it is recent.
-    pub fn current(&self) -> Option<&NodeSnapshot> {
+    pub fn recent_snapshot(&self) -> Option<&NodeSnapshot> {
         let is_current = !self.reading.is_stale() && self.reading.age() < STALE_AFTER;
         self.reading.value.as_deref().filter(|_| is_current)
     }
 
     fn is_confirmed(&self) -> bool {
-        self.current().is_some_and(NodeSnapshot::is_confirmed)
+        self.recent_snapshot().is_some_and(NodeSnapshot::is_confirmed)
     }
 }
 
@@ -92,7 +92,7 @@ impl PolledCluster {
             return confirmed.find(|node| node.reading.age() <= newest + PREFERENCE_MARGIN);
         }
         let rank = |node: &PolledNode| {
-            Some((node.current().is_some(), node.reading.value.as_ref()?.status.at.index))
+            Some((node.recent_snapshot().is_some(), node.reading.value.as_ref()?.status.at.index))
         };
         self.nodes.iter().filter(|node| rank(node).is_some()).max_by_key(|node| rank(node))
     }
@@ -104,7 +104,7 @@ impl PolledCluster {
     pub fn connection(&self) -> Connection {
         match self.displayed_node() {
             Some(node) if node.is_confirmed() => Connection::Confirmed,
-            Some(node) if node.current().is_some() => Connection::NoQuorum,
+            Some(node) if node.recent_snapshot().is_some() => Connection::NoQuorum,
             None if self.nodes.iter().any(|node| node.reading.is_pending()) => {
                 Connection::Connecting
             }
@@ -160,7 +160,7 @@ impl Monitor {
     async fn poll(&self, index: usize, endpoint: String) {
         let client = (self.connect)(vec![endpoint]).within(READ_TIMEOUT);
         loop {
-            let result = read(&client).await;
+            let result = read_snapshot(&client).await;
             self.cluster.send_modify(|it| it.nodes[index].reading.update(result, POLL_INTERVAL));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -169,7 +169,7 @@ impl Monitor {
 
 /// Reads the cluster state from one node. Only the first request, for the status, is confirmed by a quorum. That
 /// request brings the node up to date, so the other requests can use the node's local state.
-async fn read(client: &Client) -> Result<NodeSnapshot, Failure> {
+async fn read_snapshot(client: &Client) -> Result<NodeSnapshot, Failure> {
     let status: Status = match client.get("/v1/status").await {
         Err(Failure::Unreachable { .. }) => client.get("/v1/status?consistency=stale").await?,
         confirmed => confirmed?,

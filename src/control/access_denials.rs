@@ -36,7 +36,7 @@ pub(crate) struct AccessDenialLog {
 #[derive(Default)]
 struct State {
     recent: BTreeMap<Actor, RecentDenials>,
-    waiting: VecDeque<TurnedAway>,
+    queued_denials: VecDeque<TurnedAway>,
 }
 
 /// One identity's access denials in its current rate-limit window.
@@ -71,17 +71,17 @@ impl AccessDenialLog {
             return;
         }
         recent.recorded.insert(denial);
-        if state.waiting.len() == MAX_PENDING {
-            state.waiting.pop_front();
+        if state.queued_denials.len() == MAX_PENDING {
+            state.queued_denials.pop_front();
         }
-        state.waiting.push_back(TurnedAway::new(actor, subject, &reason));
+        state.queued_denials.push_back(TurnedAway::new(actor, subject, &reason));
         drop(state);
         self.queued.notify_one();
     }
 
-    async fn next(&self) -> TurnedAway {
+    async fn next_denial(&self) -> TurnedAway {
         loop {
-            if let Some(next) = self.state().waiting.pop_front() {
+            if let Some(next) = self.state().queued_denials.pop_front() {
                 return next;
             }
             self.queued.notified().await;
@@ -105,7 +105,7 @@ impl Service {
 pub async fn run(service: Service) {
     let me = Actor::Node(service.log().node());
     loop {
-        let command = Command::TurnedAway(service.state.access_denials.next().await);
+        let command = Command::TurnedAway(service.state.access_denials.next_denial().await);
         // A retry after an unknown outcome is safe: the denial is audited only once.
         while let Err(error) = service.propose(me.clone(), None, command.clone()).await {
             if !error.is_retryable() {
@@ -135,9 +135,9 @@ mod tests {
         Actor::Person("eve".into())
     }
 
-    fn waiting(access_denials: &AccessDenialLog) -> Vec<(String, String)> {
+    fn queued_denials(access_denials: &AccessDenialLog) -> Vec<(String, String)> {
         let state = access_denials.state();
-        state.waiting.iter().map(|away| (away.subject.clone(), away.why.clone())).collect()
+        state.queued_denials.iter().map(|away| (away.subject.clone(), away.why.clone())).collect()
     }
 
     #[test]
@@ -148,10 +148,10 @@ mod tests {
         }
         let ben = Actor::Person("ben".into());
         access_denials.record(clock.boot(), ben, "P-1", "not_allowed: no approver");
-        assert_eq!(waiting(&access_denials).len(), 2);
+        assert_eq!(queued_denials(&access_denials).len(), 2);
         clock.advance(WINDOW);
         access_denials.record(clock.boot(), eve(), "P-1", "not_allowed: no approver");
-        assert_eq!(waiting(&access_denials).len(), 3);
+        assert_eq!(queued_denials(&access_denials).len(), 3);
     }
 
     #[test]
@@ -160,10 +160,10 @@ mod tests {
         for n in 0..100 {
             access_denials.record(clock.boot(), eve(), &format!("/v1/{n}"), "no");
         }
-        assert_eq!(waiting(&access_denials).len(), MAX_PER_WINDOW);
+        assert_eq!(queued_denials(&access_denials).len(), MAX_PER_WINDOW);
         clock.advance(WINDOW);
         access_denials.record(clock.boot(), eve(), "P-1", "no");
-        let last = waiting(&access_denials).pop();
+        let last = queued_denials(&access_denials).pop();
         let text = "no; 90 before it were not written down";
         assert_eq!(last, Some(("P-1".to_owned(), text.to_owned())));
     }
@@ -174,7 +174,7 @@ mod tests {
         for n in 0..=MAX_PENDING {
             access_denials.record(clock.boot(), Actor::Worker(format!("w-{n}")), "login", "no");
         }
-        assert_eq!(waiting(&access_denials).len(), MAX_PENDING);
-        assert_eq!(access_denials.state().waiting[0].who, Actor::Worker("w-1".into()));
+        assert_eq!(queued_denials(&access_denials).len(), MAX_PENDING);
+        assert_eq!(access_denials.state().queued_denials[0].who, Actor::Worker("w-1".into()));
     }
 }

@@ -65,12 +65,14 @@ pub fn is_forwardable(command: &Command) -> bool {
 
 /// Checks the actor's role for a command's scope and region. The state machine checks everything else.
 pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResult<()> {
-    let needs = |route: &Route| match route.need {
-        Permission::Role(role) if route.everywhere => check_role_everywhere(machine, actor, role),
+    let needs = |route: &Route| match route.permission {
+        Permission::Role(role) if route.is_cluster_wide => {
+            check_user_has_global_role(machine, actor, role)
+        }
         _ => check_route(machine, actor, route),
     };
-    let about = |route: &Route, scope| check_scope_role(machine, actor, route.need, scope);
-    let moves = |route: &Route, id| check_promotion_role(machine, actor, route.need, id);
+    let about = |route: &Route, scope| check_scope_role(machine, actor, route.permission, scope);
+    let moves = |route: &Route, id| check_promotion_role(machine, actor, route.permission, id);
     let review = |id| machine.reviews().get(&id).map(|review| &review.scope);
     match command {
         Command::OpenSession(c) => {
@@ -124,7 +126,9 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             about(const { route("post", "/v1/reconciliations") }, Some(&c.scope))
         }
         // The required role depends on the kind of rule change, and some kinds have their own HTTP route.
-        Command::ProposeRules(c) => check_role_everywhere(machine, actor, c.change.proposer_role()),
+        Command::ProposeRules(c) => {
+            check_user_has_global_role(machine, actor, c.change.proposer_role())
+        }
         Command::ApproveRules(_) => needs(const { route("post", "/v1/rules/{id}/approve") }),
         Command::DenyRules(_) => needs(const { route("post", "/v1/rules/{id}/deny") }),
         Command::CancelRules(_) => needs(const { route("post", "/v1/rules/{id}/cancel") }),
@@ -175,8 +179,8 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
 
 /// Checks that the actor has the permission that `route` requires.
 pub(crate) fn check_route(machine: &Machine, actor: &Actor, route: &Route) -> ApiResult<()> {
-    match route.need {
-        Permission::Role(role) if route.everywhere => check_global_role(machine, actor, role),
+    match route.permission {
+        Permission::Role(role) if route.is_cluster_wide => check_global_role(machine, actor, role),
         need => check(actor, machine, need, None, None),
     }
 }
@@ -222,7 +226,7 @@ pub(crate) fn check_global_role(machine: &Machine, actor: &Actor, role: Role) ->
 }
 
 /// Like [`check_global_role`], but rejects services.
-fn check_role_everywhere(machine: &Machine, actor: &Actor, role: Role) -> ApiResult<()> {
+fn check_user_has_global_role(machine: &Machine, actor: &Actor, role: Role) -> ApiResult<()> {
     check_global_role(machine, actor, role)?;
     require_user(actor, role)
 }

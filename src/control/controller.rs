@@ -8,9 +8,9 @@
 //! report is appended to the log, without waiting for the report to commit (`steps::plan_ahead`).
 
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
-use cryptorun_core::controller::steps::{advance, is_under_way, plan_ahead};
+use cryptorun_core::controller::steps::{due_commands, is_any_promotion_under_way, plan_ahead};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::diagnose::{is_verified, region_lost};
+use cryptorun_core::machine::diagnose::{are_copies_verified, region_lost};
 use cryptorun_core::model::command::{Command, SetLink};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::region::{Link, RegionName};
@@ -34,7 +34,7 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Runs the controller whenever this node is the leader, until the log stops.
 #[boxed]
-pub async fn control(log: Arc<dyn ReplicatedLog>, platform: Platform) {
+pub async fn run_controller_loop(log: Arc<dyn ReplicatedLog>, platform: Platform) {
     let mut leadership = log.leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
@@ -76,7 +76,7 @@ async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible
                 commands.retain(|command| memory.may_try(command, now));
                 commands
             });
-            (commands, is_under_way(machine))
+            (commands, is_any_promotion_under_way(machine))
         });
         // Propose all commands without waiting for each to commit. They are appended in order, so consecutive promotion
         // steps can share one commit.
@@ -173,7 +173,7 @@ async fn propose(
 }
 
 fn all_commands(machine: &Machine) -> Vec<Command> {
-    let mut commands = advance(machine);
+    let mut commands = due_commands(machine);
     commands.extend(link_commands(machine));
     commands
 }
@@ -211,7 +211,7 @@ fn link_commands(machine: &Machine) -> Vec<Command> {
                 let queued = queued();
                 if has_fresh_report
                     && queued <= CAUGHT_UP_BACKLOG_BYTES
-                    && is_verified(machine, name)
+                    && are_copies_verified(machine, name)
                 {
                     Link::Connected
                 } else if now.since(progress) > RECONCILE_STALL_TIMEOUT {

@@ -91,7 +91,7 @@ async fn probe_and_report(service: &Service, stalls: &Stalls) {
                 last = own_report.committed.is_some().then_some((sent_at, summary));
                 match own_report.committed {
                     Some(_) => unsent.send(service, |node| probes.is_responding(node)).await,
-                    None => unsent.keep(probes.nodes(), &own_report),
+                    None => unsent.buffer(probes.nodes(), &own_report),
                 }
             }
         }
@@ -155,7 +155,7 @@ fn build_report(
         feeds,
         disk: workers::worst_disk(&workers),
         hears: probes.probers_by_region(region_of),
-        offsets: probes.offsets(region_of),
+        offsets: probes.clock_offsets(region_of),
         ..RegionReport::default()
     })
 }
@@ -163,8 +163,8 @@ fn build_report(
 /// The key values of a region's health report. If one of them changes, the next report is sent early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ReportSummary {
-    up: Vec<(RegionName, bool, bool)>,
-    feeds: Vec<(String, bool)>,
+    paths_up: Vec<(RegionName, bool, bool)>,
+    feeds_live: Vec<(String, bool)>,
     disk: DiskState,
     /// Whether any connection to another region is down, between nodes or between workers.
     any_path_down: bool,
@@ -179,8 +179,12 @@ impl ReportSummary {
         let down =
             report.control.values().chain(report.data.values()).any(|path| !is_up(Some(path)));
         Self {
-            up: up.collect(),
-            feeds: report.feeds.iter().map(|(venue, feed)| (venue.clone(), feed.live)).collect(),
+            paths_up: up.collect(),
+            feeds_live: report
+                .feeds
+                .iter()
+                .map(|(venue, feed)| (venue.clone(), feed.live))
+                .collect(),
             disk: report.disk,
             any_path_down: down,
         }

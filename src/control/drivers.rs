@@ -47,7 +47,7 @@ impl From<String> for DeliveryError {
     }
 }
 
-fn failed(cause: impl Display) -> DeliveryError {
+fn delivery_failure(cause: impl Display) -> DeliveryError {
     DeliveryError::Failed(cause.to_string())
 }
 
@@ -97,7 +97,7 @@ impl Drivers {
         if alerts.is_empty() {
             return Ok(());
         }
-        let body = serde_json::to_string(alerts).map_err(failed)?;
+        let body = serde_json::to_string(alerts).map_err(delivery_failure)?;
         let url = format!("{}/api/v2/alerts", resolve_url(url)?);
         post::post(&*self.web, &url, key, bearer.map(as_bearer), body).await
     }
@@ -105,8 +105,10 @@ impl Drivers {
     async fn deliver(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
         let secret = read_driver_secret(driver)?;
         let (bearer, key) = (secret.as_deref(), format!("{}/{}", notice.cluster_id, notice.id));
-        let (json, api_key) =
-            (|| serde_json::to_string(notice).map_err(failed), bearer.unwrap_or_default());
+        let (json, api_key) = (
+            || serde_json::to_string(notice).map_err(delivery_failure),
+            bearer.unwrap_or_default(),
+        );
         let request = match &driver.way {
             Way::Webhook { url } => {
                 let (body, url) = (json()?, resolve_url(url)?);
@@ -135,7 +137,7 @@ impl Drivers {
             && self.programs.iter().any(|allowed| program.starts_with(allowed))
         {
             true => Ok(()),
-            false => Err(failed(format!(
+            false => Err(delivery_failure(format!(
                 "this node may not run {}: add it or its folder to `programs` in node.yaml",
                 program.display()
             ))),
@@ -156,7 +158,7 @@ impl NotificationSender for Drivers {
         self.may_run(argv)?;
         let program = argv.first().map_or("", String::as_str);
         rustix::fs::access(program, rustix::fs::Access::EXEC_OK)
-            .map_err(|error| failed(format!("cannot run {program}: {error}")))
+            .map_err(|error| delivery_failure(format!("cannot run {program}: {error}")))
     }
 
     async fn remind(
@@ -179,7 +181,7 @@ impl NotificationSender for Drivers {
 
 /// Reads the driver's bearer token or API key, if it has one.
 fn read_driver_secret(driver: &Driver) -> Result<Option<String>, DeliveryError> {
-    driver.bearer_file.as_deref().map(read_secret).transpose().map_err(failed)
+    driver.bearer_file.as_deref().map(read_secret).transpose().map_err(delivery_failure)
 }
 
 fn as_bearer(token: &str) -> String {
@@ -208,7 +210,9 @@ fn environment_of(notice: &NoticeSent) -> Vec<(&'static str, String)> {
 /// Returns the URL itself or, for a `file://` URL, the secret URL stored in that file.
 fn resolve_url(url: &str) -> Result<String, DeliveryError> {
     match url.strip_prefix(FILE_SCHEME) {
-        Some(path) => Ok(read_secret(path).map_err(failed)?.trim_end_matches('/').to_owned()),
+        Some(path) => {
+            Ok(read_secret(path).map_err(delivery_failure)?.trim_end_matches('/').to_owned())
+        }
         None => Ok(url.to_owned()),
     }
 }

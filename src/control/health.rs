@@ -196,7 +196,7 @@ impl Service {
 
     /// Returns whether this node is ready, with a short explanation.
     fn readiness(&self) -> (bool, &'static str) {
-        let full = self.log().no_space().is_some();
+        let full = self.log().disk_full_message().is_some();
         let leader = self.log().leadership().borrow().leader.is_some();
         match self.read_machine(|machine, _| machine.cluster().is_some()) {
             false => (false, "waiting to be initialized or to join"),

@@ -37,8 +37,8 @@ const DIR: &str = "history";
 const DAY_MS: u64 = 86_400_000;
 const READ_BUFFER_BYTES: usize = 1 << 20;
 /// This JSON key, or the one in [`RECORD_CHANGES_KEY`], follows the timestamp in a delta-encoded line.
-const REPORT_CHANGES: &[u8] = b",\"report_changes\":";
-const CHANGES: &[u8] = b",\"changes\":";
+const REPORT_CHANGES_KEY: &[u8] = b",\"report_changes\":";
+const RECORD_CHANGES_KEY: &[u8] = b",\"changes\":";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryLine {
@@ -85,8 +85,8 @@ impl LineHeader {
         let (at, rest) = rest.split_at(digits);
         let at = WallTime(std::str::from_utf8(at).ok()?.parse().ok()?);
         let kinds: [(&[u8], LineKind); 5] = [
-            (REPORT_CHANGES, LineKind::Report),
-            (CHANGES, LineKind::Records),
+            (REPORT_CHANGES_KEY, LineKind::Report),
+            (RECORD_CHANGES_KEY, LineKind::Records),
             (b",\"report\":", LineKind::Report),
             (b",\"late\":", LineKind::Late),
             (b",\"records\":{\"index\":", LineKind::Records),
@@ -429,7 +429,7 @@ mod tests {
 
     #[test]
     fn lines_are_read_by_day_and_torn_lines_are_skipped() {
-        let (dir, history) = in_folder();
+        let (dir, history) = history_in_temp_folder();
         for at in [1, DAY_MS - 1, DAY_MS, 3 * DAY_MS] {
             history.append(&report(at)).unwrap();
         }
@@ -448,7 +448,7 @@ mod tests {
         HistoryLine { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
     }
 
-    fn in_folder() -> (tempfile::TempDir, ReportHistory) {
+    fn history_in_temp_folder() -> (tempfile::TempDir, ReportHistory) {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
         (dir, ReportHistory::open(disk, u64::MAX).unwrap())
@@ -456,7 +456,7 @@ mod tests {
 
     #[test]
     fn region_with_faults_is_recorded() {
-        let (_dir, history) = in_folder();
+        let (_dir, history) = history_in_temp_folder();
         let troubles =
             [RegionFault::Disk, RegionFault::Errors, RegionFault::Clock, RegionFault::Load];
         let venue = RegionFault::Venue("kraken".to_owned());
@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn new_day_needs_a_snapshot_even_after_a_report() {
-        let (_dir, history) = in_folder();
+        let (_dir, history) = history_in_temp_folder();
         assert!(history.needs_full_records(WallTime(1)));
         history.append(&records(1, true)).unwrap();
         assert!(!history.needs_full_records(WallTime(2)));
@@ -509,7 +509,7 @@ mod tests {
 
     #[test]
     fn lines_longer_than_the_buffer_are_read_intact() {
-        let (_dir, history) = in_folder();
+        let (_dir, history) = history_in_temp_folder();
         let what = LineBody::Report(own_report(&"r".repeat(3 * READ_BUFFER_BYTES), None));
         let (long, short) = (HistoryLine { at: WallTime(1), what }, report(2));
         for line in [&short, &long, &short] {
@@ -520,7 +520,7 @@ mod tests {
 
     #[test]
     fn past_day_is_compressed_and_reads_the_same() {
-        let (dir, history) = in_folder();
+        let (dir, history) = history_in_temp_folder();
         for second in 0..2_000 {
             history.append(&report(1_000 * second)).unwrap();
         }
@@ -543,7 +543,7 @@ mod tests {
 
     #[test]
     fn cancellation_interrupts_a_read() {
-        let (_dir, history) = in_folder();
+        let (_dir, history) = history_in_temp_folder();
         history.append(&report(1)).unwrap();
         let left = CancellationToken::new();
         let reader = history.with_cancellation(left.clone());
@@ -555,7 +555,7 @@ mod tests {
 
     #[test]
     fn oldest_days_are_removed_at_the_retention_limit() {
-        let (_dir, history) = in_folder();
+        let (_dir, history) = history_in_temp_folder();
         for day in 0..DAYS_MAX as u64 + 5 {
             history.append(&report(day * DAY_MS)).unwrap();
         }

@@ -35,7 +35,7 @@ pub struct Voters {
     /// The number of reachable voters. The leader counts the voters that respond to it, and a follower counts those
     /// with a recent health report in the log.
     pub up: u32,
-    pub all: u32,
+    pub total: u32,
 }
 
 /// A Raft member and its replication progress.
@@ -44,11 +44,11 @@ pub struct MemberView {
     pub node: u64,
     pub voter: bool,
     /// The highest index known to be on the member's disk. Only the leader knows it.
-    pub matched: Option<u64>,
+    pub matched_index: Option<u64>,
     /// Time since the member last responded. Only the leader knows it.
-    pub answered: Option<Millis>,
+    pub since_last_response: Option<Millis>,
     /// The member's region, addresses and disk id.
-    pub at: Member,
+    pub member: Member,
 }
 
 /// One node's Raft term and log indexes.
@@ -101,13 +101,13 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     /// Returns the Raft members known to this node.
     fn members(&self) -> Vec<MemberView>;
     /// Returns each node that responds but does not count as a voter, with the reason. This node may be among them.
-    fn conditions(&self) -> BTreeMap<u64, NodeCondition>;
+    fn node_conditions(&self) -> BTreeMap<u64, NodeCondition>;
     /// Returns whether a membership change is in its joint consensus phase.
     fn is_joint_consensus(&self) -> bool;
     /// Returns the id of this node's disk.
-    fn disk(&self) -> Option<u64>;
+    fn disk_id(&self) -> Option<u64>;
     /// Describes the lack of disk space while this node cannot write, and returns `None` otherwise.
-    fn no_space(&self) -> Option<String>;
+    fn disk_full_message(&self) -> Option<String>;
     /// Returns the applied index and the state machine's chained hash at that index.
     fn state_hash(&self) -> (u64, Hash);
     /// Returns the state hash at an earlier index, if it is still retained.

@@ -43,8 +43,8 @@ pub fn export(service: &Service, metrics: &Metrics) {
             regions(machine, metrics);
             sinks(machine, metrics);
             promotions(machine, metrics);
-            calls(machine, metrics);
-            reviews(machine, metrics);
+            export_notifications(machine, metrics);
+            export_review_ages(machine, metrics);
             let mut counted = lock(&counted);
             counted.update_counters(machine, metrics);
             diagnoses(&views::diagnoses(machine, lost), metrics);
@@ -56,7 +56,7 @@ fn seconds(span: Millis) -> f64 {
     std::time::Duration::from_millis(span.0).as_secs_f64()
 }
 
-fn reviews(machine: &Machine, metrics: &Metrics) {
+fn export_review_ages(machine: &Machine, metrics: &Metrics) {
     for id in machine.scopes().keys() {
         let open = machine.open_reviews().filter(|it| it.scope == *id);
         let oldest = open.map(|review| machine.now().log.since(review.at.log)).max();
@@ -65,10 +65,10 @@ fn reviews(machine: &Machine, metrics: &Metrics) {
     }
 }
 
-fn calls(machine: &Machine, metrics: &Metrics) {
+fn export_notifications(machine: &Machine, metrics: &Metrics) {
     let drivers = machine.cluster().into_iter().flat_map(|c| c.config.notify.drivers.keys());
     let mut failing: BTreeMap<&str, u32> = drivers.map(|name| (name.as_str(), 0)).collect();
-    let due = due::calls(machine);
+    let due = due::due_deliveries(machine);
     for call in due.iter().filter(|call| call.failed.is_some()) {
         if let Some(count) = failing.get_mut(call.driver.as_str()) {
             *count += 1;
@@ -167,8 +167,8 @@ fn diagnoses(found: &[Diagnosis], metrics: &Metrics) {
 /// by the difference from this baseline, so it stays correct when a record is pruned or a worker restarts its count.
 struct CounterBaseline {
     at: LogTime,
-    steps: BTreeSet<StepEnd>,
-    fenced: BTreeMap<(SessionKey, ScopeId), u64>,
+    finished_steps: BTreeSet<StepEnd>,
+    fenced_writes: BTreeMap<(SessionKey, ScopeId), u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -198,13 +198,13 @@ impl CounterBaseline {
             let of_scope = session.report.fenced.iter();
             of_scope.map(|(scope, count)| ((session.key.clone(), scope.clone()), *count))
         });
-        Self { at, steps: steps.collect(), fenced: fenced.collect() }
+        Self { at, finished_steps: steps.collect(), fenced_writes: fenced.collect() }
     }
 
     fn update_counters(&mut self, machine: &Machine, metrics: &Metrics) {
         machine.scopes().values().for_each(|scope| init_scope_counters(scope, metrics));
         let now = Self::since(self.at, machine);
-        for end in now.steps.difference(&self.steps) {
+        for end in now.finished_steps.difference(&self.finished_steps) {
             let Some(promotion) = machine.promotions().get(&end.promotion) else { continue };
             let tier = promotion.scope.tier.as_str();
             let (from, to) = (promotion.from.as_str(), promotion.to.as_str());
@@ -216,8 +216,8 @@ impl CounterBaseline {
                 metrics.replication_plan_steps_total.inc([tier, from, to]);
             }
         }
-        for (key, count) in &now.fenced {
-            let more = count.saturating_sub(self.fenced.get(key).copied().unwrap_or(0));
+        for (key, count) in &now.fenced_writes {
+            let more = count.saturating_sub(self.fenced_writes.get(key).copied().unwrap_or(0));
             let (session, scope) = key;
             let Some(session) = machine.sessions().get(session) else { continue };
             metrics.fenced_writes_total.add([scope.tier.as_str(), session.region.as_str()], more);

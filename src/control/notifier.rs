@@ -14,7 +14,7 @@ mod reminder;
 use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
 use crate::service::Service;
-use cryptorun_core::machine::notify::due::calls;
+use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::{Command, NotificationResult};
 use cryptorun_core::model::notify::{CallKey, Event, PendingDelivery};
 use cryptorun_core::model::users::Actor;
@@ -85,7 +85,7 @@ async fn deliver_due_notices(service: &Service) {
         let now = service.boot_time();
         let local = service.local_view();
         let (due, is_recorded) = read_machine(service.log(), |machine, _| {
-            let due = calls(machine);
+            let due = due_deliveries(machine);
             let is_recorded = due.is_empty() || incidents::are_recorded(machine, &local);
             (due, is_recorded)
         });

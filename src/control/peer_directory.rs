@@ -26,7 +26,7 @@ impl PeerDirectory for () {
 /// The production [`PeerDirectory`].
 pub struct AddressBook {
     peers: Arc<FramedPeers>,
-    own: u64,
+    own_node_id: u64,
     routes: PeerRoutes,
     /// Nodes that are being added but are not members yet.
     candidates: Mutex<BTreeMap<u64, Member>>,
@@ -35,9 +35,9 @@ pub struct AddressBook {
 /// The addresses at which this host reaches the other nodes, as configured in `node.yaml`.
 pub struct PeerRoutes {
     /// The nodes listed in `node.yaml`, by id.
-    pub file: BTreeMap<u64, Member>,
+    pub configured_nodes: BTreeMap<u64, Member>,
     /// Regions that are reachable only at the address in `node.yaml`.
-    pub relays: BTreeSet<RegionName>,
+    pub relay_only_regions: BTreeSet<RegionName>,
 }
 
 impl PeerRoutes {
@@ -45,9 +45,9 @@ impl PeerRoutes {
     /// region in `node.yaml`, and the address in `at`. The last is omitted if the region is reachable only through a
     /// relay.
     fn target_for(&self, node: u64, at: &Member) -> PeerTarget {
-        let node_route = self.file.get(&node);
-        let region_route = self.file.values().find(|route| route.region == at.region);
-        let direct = (!self.relays.contains(&at.region)).then_some(at);
+        let node_route = self.configured_nodes.get(&node);
+        let region_route = self.configured_nodes.values().find(|route| route.region == at.region);
+        let direct = (!self.relay_only_regions.contains(&at.region)).then_some(at);
         let mut routes =
             node_route.into_iter().chain(region_route).chain(direct).map(|route| &route.raft);
         let first = routes.next().cloned().unwrap_or_default();
@@ -60,8 +60,8 @@ impl PeerRoutes {
 }
 
 impl AddressBook {
-    pub fn new(peers: Arc<FramedPeers>, own: u64, routes: PeerRoutes) -> Arc<Self> {
-        Arc::new(Self { peers, own, routes, candidates: Mutex::default() })
+    pub fn new(peers: Arc<FramedPeers>, own_node_id: u64, routes: PeerRoutes) -> Arc<Self> {
+        Arc::new(Self { peers, own_node_id, routes, candidates: Mutex::default() })
     }
 
     /// Updates the peers' addresses whenever the Raft membership or the cluster configuration changes, until the node
@@ -96,14 +96,21 @@ impl AddressBook {
             candidates.retain(|node, _| !members.nodes.contains_key(node));
             candidates.clone()
         };
-        let known = self.routes.file.keys().chain(members.nodes.keys()).chain(candidates.keys());
+        let known = self
+            .routes
+            .configured_nodes
+            .keys()
+            .chain(members.nodes.keys())
+            .chain(candidates.keys());
         let known: BTreeSet<u64> = known.copied().collect();
         for node in self.peers.status().into_keys().filter(|node| !known.contains(node)) {
             self.peers.set_peer(node, None);
         }
-        for node in known.into_iter().filter(|node| *node != self.own) {
+        for node in known.into_iter().filter(|node| *node != self.own_node_id) {
             let member = members.nodes.get(&node);
-            if let Some(at) = member.or(candidates.get(&node)).or(self.routes.file.get(&node)) {
+            if let Some(at) =
+                member.or(candidates.get(&node)).or(self.routes.configured_nodes.get(&node))
+            {
                 // Prefer the address in the cluster configuration, because Raft's membership still has the address with
                 // which the node joined.
                 let raft = configured.get(&node).unwrap_or(&at.raft).clone();
@@ -116,7 +123,7 @@ impl AddressBook {
 
 impl PeerDirectory for AddressBook {
     fn add_candidate(&self, node: u64, at: &Member) {
-        if node == self.own {
+        if node == self.own_node_id {
             return;
         }
         lock(&self.candidates).insert(node, at.clone());
@@ -128,20 +135,20 @@ impl PeerDirectory for AddressBook {
 mod tests {
     use super::*;
 
-    fn at(region: &str, raft: &str) -> Member {
+    fn member_at(region: &str, raft: &str) -> Member {
         let (region, raft) = (region.into(), raft.to_owned());
         Member { region, name: "n2".to_owned(), raft, api: String::new(), disk: None }
     }
 
     #[test]
     fn relayed_region_is_never_dialed_directly() {
-        let file = BTreeMap::from([(2, at("west", "relay:1"))]);
-        let mut routes = PeerRoutes { file, relays: BTreeSet::new() };
-        assert_eq!(routes.target_for(2, &at("west", "host:1")).addrs, ["relay:1", "host:1"]);
-        assert_eq!(routes.target_for(4, &at("west", "new:1")).addrs, ["relay:1", "new:1"]);
-        routes.relays.insert("west".into());
-        assert_eq!(routes.target_for(2, &at("west", "host:1")).addrs, ["relay:1"]);
-        assert_eq!(routes.target_for(4, &at("west", "new:1")).addrs, ["relay:1"]);
-        assert_eq!(routes.target_for(5, &at("east", "far:1")).addrs, ["far:1"]);
+        let configured_nodes = BTreeMap::from([(2, member_at("west", "relay:1"))]);
+        let mut routes = PeerRoutes { configured_nodes, relay_only_regions: BTreeSet::new() };
+        assert_eq!(routes.target_for(2, &member_at("west", "host:1")).addrs, ["relay:1", "host:1"]);
+        assert_eq!(routes.target_for(4, &member_at("west", "new:1")).addrs, ["relay:1", "new:1"]);
+        routes.relay_only_regions.insert("west".into());
+        assert_eq!(routes.target_for(2, &member_at("west", "host:1")).addrs, ["relay:1"]);
+        assert_eq!(routes.target_for(4, &member_at("west", "new:1")).addrs, ["relay:1"]);
+        assert_eq!(routes.target_for(5, &member_at("east", "far:1")).addrs, ["far:1"]);
     }
 }

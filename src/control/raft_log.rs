@@ -48,12 +48,12 @@ impl ReplicatedLog for Node {
             // Only the leader is in contact with all voters. A follower instead counts the voters that have a recent
             // health report in the log.
             false => {
-                let conditions = self.conditions();
+                let conditions = self.node_conditions();
                 self.with_machine(|machine| count_reporting_regions(machine, &conditions)).min(all)
             }
         };
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        Voters { up: count(up), all: count(all) }
+        Voters { up: count(up), total: count(all) }
     }
 
     fn with_machine(&self, read: &mut dyn FnMut(&Machine, u64)) {
@@ -101,29 +101,30 @@ impl ReplicatedLog for Node {
         let leads = metrics.leader == Some(self.id());
         let nodes = members.nodes.into_iter();
         nodes
-            .map(|(id, at)| MemberView {
+            .map(|(id, member)| MemberView {
                 node: id,
                 voter: members.voters.contains(&id),
-                matched: metrics.replicated.get(&id).copied().flatten().filter(|_| leads),
-                answered: (leads && metrics.voters_up.contains(&id)).then_some(Millis::ZERO),
-                at,
+                matched_index: metrics.replicated.get(&id).copied().flatten().filter(|_| leads),
+                since_last_response: (leads && metrics.voters_up.contains(&id))
+                    .then_some(Millis::ZERO),
+                member,
             })
             .collect()
     }
 
-    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
-        self.conditions()
+    fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        self.node_conditions()
     }
 
     fn is_joint_consensus(&self) -> bool {
-        self.members().joint
+        self.members().is_joint_consensus
     }
 
-    fn disk(&self) -> Option<u64> {
-        Some(self.disk().number())
+    fn disk_id(&self) -> Option<u64> {
+        Some(self.disk_id().number())
     }
 
-    fn no_space(&self) -> Option<String> {
+    fn disk_full_message(&self) -> Option<String> {
         self.no_space().map(|short| short.to_string())
     }
 

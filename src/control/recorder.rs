@@ -33,7 +33,10 @@ pub async fn record(log: Arc<dyn ReplicatedLog>, platform: Platform, history: Ar
     let mut full = false;
     loop {
         let (now, wall) = (platform.clock.boot(), log.clock().wall());
-        let options = FlushOptions { due: now >= next, whole: history.needs_full_records(wall) };
+        let options = FlushOptions {
+            is_flush_due: now >= next,
+            needs_snapshot: history.needs_full_records(wall),
+        };
         let records = read_machine(&*log, |machine, index| unwritten.take(machine, index, options));
         if let Some(records) = records {
             let whole = records.whole;
@@ -51,7 +54,7 @@ pub async fn record(log: Arc<dyn ReplicatedLog>, platform: Platform, history: Ar
                     }
                 }
                 Err(error) => {
-                    unwritten.all = true;
+                    unwritten.needs_snapshot = true;
                     if !full {
                         full = true;
                         tracing::warn!(%error, "cannot record report history");
@@ -101,16 +104,16 @@ fn affects_decisions(key: &RecordKey) -> bool {
 #[derive(Clone, Copy)]
 struct FlushOptions {
     /// Non-urgent changes are due to be written.
-    due: bool,
+    is_flush_due: bool,
     /// A full snapshot is needed, as at the start of a file.
-    whole: bool,
+    needs_snapshot: bool,
 }
 
 /// Tracks the state machine records that have changed since the last line was written to the history.
 struct PendingChanges {
     changes: ChangeFeed,
     /// Any record may have changed, so the next line must be a full snapshot.
-    all: bool,
+    needs_snapshot: bool,
     keys: BTreeSet<RecordKey>,
     scopes: BTreeMap<ScopeId, ScopeOwnership>,
     links: BTreeMap<RegionName, Link>,
@@ -126,23 +129,23 @@ fn ownership(scope: &Scope) -> ScopeOwnership {
 impl PendingChanges {
     fn of(changes: ChangeFeed) -> Self {
         let (scopes, links) = (BTreeMap::new(), BTreeMap::new());
-        Self { changes, all: true, keys: BTreeSet::new(), scopes, links }
+        Self { changes, needs_snapshot: true, keys: BTreeSet::new(), scopes, links }
     }
 
     /// Returns the records for the next line of the history, or `None` if no change has to be written yet.
     fn take(&mut self, machine: &Machine, index: u64, options: FlushOptions) -> Option<Records> {
         let changed = self.changes.take();
-        self.all |= changed.all;
-        let mut urgent = changed.all;
+        self.needs_snapshot |= changed.is_full_replacement;
+        let mut urgent = changed.is_full_replacement;
         for key in changed.keys {
             urgent |= self.is_urgent(machine, &key);
             self.keys.insert(key);
         }
         machine.cluster()?;
-        if !urgent && !options.due {
+        if !urgent && !options.is_flush_due {
             return None;
         }
-        let whole = std::mem::take(&mut self.all) || options.whole;
+        let whole = std::mem::take(&mut self.needs_snapshot) || options.needs_snapshot;
         let keys = std::mem::take(&mut self.keys);
         Some(if whole { Records::all(machine, index) } else { records(machine, index, keys) })
     }
@@ -196,14 +199,14 @@ mod tests {
 
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";
-    const LATER: FlushOptions = FlushOptions { due: false, whole: false };
-    const DUE: FlushOptions = FlushOptions { due: true, whole: false };
+    const FLUSH_NOT_DUE: FlushOptions = FlushOptions { is_flush_due: false, needs_snapshot: false };
+    const FLUSH_DUE: FlushOptions = FlushOptions { is_flush_due: true, needs_snapshot: false };
 
     fn region(name: &str, at: u64) -> Record {
         Record::Region(crate::tests::world::region_record(name, at))
     }
 
-    fn names(records: Option<Records>) -> Option<Vec<String>> {
+    fn region_names(records: Option<Records>) -> Option<Vec<String>> {
         records.map(|it| it.regions.into_iter().map(|region| region.name.to_string()).collect())
     }
 
@@ -218,20 +221,27 @@ mod tests {
         machine.load(Record::Cluster(cluster));
         machine.load(region(EAST, 1));
         machine.load(region(WEST, 1));
-        let first = unwritten.take(&machine, 1, DUE).unwrap();
+        let first = unwritten.take(&machine, 1, FLUSH_DUE).unwrap();
         assert!(first.whole, "nothing was written before");
-        assert_eq!(names(Some(first)).unwrap(), [EAST, WEST]);
+        assert_eq!(region_names(Some(first)).unwrap(), [EAST, WEST]);
 
         machine.load(region(EAST, 2));
         machine.load(region(WEST, 2));
         let east = BTreeSet::from([RecordKey::Clock, RecordKey::Region(EAST.into())]);
         followers.record(&east);
-        assert!(unwritten.take(&machine, 2, LATER).is_some(), "the first link state is urgent");
+        assert!(
+            unwritten.take(&machine, 2, FLUSH_NOT_DUE).is_some(),
+            "the first link state is urgent"
+        );
         followers.record(&east);
-        assert_eq!(unwritten.take(&machine, 3, LATER), None, "a non-urgent change is deferred");
-        assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [EAST]);
-        assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [""; 0]);
-        followers.record_all();
-        assert_eq!(names(unwritten.take(&machine, 4, LATER)).unwrap(), [EAST, WEST]);
+        assert_eq!(
+            unwritten.take(&machine, 3, FLUSH_NOT_DUE),
+            None,
+            "a non-urgent change is deferred"
+        );
+        assert_eq!(region_names(unwritten.take(&machine, 3, FLUSH_DUE)).unwrap(), [EAST]);
+        assert_eq!(region_names(unwritten.take(&machine, 3, FLUSH_DUE)).unwrap(), [""; 0]);
+        followers.record_full_replacement();
+        assert_eq!(region_names(unwritten.take(&machine, 4, FLUSH_NOT_DUE)).unwrap(), [EAST, WEST]);
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn machine_at(history: &ReportHistory, start: WallTime) -> io::Result
 
 /// Emits the history lines needed to replay a time window offline: a full snapshot from just before the window,
 /// followed by the lines within the window.
-pub(crate) fn incident(
+pub(crate) fn export_window(
     history: &ReportHistory,
     (start, end): (WallTime, WallTime),
     mut each: impl FnMut(&HistoryLine),

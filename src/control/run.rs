@@ -93,11 +93,12 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
         platform.spawn.clone(),
         platform.random.clone(),
     );
-    let relays = settings.peers.iter().filter(|p| p.relay).map(|p| p.region.clone()).collect();
+    let relay_only_regions =
+        settings.peers.iter().filter(|p| p.relay).map(|p| p.region.clone()).collect();
     let book = AddressBook::new(
         peers.clone(),
         settings.node,
-        PeerRoutes { file: known_members.clone(), relays },
+        PeerRoutes { configured_nodes: known_members.clone(), relay_only_regions },
     );
     let node = open(&settings, &platform, &id.cluster, known_members, peers).await?;
     platform.spawn.spawn("peer directory", Box::pin(book.clone().follow(node.clone())));
@@ -224,7 +225,10 @@ async fn serve(
         spawn.spawn("clock sync", Box::pin(clock_sync::run(service.clone(), set_clock))),
         spawn.spawn("notifier", Box::pin(notifier::run(service.clone()))),
         spawn.spawn("logins", Box::pin(access_denials::watch_logins(service.clone(), logins))),
-        spawn.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone()))),
+        spawn.spawn(
+            "controller",
+            Box::pin(controller::run_controller_loop(log.clone(), platform.clone())),
+        ),
         spawn.spawn("recorder", Box::pin(recorder)),
     ];
     let stop_api = CancellationToken::new();

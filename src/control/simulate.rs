@@ -43,16 +43,16 @@ pub fn replay(history: &ReportHistory, window: &SimulationWindow) -> io::Result<
         ReplayEvent::Report { at, own } => {
             run.count_report(at);
             if own.committed.is_none() {
-                run.late(own);
+                run.count_late_report(own);
             }
         }
-        ReplayEvent::Late(report) => run.late(report),
+        ReplayEvent::Late(report) => run.count_late_report(report),
         ReplayEvent::State { at, machine, reports } => {
             if reports > 0 {
                 run.count_report(at);
             }
             run.requests.observe(at, machine);
-            if let Some(asks) = &mut run.by_policy {
+            if let Some(asks) = &mut run.alternative_requests {
                 asks.observe(at, machine);
             }
             run.evaluate(at, machine);
@@ -64,16 +64,16 @@ pub fn replay(history: &ReportHistory, window: &SimulationWindow) -> io::Result<
 struct SimulationRun<'w> {
     window: &'w SimulationWindow,
     reports: u64,
-    covered: Option<(WallTime, WallTime)>,
-    last: Option<DecisionSummary>,
+    covered_span: Option<(WallTime, WallTime)>,
+    last_decision: Option<DecisionSummary>,
     opened: Option<PromotionId>,
     /// The state machine's next promotion id, as last seen.
     next_promotion: u64,
     moments: Vec<SimulatedMoment>,
     hasher: blake3::Hasher,
-    late: BTreeMap<RegionName, LateReports>,
+    count_late_report: BTreeMap<RegionName, LateReports>,
     requests: RequestTracker<'w>,
-    by_policy: Option<RequestTracker<'w>>,
+    alternative_requests: Option<RequestTracker<'w>>,
 }
 
 /// The parts of a decision that are compared to detect whether the decision changed. Measured values are left out,
@@ -86,37 +86,41 @@ impl<'w> SimulationRun<'w> {
         Self {
             window,
             reports: 0,
-            covered: None,
-            last: None,
+            covered_span: None,
+            last_decision: None,
             opened: None,
             next_promotion: 0,
             moments: Vec::new(),
             hasher: blake3::Hasher::new(),
-            late: BTreeMap::new(),
+            count_late_report: BTreeMap::new(),
             requests: RequestTracker::new(&window.scope, None),
-            by_policy: window.policy.as_deref().map(|it| RequestTracker::new(scope, Some(it))),
+            alternative_requests: window
+                .policy
+                .as_deref()
+                .map(|it| RequestTracker::new(scope, Some(it))),
         }
     }
 
     fn count_report(&mut self, at: WallTime) {
         self.reports += 1;
-        let first = self.covered.map_or(at, |(first, _)| first);
-        self.covered = Some((first, at));
+        let first = self.covered_span.map_or(at, |(first, _)| first);
+        self.covered_span = Some((first, at));
     }
 
     /// Counts a health report that another node could not commit, if the report was made within the simulated time
     /// window.
-    fn late(&mut self, own: &OwnReport) {
+    fn count_late_report(&mut self, own: &OwnReport) {
         let at = own.report.wall;
         if at < self.window.start || at > self.window.end {
             return;
         }
-        let late = self.late.entry(own.region.clone()).or_insert_with(|| LateReports {
-            region: own.region.clone(),
-            reports: 0,
-            span: (at, at),
-            unreached: BTreeMap::new(),
-        });
+        let late =
+            self.count_late_report.entry(own.region.clone()).or_insert_with(|| LateReports {
+                region: own.region.clone(),
+                reports: 0,
+                span: (at, at),
+                unreached: BTreeMap::new(),
+            });
         // Do not count a report twice. A node resends a report if the first acknowledgement was lost.
         if late.reports == 0 || at > late.span.1 {
             late.reports += 1;
@@ -152,9 +156,9 @@ impl<'w> SimulationRun<'w> {
         };
         let Ok(decision) = decide(machine, &ask) else { return };
         let summary = summary(&decision);
-        let changed = self.last.as_ref() != Some(&summary);
+        let changed = self.last_decision.as_ref() != Some(&summary);
         if opened.is_none() {
-            self.last = Some(summary.clone());
+            self.last_decision = Some(summary.clone());
         }
         if !changed && opened.is_none() {
             return;
@@ -187,12 +191,12 @@ impl<'w> SimulationRun<'w> {
             from: self.window.from.clone(),
             to: self.window.to.clone(),
             reports: self.reports,
-            covered: self.covered,
+            covered: self.covered_span,
             moments: self.moments,
             decisions: Hash(*self.hasher.finalize().as_bytes()),
-            late: self.late.into_values().collect(),
+            late: self.count_late_report.into_values().collect(),
             asks: self.requests.finish(),
-            by_policy: self.by_policy.map(RequestTracker::finish),
+            by_policy: self.alternative_requests.map(RequestTracker::finish),
         }
     }
 }

@@ -19,7 +19,7 @@ const MAX_TRANSFER_LAG: u64 = 64;
 /// State that is kept while this node remains the leader.
 struct LeaderState {
     preference: PreferenceTracker,
-    joint_since: Option<Millis>,
+    joint_consensus_since: Option<Millis>,
     last_state_check: Millis,
 }
 
@@ -35,7 +35,7 @@ pub async fn run(service: Service) {
         let now = Millis(service.boot_time().0 / 1_000_000);
         let lead = lead.get_or_insert_with(|| LeaderState {
             preference: PreferenceTracker::new(now),
-            joint_since: None,
+            joint_consensus_since: None,
             last_state_check: now,
         });
         lead.finish_stale_membership_change(&service, now).await;
@@ -50,10 +50,10 @@ pub async fn run(service: Service) {
 impl LeaderState {
     async fn finish_stale_membership_change(&mut self, service: &Service, now: Millis) {
         if !service.log().is_joint_consensus() {
-            self.joint_since = None;
+            self.joint_consensus_since = None;
             return;
         }
-        let since = *self.joint_since.get_or_insert(now);
+        let since = *self.joint_consensus_since.get_or_insert(now);
         if now.0.saturating_sub(since.0) < JOINT_CONSENSUS_TIMEOUT.0 {
             return;
         }
@@ -77,21 +77,22 @@ impl LeaderState {
         let target = *service.log().applied().borrow();
         let is_healthy = |region: &RegionName| {
             members.iter().any(|member| {
-                member.at.region == *region
+                member.member.region == *region
                     && member.voter
-                    && member.answered.is_some()
-                    && service.log().clock().is_peer_right(member.node)
-                    && member.matched.is_some_and(|at| at + MAX_TRANSFER_LAG >= target)
+                    && member.since_last_response.is_some()
+                    && service.log().clock().is_peer_clock_accurate(member.node)
+                    && member.matched_index.is_some_and(|at| at + MAX_TRANSFER_LAG >= target)
             })
         };
         // A leader in a drained region hands over to any healthy voter if no preferred region is ready.
-        let others = members.iter().map(|it| &it.at.region).filter(|it| *it != service.region());
+        let others =
+            members.iter().map(|it| &it.member.region).filter(|it| *it != service.region());
         let to = match drained {
             true => preferred.iter().chain(others).find(|region| is_healthy(region)).cloned(),
             false => self.preference.observe(now, service.region(), &preferred, is_healthy),
         };
         let Some(to) = to else { return };
-        let voter = members.iter().find(|member| member.at.region == to && member.voter);
+        let voter = members.iter().find(|member| member.member.region == to && member.voter);
         let Some(node) = voter.map(|member| member.node) else { return };
         tracing::info!(%to, node, drained, "transferring leadership to the preferred region");
         if let Err(error) = service.log().transfer_leader(node).await {
@@ -105,8 +106,11 @@ impl LeaderState {
 /// state, and cannot be trusted until it is replaced.
 async fn compare_state_hashes(service: &Service) {
     let members = service.log().members();
-    let min_matched =
-        members.iter().filter(|m| m.answered.is_some()).filter_map(|m| m.matched).min();
+    let min_matched = members
+        .iter()
+        .filter(|m| m.since_last_response.is_some())
+        .filter_map(|m| m.matched_index)
+        .min();
     let applied = *service.log().applied().borrow();
     let index = min_matched.unwrap_or(applied).min(applied);
     let Some(own) = service.log().state_hash_at(index) else { return };
@@ -115,7 +119,7 @@ async fn compare_state_hashes(service: &Service) {
             service.deps().metrics.state_divergence_total.inc([]);
             tracing::error!(
                 node = member.node,
-                region = %member.at.region,
+                region = %member.member.region,
                 index,
                 "a node's state differs from the leader's; replace that node"
             );

@@ -19,12 +19,12 @@ use crate::service::can_approve_rule;
 use cryptorun_core::controller::incident::{ActiveIncident, LocalView, incidents};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose, health};
-use cryptorun_core::machine::notify::due::calls;
+use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::Extended;
 use cryptorun_core::model::notify::Event;
 use cryptorun_core::model::promotion::{Kind, Promotion, State};
 use cryptorun_core::model::severity::Severity;
-use cryptorun_core::model::users::{Role, more_people};
+use cryptorun_core::model::users::{Role, format_missing_approvers};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, ScopeStatus, SessionStatus, Status};
@@ -35,7 +35,7 @@ pub struct ReadContext {
     pub info: ReadInfo,
     pub voters: Voters,
     /// The responding node's region.
-    pub via: RegionName,
+    pub responding_region: RegionName,
     pub wall: WallTime,
     pub consistency: Consistency,
     /// How long this node has been without a quorum.
@@ -55,11 +55,11 @@ pub fn read_at(machine: &Machine, index: u64, context: &ReadContext) -> ReadAt {
         term: context.info.term,
         index: index.max(context.info.index),
         voters_up: if is_alone { context.voters.up.min(1) } else { context.voters.up },
-        voters: context.voters.all,
+        voters: context.voters.total,
         wall: context.wall,
         now: machine.now().log,
         age: context.info.age,
-        via: context.via.clone(),
+        via: context.responding_region.clone(),
         consistency: context.consistency,
     }
 }
@@ -75,11 +75,11 @@ pub fn status(
 ) -> Status {
     let open: Vec<&Promotion> = machine.open_promotions().collect();
     let diagnoses = diagnoses(machine, context.quorum_lost);
-    let todo = todo(machine, &open, &diagnoses, caller);
+    let todo = pending_actions(machine, &open, &diagnoses, caller);
     let mut incidents = incidents(machine, &diagnoses, local);
     for incident in &mut incidents {
         incident.steps =
-            todo.iter().filter(|line| is_about(incident, line, &open)).cloned().collect();
+            todo.iter().filter(|line| concerns_incident(incident, line, &open)).cloned().collect();
     }
     Status {
         at: read_at(machine, index, context),
@@ -105,7 +105,7 @@ pub fn scope_statuses(
 
 /// Returns whether a line from [`pending_actions`] concerns the incident. Each line begins with its subject, such as a
 /// scope or a promotion.
-fn is_about(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool {
+fn concerns_incident(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool {
     let requests =
         open.iter().filter(|it| it.kind != Kind::Switchover && incident.scopes.contains(&it.scope));
     let symptoms = incident.symptoms.iter().map(|class| format!("{class}:"));
@@ -132,7 +132,7 @@ pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosi
 }
 
 /// Returns the pending actions for users, with those that this caller can take first.
-fn todo(
+fn pending_actions(
     machine: &Machine,
     open: &[&Promotion],
     diagnoses: &[Diagnosis],
@@ -141,7 +141,7 @@ fn todo(
     let mut mine = Vec::new();
     let mut others = Vec::new();
     for rule in machine.rules().values().filter(|rule| rule.is_open()) {
-        let people = more_people(rule.approvals_missing());
+        let people = format_missing_approvers(rule.approvals_missing());
         let line = format!("{} waits for {people}: {}", rule.id, rule.change);
         match can_approve_rule(machine, rule, caller) {
             true => mine.push(line),
@@ -149,8 +149,11 @@ fn todo(
         }
     }
     for promotion in open.iter().filter(|promotion| promotion.state == State::Waiting) {
-        let line =
-            format!("{} waits for {}", promotion.id, more_people(promotion.approvals_missing()));
+        let line = format!(
+            "{} waits for {}",
+            promotion.id,
+            format_missing_approvers(promotion.approvals_missing())
+        );
         if can_approve(machine, promotion, caller) {
             mine.push(line);
         } else {
@@ -161,7 +164,7 @@ fn todo(
             });
         }
     }
-    for call in calls(machine).into_iter().filter(|call| call.notice.urgent) {
+    for call in due_deliveries(machine).into_iter().filter(|call| call.notice.urgent) {
         if let Some(why) = &call.failed {
             let verb = match call.notice.key.event {
                 Event::Leads => "does not follow",

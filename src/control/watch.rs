@@ -61,7 +61,7 @@ impl LeaseWatch {
     /// Spawns a task that tracks lease changes until the log stops.
     pub fn follow(&self, log: Arc<dyn ReplicatedLog>, spawn: &dyn Spawn) {
         let this = self.clone();
-        let first = read_machine(&*log, |machine, index| (index, states(machine)));
+        let first = read_machine(&*log, |machine, index| (index, lease_states(machine)));
         {
             let mut tracked = this.state();
             tracked.current = first.1;
@@ -75,7 +75,8 @@ impl LeaseWatch {
                     changed = last_change.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
                 }
-                let (index, now) = read_machine(&*log, |machine, index| (index, states(machine)));
+                let (index, now) =
+                    read_machine(&*log, |machine, index| (index, lease_states(machine)));
                 this.record(index, now);
             }
         };
@@ -133,7 +134,7 @@ impl LeaseWatch {
 }
 
 /// Returns the lease state of every scope.
-pub fn states(machine: &Machine) -> BTreeMap<ScopeId, LeaseState> {
+pub fn lease_states(machine: &Machine) -> BTreeMap<ScopeId, LeaseState> {
     let state = |scope: &Scope| {
         let holder = live_holder(machine, scope);
         LeaseState {
@@ -154,7 +155,7 @@ mod tests {
     use cryptorun_core::model::scope::{Phase, Tier};
     use cryptorun_core::types::token::Token;
 
-    fn at(epoch: u64) -> BTreeMap<ScopeId, LeaseState> {
+    fn leases_at_epoch(epoch: u64) -> BTreeMap<ScopeId, LeaseState> {
         let scope = ScopeId::new(Tier::Warm, "global");
         let state = LeaseState {
             scope: scope.clone(),
@@ -171,7 +172,7 @@ mod tests {
     fn watcher_gets_all_changes_or_the_full_state() {
         let watch = LeaseWatch::default();
         for epoch in 1..=EVENTS_MAX as u64 + 10 {
-            watch.record(epoch * 2, at(epoch));
+            watch.record(epoch * 2, leases_at_epoch(epoch));
         }
         let last = EVENTS_MAX as u64 + 10;
         let resumed = watch.start(Some(last * 2 - 4));
@@ -185,9 +186,9 @@ mod tests {
     #[test]
     fn unchanged_state_produces_no_event() {
         let watch = LeaseWatch::default();
-        watch.record(1, at(1));
-        watch.record(2, at(1));
-        let first = at(1).into_values().next().unwrap();
+        watch.record(1, leases_at_epoch(1));
+        watch.record(2, leases_at_epoch(1));
+        let first = leases_at_epoch(1).into_values().next().unwrap();
         assert_eq!(watch.start(Some(0)), WatchStart::Changes(vec![(1, first)]));
     }
 }

@@ -50,7 +50,7 @@ mod trade_comparison;
 pub mod traffic;
 mod upkeep;
 
-pub(crate) use notifications::{SHARED_PAGE_WITHIN, shares_page};
+pub(crate) use notifications::{SHARED_PAGE_WITHIN, shares_lost_region_page};
 pub use restore::backup;
 pub use sessions::MAX_STALLED_RENEWALS;
 
@@ -94,16 +94,16 @@ pub struct Machine {
     pub(crate) reviews: BTreeMap<u64, Review>,
     pub(crate) audit_head: AuditHead,
     pub(crate) audit: BTreeMap<u64, AuditEntry>,
-    pub(crate) audit_marks: Vec<Mark>,
+    pub(crate) audit_retention_marks: Vec<Mark>,
     pub(crate) rules: BTreeMap<RuleId, RuleChange>,
     pub(crate) restored: Option<Restored>,
-    pub(crate) preference: Vec<RegionName>,
+    pub(crate) preferred_leader_regions: Vec<RegionName>,
     pub(crate) receipts: BTreeMap<CallKey, Receipt>,
     pub(crate) drains: BTreeMap<RegionName, Drain>,
     pub(crate) unreviewed_break_glass: BTreeMap<PromotionId, BrokenGlass>,
     pub(crate) schedule: BTreeMap<ScopeId, Scheduled>,
     pub(crate) reconciliations: BTreeMap<ScopeId, Reconciliation>,
-    pub(crate) retired: BTreeMap<ScopeId, Scope>,
+    pub(crate) retired_scopes: BTreeMap<ScopeId, Scope>,
     pub(crate) incidents: BTreeMap<Name, IncidentRecord>,
     pub(crate) index: index::Index,
 }
@@ -123,10 +123,10 @@ impl fmt::Debug for Machine {
             .field("reviews", &self.reviews)
             .field("audit_head", &self.audit_head)
             .field("audit", &self.audit)
-            .field("audit_marks", &self.audit_marks)
+            .field("audit_marks", &self.audit_retention_marks)
             .field("rules", &self.rules)
             .field("restored", &self.restored)
-            .field("preference", &self.preference)
+            .field("preference", &self.preferred_leader_regions)
             .field("receipts", &self.receipts)
             .field("drains", &self.drains)
             .field("glass", &self.unreviewed_break_glass)
@@ -134,8 +134,8 @@ impl fmt::Debug for Machine {
             .field("reconciliations", &self.reconciliations);
         // `retired` and `incidents` are omitted when empty, because this output is compared with that of earlier
         // releases, which have neither field.
-        if !self.retired.is_empty() {
-            fields.field("retired", &self.retired);
+        if !self.retired_scopes.is_empty() {
+            fields.field("retired", &self.retired_scopes);
         }
         if !self.incidents.is_empty() {
             fields.field("incidents", &self.incidents);
@@ -150,7 +150,7 @@ pub struct ApplyOutput {
     /// The response to the proposer.
     pub answer: CommandResult,
     /// Exactly the records that were written or removed, for the store to persist.
-    pub changed: BTreeSet<RecordKey>,
+    pub changed_records: BTreeSet<RecordKey>,
 }
 
 /// The metadata and the accumulated effects of the entry that is being applied.
@@ -158,10 +158,10 @@ struct ApplyContext<'a> {
     index: u64,
     at: Stamp,
     actor: &'a Actor,
-    via: Option<u64>,
+    forwarding_node: Option<u64>,
     /// Whether the entry may have changed a worker's directives.
     directives_changed: bool,
-    changed: BTreeSet<RecordKey>,
+    changed_records: BTreeSet<RecordKey>,
 }
 
 impl ApplyContext<'_> {
@@ -169,8 +169,8 @@ impl ApplyContext<'_> {
         self.at.log
     }
 
-    fn touch(&mut self, key: RecordKey) {
-        self.changed.insert(key);
+    fn mark_record_changed(&mut self, key: RecordKey) {
+        self.changed_records.insert(key);
     }
 
     fn mark_directives_changed(&mut self) {
@@ -267,7 +267,7 @@ impl Machine {
 
     /// Returns the head of the audit chain just before the oldest entry that is still retained anywhere.
     pub fn audit_start(&self) -> AuditHead {
-        self.audit_marks.first().map(|mark| mark.head.clone()).unwrap_or_default()
+        self.audit_retention_marks.first().map(|mark| mark.head.clone()).unwrap_or_default()
     }
 
     /// Returns the last [`crate::model::audit::IN_MEMORY_ENTRIES_MAX`] audit entries by sequence number.
@@ -283,11 +283,11 @@ impl Machine {
             index,
             at: self.clock.now,
             actor: &entry.actor,
-            via: entry.via,
+            forwarding_node: entry.via,
             directives_changed: false,
-            changed: BTreeSet::from([RecordKey::Clock]),
+            changed_records: BTreeSet::from([RecordKey::Clock]),
         };
-        self.expire(&mut context);
+        self.expire_leases(&mut context);
         let answer = match self.stored_response(entry) {
             Some(earlier) => earlier,
             None => {
@@ -299,21 +299,21 @@ impl Machine {
                 answer
             }
         };
-        context.changed.iter().for_each(|key| self.index_record(key));
-        if context.changed.contains(&RecordKey::Cluster) {
+        context.changed_records.iter().for_each(|key| self.index_record(key));
+        if context.changed_records.contains(&RecordKey::Cluster) {
             self.index.invalidate_expiry(); // Lease times may have changed.
         }
         if self.changes_state(&entry.command, &context) || self.index.is_last_change_unknown() {
             self.index.set_last_change(index);
         }
-        ApplyOutput { answer, changed: context.changed }
+        ApplyOutput { answer, changed_records: context.changed_records }
     }
 
     /// Returns whether an entry changed more than the time and the status that a worker reports about itself. A
     /// worker's status does count as a change while its scope has no lease, has a reserved token or is moving.
     fn changes_state(&self, command: &Command, context: &ApplyContext) -> bool {
         let is_routine = match command {
-            Command::Tick => context.changed.len() == 1, // The one changed record is the clock.
+            Command::Tick => context.changed_records.len() == 1, // The one changed record is the clock.
             other => !self.may_change_state(other),
         };
         !is_routine || context.directives_changed
@@ -366,7 +366,7 @@ impl Machine {
             Command::StepDone(step) => self.step_done(context, step),
             Command::StepFailed(step) => self.step_failed(context, step),
             Command::Rollback(rollback) => self.rollback(context, rollback),
-            Command::Report(report) => self.report(context, report),
+            Command::Report(report) => self.record_region_report(context, report),
             Command::SetLink(link) => self.set_link(context, link),
             Command::Pause(pause) => self.pause(context, pause),
             Command::Unpause(unpause) => self.unpause(context, unpause),
@@ -393,7 +393,7 @@ impl Machine {
             Command::ReviewGlass(review) => self.review_break_glass(context, review),
             Command::Reconcile(proposal) => self.reconcile(context, proposal),
             Command::ClaimReview(claim) => self.claim_review(context, claim),
-            Command::AuditDataAct(act) => self.audit_data_act(context, act),
+            Command::AuditDataAct(act) => self.audit_destructive_request(context, act),
             Command::CompareTrades(compared) => self.compare_trades(context, compared),
             Command::OpenIncident(open) => self.record_incident(context, open),
             Command::CloseIncident(close) => self.close_incident(context, close),
@@ -427,7 +427,7 @@ impl Machine {
         self.cluster = Some(Cluster { id: found.id, version, incarnation: 0, config });
         self.clock.next_promotion = 1;
         self.clock.next_review = 1;
-        context.touch(RecordKey::Cluster);
+        context.mark_record_changed(RecordKey::Cluster);
         self.append_audit(context, "found", &found.id.to_string(), &detail);
         Ok(Outcome::Done)
     }
@@ -467,9 +467,9 @@ impl Machine {
         if let Some(oldest) = self.index.request_to_evict(&key.identity, MAX_REQUESTS_PER_IDENTITY)
         {
             self.forget_request(&oldest);
-            context.touch(RecordKey::Request(oldest));
+            context.mark_record_changed(RecordKey::Request(oldest));
         }
-        context.touch(RecordKey::Request(key.clone()));
+        context.mark_record_changed(RecordKey::Request(key.clone()));
         let request = Request {
             key: key.clone(),
             command: self.hash_of(&entry.command),
@@ -512,7 +512,7 @@ impl Machine {
                     session.map(|s| s.renewed_at + lease_duration).unwrap_or_default(),
                 );
             }
-            context.touch(RecordKey::Scope(id.clone()));
+            context.mark_record_changed(RecordKey::Scope(id.clone()));
             context.mark_directives_changed();
         }
     }
@@ -525,7 +525,7 @@ impl Machine {
     ) {
         if let Some(promotion) = self.promotions.get_mut(&id) {
             change(promotion);
-            context.touch(RecordKey::Promotion(id));
+            context.mark_record_changed(RecordKey::Promotion(id));
         }
     }
 
@@ -543,9 +543,9 @@ impl Machine {
             RecordKey::Audit(seq) => self.audit.get(seq).map(RecordRef::Audit),
             RecordKey::Rule(id) => self.rules.get(id).map(RecordRef::Rule),
             RecordKey::Restored => self.restored.as_ref().map(RecordRef::Restored),
-            RecordKey::Preference => {
-                Some(&self.preference[..]).filter(|p| !p.is_empty()).map(RecordRef::Preference)
-            }
+            RecordKey::Preference => Some(&self.preferred_leader_regions[..])
+                .filter(|p| !p.is_empty())
+                .map(RecordRef::Preference),
             RecordKey::Receipt(key) => self.receipts.get(key).map(RecordRef::Receipt),
             RecordKey::Drain(region) => self.drains.get(region).map(RecordRef::Drain),
             RecordKey::Glass(id) => self.unreviewed_break_glass.get(id).map(RecordRef::Glass),
@@ -553,11 +553,11 @@ impl Machine {
             RecordKey::Reconciliation(id) => {
                 self.reconciliations.get(id).map(RecordRef::Reconciliation)
             }
-            RecordKey::Retired(id) => self.retired.get(id).map(RecordRef::Retired),
+            RecordKey::Retired(id) => self.retired_scopes.get(id).map(RecordRef::Retired),
             RecordKey::Incident(subject) => self.incidents.get(subject).map(RecordRef::Incident),
-            RecordKey::AuditMarks => {
-                Some(&self.audit_marks[..]).filter(|m| !m.is_empty()).map(RecordRef::AuditMarks)
-            }
+            RecordKey::AuditMarks => Some(&self.audit_retention_marks[..])
+                .filter(|m| !m.is_empty())
+                .map(RecordRef::AuditMarks),
         }
     }
 
@@ -575,7 +575,7 @@ impl Machine {
         keys.extend(self.audit.keys().copied().map(RecordKey::Audit));
         keys.extend(self.rules.keys().copied().map(RecordKey::Rule));
         keys.extend(self.restored.iter().map(|_| RecordKey::Restored));
-        if !self.preference.is_empty() {
+        if !self.preferred_leader_regions.is_empty() {
             keys.push(RecordKey::Preference);
         }
         keys.extend(self.receipts.keys().cloned().map(RecordKey::Receipt));
@@ -583,10 +583,10 @@ impl Machine {
         keys.extend(self.unreviewed_break_glass.keys().copied().map(RecordKey::Glass));
         keys.extend(self.schedule.keys().cloned().map(RecordKey::Scheduled));
         keys.extend(self.reconciliations.keys().cloned().map(RecordKey::Reconciliation));
-        if !self.audit_marks.is_empty() {
+        if !self.audit_retention_marks.is_empty() {
             keys.push(RecordKey::AuditMarks);
         }
-        keys.extend(self.retired.keys().cloned().map(RecordKey::Retired));
+        keys.extend(self.retired_scopes.keys().cloned().map(RecordKey::Retired));
         keys.extend(self.incidents.keys().cloned().map(RecordKey::Incident));
         keys
     }
@@ -628,7 +628,7 @@ impl Machine {
             Record::Audit(entry) => drop(self.audit.insert(entry.seq, entry)),
             Record::Rule(rule) => drop(self.rules.insert(rule.id, rule)),
             Record::Restored(restored) => self.restored = Some(restored),
-            Record::Preference(regions) => self.preference = regions,
+            Record::Preference(regions) => self.preferred_leader_regions = regions,
             Record::Receipt(receipt) => {
                 let key = RecordKey::Receipt(receipt.call.clone());
                 self.receipts.insert(receipt.call.clone(), receipt);
@@ -642,8 +642,8 @@ impl Machine {
             Record::Reconciliation(it) => {
                 drop(self.reconciliations.insert(it.scope.clone(), it));
             }
-            Record::AuditMarks(marks) => self.audit_marks = marks,
-            Record::Retired(scope) => drop(self.retired.insert(scope.id.clone(), scope)),
+            Record::AuditMarks(marks) => self.audit_retention_marks = marks,
+            Record::Retired(scope) => drop(self.retired_scopes.insert(scope.id.clone(), scope)),
             Record::Incident(it) => drop(self.incidents.insert(it.opening.subject.clone(), it)),
         }
     }

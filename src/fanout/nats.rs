@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A message that is resent within this time is stored once. Covers a worker's restart or a short outage.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(3_600);
 /// How long the stream retains messages: the same as the event log's default retention.
-const MAX_AGE: Duration = Duration::from_secs(24 * 3_600);
+const MAX_MESSAGE_AGE: Duration = Duration::from_secs(24 * 3_600);
 /// Timeout for a whole batch. While disconnected, the client would otherwise wait forever for room in its queue.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -27,14 +27,14 @@ struct Nats {
 
 pub async fn connect(settings: &NatsSettings) -> Result<Arc<dyn Broker>, BrokerError> {
     let NatsSettings { url, stream, subject, .. } = settings;
-    let client = options(settings)?.connect(url).await;
+    let client = build_connect_options(settings)?.connect(url).await;
     let client =
         client.map_err(|error| BrokerError::Client(format!("cannot connect to {url}: {error}")))?;
     let context = jetstream::new(client);
     let wanted = Config {
         name: stream.clone(),
         subjects: vec![format!("{subject}.>")],
-        max_age: MAX_AGE,
+        max_age: MAX_MESSAGE_AGE,
         duplicate_window: DUPLICATE_WINDOW,
         num_replicas: settings.replicas,
         max_bytes: settings.max_bytes.map_or(-1, |max| i64::try_from(max).unwrap_or(i64::MAX)),
@@ -47,7 +47,7 @@ pub async fn connect(settings: &NatsSettings) -> Result<Arc<dyn Broker>, BrokerE
     Ok(Arc::new(Nats { context, subject: subject.clone(), warnings }))
 }
 
-fn options(settings: &NatsSettings) -> Result<ConnectOptions, BrokerError> {
+fn build_connect_options(settings: &NatsSettings) -> Result<ConnectOptions, BrokerError> {
     let options = ConnectOptions::new().name("cryptorun");
     let mut options = match &settings.login {
         None => options,

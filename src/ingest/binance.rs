@@ -4,7 +4,7 @@
 //! them by id, so each missing trade is known and can be fetched. A book starts from a REST snapshot, and each update
 //! names the range of update ids that it covers.
 
-use super::fields::{FieldParser, read, scale_of_step, symbol_of_assets};
+use super::fields::{FieldParser, parse_json, scale_of_step, symbol_of_assets};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use super::decimal::SCALE_MAX;
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES, Paging, TradeCursor, TradePage,
-    UpdateRange, VenueAdapter, VenueEvent,
+    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging, TradeCursor,
+    TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
 
 /// The maximum number of trades in one REST response.
@@ -34,7 +34,7 @@ pub const DEPTHS: [u16; 4] = [100, 500, 1_000, 5_000];
 pub struct Binance {
     /// The pairs by their Binance name, such as `BTCUSD`.
     pairs: BTreeMap<String, Instrument>,
-    requests: u64,
+    request_count: u64,
     /// Unanswered subscription requests by request id, because a response contains only that id.
     pending_subscriptions: BTreeMap<u64, (Channel, Vec<Symbol>)>,
 }
@@ -124,17 +124,18 @@ impl Binance {
             Channel::Book => "depth@100ms",
             Channel::Instrument => return Vec::new(),
         };
-        let stream = |symbol: &Symbol| format!("{}@{kind}", name(symbol).to_lowercase());
+        let stream =
+            |symbol: &Symbol| format!("{}@{kind}", binance_pair_name(symbol).to_lowercase());
         let streams: Vec<String> = symbols.iter().map(stream).collect();
-        self.requests += 1;
+        self.request_count += 1;
         if method == "SUBSCRIBE" {
-            self.pending_subscriptions.insert(self.requests, (channel, symbols.to_vec()));
+            self.pending_subscriptions.insert(self.request_count, (channel, symbols.to_vec()));
         }
-        vec![json!({ "method": method, "params": streams, "id": self.requests }).to_string()]
+        vec![json!({ "method": method, "params": streams, "id": self.request_count }).to_string()]
     }
 
-    fn pair(&self, channel: Channel, name: &str) -> Result<&Instrument, DecodeError> {
-        let unknown = DecodeError::Field { channel, symbol: None, field: "symbol" };
+    fn find_instrument(&self, channel: Channel, name: &str) -> Result<&Instrument, DecodeError> {
+        let unknown = DecodeError::InvalidField { channel, symbol: None, field: "symbol" };
         self.pairs.get(name).ok_or(unknown)
     }
 
@@ -160,24 +161,24 @@ impl Binance {
     }
 }
 
-fn name(symbol: &Symbol) -> String {
+fn binance_pair_name(symbol: &Symbol) -> String {
     format!("{}{}", symbol.base(), symbol.quote())
 }
 
-fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
+fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
     let taker = if data.m { Side::Sell } else { Side::Buy };
     let at_us = data.at_ms.checked_mul(1_000);
     let fields = FieldParser { channel: Channel::Trade, instrument };
     fields.trade(VenueId::Binance, data.a, (data.p, data.q), Some(taker), at_us)
 }
 
-fn levels(instrument: &Instrument, data: &[(&str, &str)]) -> Result<Vec<Level>, DecodeError> {
+fn parse_levels(instrument: &Instrument, data: &[(&str, &str)]) -> Result<Vec<Level>, DecodeError> {
     let fields = FieldParser { channel: Channel::Book, instrument };
     data.iter().map(|(price, qty)| fields.level(price, qty)).collect()
 }
 
 /// Returns how many units of Binance's REST rate limit (its "weight") a request for `path` uses.
-fn weight(path: &str) -> u32 {
+fn request_weight(path: &str) -> u32 {
     let limit = path.rsplit_once("limit=").and_then(|(_, limit)| limit.parse::<u32>().ok());
     match (path.starts_with("/api/v3/depth"), limit) {
         (true, Some(..=100)) => 1,
@@ -203,16 +204,16 @@ impl VenueAdapter for Binance {
             truncates_books: false,
             // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
-            quiet_max: Duration::from_secs(15),
+            probe_after_no_data_for: Duration::from_secs(15),
             // The venue allows 300 connection attempts in 5 min per IP address.
             connect_every: Duration::from_secs(2),
             connect_burst: 10,
             // Binance allows 1 200 units of request weight a minute. These limits use at most 900: a burst of 300, plus
             // 600 a minute.
             rest: RestLimits {
-                per_weight: Duration::from_millis(100),
+                interval_per_weight_unit: Duration::from_millis(100),
                 burst: 300,
-                weight,
+                weight: request_weight,
                 ..RestLimits::per_pair(Duration::from_secs(1))
             },
         }
@@ -237,8 +238,8 @@ impl VenueAdapter for Binance {
 
     /// Binance has no application-level ping, so this sends a harmless request. The response contains no time.
     fn ping(&mut self) -> Option<String> {
-        self.requests += 1;
-        Some(json!({ "method": "LIST_SUBSCRIPTIONS", "id": self.requests }).to_string())
+        self.request_count += 1;
+        Some(json!({ "method": "LIST_SUBSCRIPTIONS", "id": self.request_count }).to_string())
     }
 
     fn decode(&mut self, frame: &[u8], out: &mut Vec<VenueEvent>) -> Result<(), DecodeError> {
@@ -250,19 +251,20 @@ impl VenueAdapter for Binance {
         };
         match stream.split_once('@').map(|(_, kind)| kind) {
             Some("aggTrade") => {
-                let data: TradeData<'_> = read(Channel::Trade, data.get().as_bytes())?;
-                let trades = vec![trade(self.pair(Channel::Trade, data.s)?, &data)?];
+                let data: TradeData<'_> = parse_json(Channel::Trade, data.get().as_bytes())?;
+                let trades =
+                    vec![parse_trade(self.find_instrument(Channel::Trade, data.s)?, &data)?];
                 out.push(VenueEvent::Trades { snapshot: false, trades });
             }
             Some(kind) if kind.starts_with("depth") => {
-                let data: DepthData<'_> = read(Channel::Book, data.get().as_bytes())?;
-                let pair = self.pair(Channel::Book, data.s)?;
+                let data: DepthData<'_> = parse_json(Channel::Book, data.get().as_bytes())?;
+                let pair = self.find_instrument(Channel::Book, data.s)?;
                 let after = data.first.saturating_sub(1);
                 out.push(VenueEvent::Book(BookMessage {
                     symbol: pair.symbol.clone(),
                     snapshot: false,
-                    bids: levels(pair, &data.b)?,
-                    asks: levels(pair, &data.a)?,
+                    bids: parse_levels(pair, &data.b)?,
+                    asks: parse_levels(pair, &data.a)?,
                     checksum: None,
                     update_range: Some(UpdateRange { after, last: data.last }),
                     at_us: Some(data.at_ms.saturating_mul(1_000)),
@@ -277,7 +279,7 @@ impl VenueAdapter for Binance {
     }
 
     fn set_instrument(&mut self, instrument: Instrument) {
-        self.pairs.insert(name(&instrument.symbol), instrument);
+        self.pairs.insert(binance_pair_name(&instrument.symbol), instrument);
     }
 
     fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
@@ -285,17 +287,25 @@ impl VenueAdapter for Binance {
             Some(id) => format!("fromId={id}"),
             None => format!("startTime={}", from.at_us / 1_000),
         };
-        Some(format!("/api/v3/aggTrades?symbol={}&{from}&limit={PAGE_SIZE}", name(symbol)))
+        Some(format!(
+            "/api/v3/aggTrades?symbol={}&{from}&limit={PAGE_SIZE}",
+            binance_pair_name(symbol)
+        ))
     }
 
     fn latest_trades_path(&self, symbol: &Symbol) -> String {
-        format!("/api/v3/aggTrades?symbol={}&limit={LATEST_TRADES}", name(symbol))
+        format!(
+            "/api/v3/aggTrades?symbol={}&limit={LATEST_TRADES_COUNT}",
+            binance_pair_name(symbol)
+        )
     }
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
-        let pair = self.pair(Channel::Trade, &name(symbol))?;
-        let rows: Vec<&RawValue> = read(Channel::Trade, body)?;
-        Ok(TradePage::read(&rows, PAGE_SIZE, |row| trade(pair, &read(Channel::Trade, row)?)))
+        let pair = self.find_instrument(Channel::Trade, &binance_pair_name(symbol))?;
+        let rows: Vec<&RawValue> = parse_json(Channel::Trade, body)?;
+        Ok(TradePage::read(&rows, PAGE_SIZE, |row| {
+            parse_trade(pair, &parse_json(Channel::Trade, row)?)
+        }))
     }
 
     fn pairs_path(&self) -> &'static str {
@@ -304,7 +314,7 @@ impl VenueAdapter for Binance {
 
     /// Decodes the list of pairs. The price scale is the full precision that the venue writes, not the tick size.
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
-        let listing: PairsListing = read(Channel::Instrument, body)?;
+        let listing: PairsListing = parse_json(Channel::Instrument, body)?;
         let instrument = |pair: PairData| {
             let lot = pair.filters.iter().find(|filter| filter.filter_type == "LOT_SIZE")?;
             Some(Instrument {
@@ -323,17 +333,17 @@ impl VenueAdapter for Binance {
     }
 
     fn book_path(&self, symbol: &Symbol, levels: usize) -> Option<String> {
-        Some(format!("/api/v3/depth?symbol={}&limit={levels}", name(symbol)))
+        Some(format!("/api/v3/depth?symbol={}&limit={levels}", binance_pair_name(symbol)))
     }
 
     fn decode_book(&self, symbol: &Symbol, body: &[u8]) -> Result<BookMessage, DecodeError> {
-        let pair = self.pair(Channel::Book, &name(symbol))?;
-        let listing: DepthListing<'_> = read(Channel::Book, body)?;
+        let pair = self.find_instrument(Channel::Book, &binance_pair_name(symbol))?;
+        let listing: DepthListing<'_> = parse_json(Channel::Book, body)?;
         Ok(BookMessage {
             symbol: symbol.clone(),
             snapshot: true,
-            bids: levels(pair, &listing.bids)?,
-            asks: levels(pair, &listing.asks)?,
+            bids: parse_levels(pair, &listing.bids)?,
+            asks: parse_levels(pair, &listing.asks)?,
             checksum: None,
             update_range: Some(UpdateRange { after: listing.last, last: listing.last }),
             at_us: None,

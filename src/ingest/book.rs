@@ -14,64 +14,64 @@ use super::model::Level;
 const LEVELS_MAX: usize = 200_000;
 /// When a side of the book that came from a truncated snapshot shrinks to this many levels, a new snapshot is needed.
 /// At that point the best levels are still exact.
-const REFILL_AT: usize = 25;
+const REFILL_THRESHOLD_LEVELS: usize = 25;
 
 /// An order book. By default it keeps every level that it receives.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Book {
     /// The depth at which the venue truncates the book, if it does.
-    window: Option<usize>,
+    max_depth: Option<usize>,
     /// The quantity at each price; never zero.
     asks: BTreeMap<i64, i64>,
     bids: BTreeMap<i64, i64>,
     /// The lowest bid price of a truncated snapshot; lower bids are unknown. `highest_known_ask` is the same limit for
     /// asks.
-    bid_end: Option<i64>,
-    ask_end: Option<i64>,
+    lowest_known_bid: Option<i64>,
+    highest_known_ask: Option<i64>,
 }
 
 impl Book {
     /// Creates a book that the venue truncates to `depth` levels per side.
     pub fn new(depth: usize) -> Self {
-        Self { window: Some(depth), ..Self::default() }
+        Self { max_depth: Some(depth), ..Self::default() }
     }
 
     /// Replaces the book with a complete snapshot.
     pub fn load_snapshot(&mut self, bids: &[Level], asks: &[Level]) {
-        *self = Self { window: self.window, ..Self::default() };
+        *self = Self { max_depth: self.max_depth, ..Self::default() };
         self.apply(bids, asks);
     }
 
     /// Records that the last snapshot was limited to `levels` per side.
-    pub fn truncated_at(&mut self, levels: usize) {
+    pub fn mark_truncated(&mut self, levels: usize) {
         if self.bids.len() >= levels {
-            self.bid_end = self.bids.keys().next().copied();
+            self.lowest_known_bid = self.bids.keys().next().copied();
         }
         if self.asks.len() >= levels {
-            self.ask_end = self.asks.keys().next_back().copied();
+            self.highest_known_ask = self.asks.keys().next_back().copied();
         }
     }
 
     /// Applies one update. If a price occurs twice, the later entry wins. Levels beyond the book's maximum depth are
     /// removed after the whole update is applied, because venues send no deletion for them.
     pub fn apply(&mut self, bids: &[Level], asks: &[Level]) {
-        let (bid_end, ask_end) = (self.bid_end, self.ask_end);
+        let (bid_end, ask_end) = (self.lowest_known_bid, self.highest_known_ask);
         set_levels(&mut self.bids, bids.iter().filter(|it| bid_end.is_none_or(|e| it.price >= e)));
         set_levels(&mut self.asks, asks.iter().filter(|it| ask_end.is_none_or(|e| it.price <= e)));
-        let depth = self.window.unwrap_or(LEVELS_MAX);
+        let depth = self.max_depth.unwrap_or(LEVELS_MAX);
         while self.bids.len() > depth {
             self.bids.pop_first();
         }
         while self.asks.len() > depth {
             self.asks.pop_last();
         }
-        self.truncated_at(LEVELS_MAX);
+        self.mark_truncated(LEVELS_MAX);
     }
 
     /// Returns whether a truncated side has so few known levels left that the book needs a new snapshot.
     pub fn needs_refill(&self) -> bool {
-        (self.bid_end.is_some() && self.bids.len() <= REFILL_AT)
-            || (self.ask_end.is_some() && self.asks.len() <= REFILL_AT)
+        (self.lowest_known_bid.is_some() && self.bids.len() <= REFILL_THRESHOLD_LEVELS)
+            || (self.highest_known_ask.is_some() && self.asks.len() <= REFILL_THRESHOLD_LEVELS)
     }
 
     /// Returns the asks, lowest price first.
@@ -148,7 +148,7 @@ mod tests {
             if step == 0 || kept.needs_refill() {
                 let bids: Vec<_> = all.bids().take(40).collect();
                 kept.load_snapshot(&bids, &all.asks().take(40).collect::<Vec<_>>());
-                kept.truncated_at(40);
+                kept.mark_truncated(40);
                 refills += 1;
             }
             let change = level(draw(200), draw(2) * (1 + draw(9)));

@@ -5,7 +5,8 @@
 //! reports the maker's side, which the adapter inverts.
 
 use super::fields::{
-    FieldParser, dashed, from_dashed, parse_array, read, scale_of_step, symbol_of_assets,
+    FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
+    symbol_of_assets,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use serde_json::value::RawValue;
 use super::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES, Paging, TradeCursor, TradePage,
-    VenueAdapter, VenueEvent,
+    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging, TradeCursor,
+    TradePage, VenueAdapter, VenueEvent,
 };
 use super::venue_time::rfc3339_us;
 
@@ -101,7 +102,7 @@ struct PairData {
 
 fn request(kind: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
     let Some(channel) = channel_name(channel) else { return Vec::new() };
-    let products: Vec<String> = symbols.iter().map(dashed).collect();
+    let products: Vec<String> = symbols.iter().map(format_dashed).collect();
     vec![json!({ "type": kind, "channel": channel, "product_ids": products }).to_string()]
 }
 
@@ -113,10 +114,10 @@ fn channel_name(channel: Channel) -> Option<&'static str> {
     }
 }
 
-fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
+fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
     let fields = FieldParser { channel: Channel::Trade, instrument };
     let id = data.trade_id.get().trim_matches('"').parse();
-    let id = id.map_err(|_| fields.malformed("trade_id"))?;
+    let id = id.map_err(|_| fields.malformed_field_error("trade_id"))?;
     let taker = match data.side {
         "BUY" | "buy" => Some(Side::Sell),
         "SELL" | "sell" => Some(Side::Buy),
@@ -127,9 +128,9 @@ fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeE
 }
 
 impl Coinbase {
-    fn pair(&self, channel: Channel, product: &str) -> Result<&Instrument, DecodeError> {
-        let unnamed = DecodeError::Field { channel, symbol: None, field: "product_id" };
-        let symbol = from_dashed(product).ok_or(unnamed)?;
+    fn find_instrument(&self, channel: Channel, product: &str) -> Result<&Instrument, DecodeError> {
+        let unnamed = DecodeError::InvalidField { channel, symbol: None, field: "product_id" };
+        let symbol = parse_dashed(product).ok_or(unnamed)?;
         self.pairs.get(&symbol).ok_or(DecodeError::NoInstrument { channel, symbol })
     }
 
@@ -145,8 +146,8 @@ impl Coinbase {
                 out.extend(at_us.map(|at_us| VenueEvent::Time { at_us }));
             }
             Some("subscriptions") => decode_subscriptions(envelope, out)?,
-            Some("l2_data") => self.books(envelope, at_us, out)?,
-            Some("market_trades") => self.trades(envelope, out)?,
+            Some("l2_data") => self.decode_books(envelope, at_us, out)?,
+            Some("market_trades") => self.decode_trade_events(envelope, out)?,
             Some("ticker" | "ticker_batch" | "candles" | "status") => out.push(VenueEvent::Ignored),
             None if envelope.kind == Some("error") => {
                 let reason = envelope.message.as_deref().unwrap_or("no reason given");
@@ -158,7 +159,7 @@ impl Coinbase {
         Ok(())
     }
 
-    fn books(
+    fn decode_books(
         &self,
         envelope: &Envelope<'_>,
         at_us: Option<u64>,
@@ -166,14 +167,14 @@ impl Coinbase {
     ) -> Result<(), DecodeError> {
         let channel = Channel::Book;
         for event in parse_array::<BookEvent<'_>>(channel, envelope.events)? {
-            let instrument = self.pair(channel, event.product_id)?;
+            let instrument = self.find_instrument(channel, event.product_id)?;
             let fields = FieldParser { channel, instrument };
             let (mut bids, mut asks) = (Vec::new(), Vec::new());
             for level in &event.updates {
                 let side = match level.side {
                     "bid" => &mut bids,
                     "offer" | "ask" => &mut asks,
-                    _ => return Err(fields.malformed("side")),
+                    _ => return Err(fields.malformed_field_error("side")),
                 };
                 side.push(fields.level(level.price_level, level.new_quantity)?);
             }
@@ -190,15 +191,17 @@ impl Coinbase {
         Ok(())
     }
 
-    fn trades(
+    fn decode_trade_events(
         &self,
         envelope: &Envelope<'_>,
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
         let channel = Channel::Trade;
         for event in parse_array::<TradesEvent<'_>>(channel, envelope.events)? {
-            let trades =
-                event.trades.iter().map(|it| trade(self.pair(channel, it.product_id)?, it));
+            let trades = event
+                .trades
+                .iter()
+                .map(|it| parse_trade(self.find_instrument(channel, it.product_id)?, it));
             let mut trades = trades.collect::<Result<Vec<_>, _>>()?;
             // The venue sends the newest trade first.
             trades.sort_by(|a, b| (&a.source.symbol, a.id).cmp(&(&b.source.symbol, b.id)));
@@ -217,7 +220,7 @@ fn decode_subscriptions(
         for channel in [Channel::Trade, Channel::Book] {
             let products = channel_name(channel).and_then(|name| event.subscriptions.get(name));
             for product in products.into_iter().flatten() {
-                let symbol = from_dashed(product);
+                let symbol = parse_dashed(product);
                 out.push(VenueEvent::Subscribed { channel, symbol });
             }
         }
@@ -240,7 +243,7 @@ impl VenueAdapter for Coinbase {
             truncates_books: false,
             // The venue sends a heartbeat every second.
             silence_max: Duration::from_secs(5),
-            quiet_max: Duration::from_secs(10),
+            probe_after_no_data_for: Duration::from_secs(10),
             // A new connection sends three messages, and an IP address may send eight a second.
             connect_every: Duration::from_secs(1),
             connect_burst: 1,
@@ -295,18 +298,23 @@ impl VenueAdapter for Coinbase {
     /// with lower ids, newest first.
     fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
         let after_id = from.id?.saturating_add(PAGE_SIZE as u64);
-        Some(format!("/products/{}/trades?limit={PAGE_SIZE}&after={after_id}", dashed(symbol)))
+        Some(format!(
+            "/products/{}/trades?limit={PAGE_SIZE}&after={after_id}",
+            format_dashed(symbol)
+        ))
     }
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let channel = Channel::Trade;
-        let instrument = self.pair(channel, &dashed(symbol))?;
-        let rows: Vec<&RawValue> = read(channel, body)?;
-        Ok(TradePage::read(&rows, PAGE_SIZE, |row| trade(instrument, &read(channel, row)?)))
+        let instrument = self.find_instrument(channel, &format_dashed(symbol))?;
+        let rows: Vec<&RawValue> = parse_json(channel, body)?;
+        Ok(TradePage::read(&rows, PAGE_SIZE, |row| {
+            parse_trade(instrument, &parse_json(channel, row)?)
+        }))
     }
 
     fn latest_trades_path(&self, symbol: &Symbol) -> String {
-        format!("/products/{}/trades?limit={LATEST_TRADES}", dashed(symbol))
+        format!("/products/{}/trades?limit={LATEST_TRADES_COUNT}", format_dashed(symbol))
     }
 
     fn pairs_path(&self) -> &'static str {
@@ -315,7 +323,7 @@ impl VenueAdapter for Coinbase {
 
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
         let channel = Channel::Instrument;
-        let listing: Vec<PairData> = read(channel, body)?;
+        let listing: Vec<PairData> = parse_json(channel, body)?;
         let instrument = |pair: PairData| {
             Some(Instrument {
                 symbol: symbol_of_assets(&pair.base_currency, &pair.quote_currency)?,

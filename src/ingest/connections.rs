@@ -54,13 +54,13 @@ impl Connections {
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<(Self, Feed), UrlError> {
         let capabilities = settings.adapter().capabilities();
-        let (clock, share) = (platform.clock, settings.clients.max(1));
+        let (clock, share) = (platform.clock, settings.processes_sharing_ip.max(1));
         let limits = capabilities.rest.shared_by(share);
         let rest = RestClient::new(clock.clone(), web, &settings.rest_url, limits)?;
-        let budget =
+        let connect_budget =
             Budget::new(capabilities.connect_every * share, capabilities.connect_burst / share);
-        let (rest, budget) = (Arc::new(rest), Arc::new(Mutex::new(budget)));
-        let connector = Connector { clock, dial, rest: Arc::clone(&rest), budget };
+        let (rest, connect_budget) = (Arc::new(rest), Arc::new(Mutex::new(connect_budget)));
+        let connector = Connector { clock, dial, rest: Arc::clone(&rest), connect_budget };
         let (mut sessions, mut feeds) = (Vec::new(), Vec::new());
         for spec in settings.connection_specs() {
             let brings_trades = spec.venue.capabilities().channels.contains(&Channel::Trade);

@@ -25,13 +25,13 @@ pub enum DecimalError {
     #[error("{text} at {scale} decimals does not fit 64 bits")]
     Overflow { text: String, scale: u8 },
     #[error("a scale of {scale} is above {SCALE_MAX}")]
-    Scale { scale: u8 },
+    ScaleTooLarge { scale: u8 },
 }
 
 /// Reads `text` (JSON number syntax, exponent included) as an integer of `10^-scale` units.
 pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
     if scale > SCALE_MAX {
-        return Err(DecimalError::Scale { scale });
+        return Err(DecimalError::ScaleTooLarge { scale });
     }
     if let Some(number) = parse_plain(text, scale) {
         return Ok(number);
@@ -39,7 +39,7 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
     let not_a_number = || DecimalError::NotANumber { text: truncate_for_error(text) };
     let overflow = || DecimalError::Overflow { text: truncate_for_error(text), scale };
 
-    let parts = split(text).ok_or_else(not_a_number)?;
+    let parts = split_decimal(text).ok_or_else(not_a_number)?;
     let digits = parts.whole.bytes().chain(parts.fraction.bytes());
     // The number of leading digits that form the fixed-point integer. Any digit after them must be zero.
     let keep = parts.whole.len() as i64 + parts.exponent + i64::from(scale);
@@ -96,8 +96,8 @@ pub fn rescale(mantissa: i128, from: u8, to: u8) -> Option<i128> {
 }
 
 /// Returns the number of decimal places in `text`, for venues that declare precision by an example number.
-pub fn decimals_of(text: &str) -> Option<u8> {
-    let parts = split(text)?;
+pub fn count_decimals(text: &str) -> Option<u8> {
+    let parts = split_decimal(text)?;
     u8::try_from(parts.fraction.len() as i64 - parts.exponent.min(0)).ok()
 }
 
@@ -108,7 +108,7 @@ struct DecimalParts<'a> {
     exponent: i64,
 }
 
-fn split(text: &str) -> Option<DecimalParts<'_>> {
+fn split_decimal(text: &str) -> Option<DecimalParts<'_>> {
     if text.len() > TEXT_MAX {
         return None;
     }
@@ -181,7 +181,7 @@ mod tests {
             Err(DecimalError::Overflow { .. })
         ));
         assert!(matches!(parse_fixed("1e30", 8), Err(DecimalError::Overflow { .. })));
-        assert_eq!(parse_fixed("1", 19), Err(DecimalError::Scale { scale: 19 }));
+        assert_eq!(parse_fixed("1", 19), Err(DecimalError::ScaleTooLarge { scale: 19 }));
     }
 
     #[test]
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn declared_decimals_are_counted_on_the_text() {
-        assert_eq!(decimals_of("0.00005100"), Some(8));
-        assert_eq!(decimals_of("12"), Some(0));
-        assert_eq!(decimals_of("1.5e-3"), Some(4));
+        assert_eq!(count_decimals("0.00005100"), Some(8));
+        assert_eq!(count_decimals("12"), Some(0));
+        assert_eq!(count_decimals("1.5e-3"), Some(4));
     }
 
     fn needs_rounding(text: &str, scale: u8) -> DecimalError {
@@ -215,7 +215,7 @@ mod tests {
         #[test]
         fn arbitrary_text_never_panics(text in "\\PC{0,80}", scale: u8) {
             let _ = parse_fixed(&text, scale);
-            let _ = decimals_of(&text);
+            let _ = count_decimals(&text);
         }
 
         #[test]

@@ -12,7 +12,7 @@ use cryptorun_platform::clock::BootTime;
 use serde::{Deserialize, Serialize};
 
 use super::model::{IdRange, Quote, Source, Symbol, Trade, VenueId};
-use super::sequence::TradeMark;
+use super::sequence::TradeIdAndTime;
 
 /// An event of a feed, in the order of discovery. Each trade is sent once, and a gap is reported before the trade that
 /// follows it.
@@ -54,7 +54,7 @@ pub enum Fact {
     /// The venue skipped these ids, so no trade is missing there.
     NotIssued(IdRange),
     /// The venue restarted its trade numbering; this is the first trade with the new numbering.
-    SeriesBegan(TradeMark),
+    SeriesBegan(TradeIdAndTime),
 }
 
 /// A venue's confirmation of a pair's latest trade: no trade before the time `to_us` has an id above `last_id`.
@@ -101,7 +101,7 @@ pub enum FeedGap {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BookGap {
-    Checksum,
+    ChecksumMismatch,
     /// A frame that may have been a book update could not be decoded.
     Unreadable,
     /// A snapshot was expected, but only updates or nothing arrived.
@@ -109,17 +109,17 @@ pub enum BookGap {
     /// The best bid stayed at or above the best ask for longer than an in-flight message can explain.
     Crossed,
     /// The venue's update sequence numbers have a gap.
-    Missing,
+    SequenceGap,
 }
 
 impl BookGap {
     pub fn description(self) -> &'static str {
         match self {
-            Self::Checksum => "the book keeps failing the venue's checksum",
+            Self::ChecksumMismatch => "the book keeps failing the venue's checksum",
             Self::Unreadable => "the venue's book messages cannot be read",
             Self::NoSnapshot => "the venue sends no snapshot of the book",
             Self::Crossed => "the venue's best bid stays above its best ask",
-            Self::Missing => "changes of the book keep getting lost",
+            Self::SequenceGap => "changes of the book keep getting lost",
         }
     }
 }
@@ -190,7 +190,7 @@ pub enum ConnectionPhase {
     #[default]
     Disconnected,
     /// Connected, and waiting for the precision of the pairs.
-    Instruments,
+    AwaitingInstruments,
     /// Subscription requests were sent, and the venue has not responded to any yet.
     Subscribing,
     Live,
@@ -215,12 +215,12 @@ pub struct FeedReport {
     pub connections: u64,
     pub frames: u64,
     pub data_frames: u64,
-    pub quarantined: u64,
-    pub unknown: u64,
-    pub refused: u64,
+    pub undecodable_frames: u64,
+    pub unknown_messages: u64,
+    pub refused_requests: u64,
     /// When the stream was last known to work: it delivered market data, or a REST request showed that it had missed no
     /// trade.
-    pub last_data: Option<BootTime>,
+    pub last_data_at: Option<BootTime>,
     /// The median time from the venue's timestamp to local receipt, including any clock offset.
     pub delay_us: Option<i64>,
     pub symbols: BTreeMap<Symbol, SymbolReport>,
@@ -232,7 +232,7 @@ pub struct SymbolReport {
     pub trades: u64,
     pub duplicates: u64,
     pub backfilled: u64,
-    pub last_trade: Option<TradeMark>,
+    pub last_trade: Option<TradeIdAndTime>,
     pub watermark_us: u64,
     pub gaps: u64,
     pub gaps_open: u32,
@@ -240,7 +240,7 @@ pub struct SymbolReport {
     pub ids_lost: u64,
     pub checksums_passed: u64,
     pub checksums_failed: u64,
-    pub resyncs: u64,
+    pub book_resyncs: u64,
     /// The current quote; `None` while the book is unverified.
     pub quote: Option<Quote>,
     /// The last quote from a time when the order book was valid. `unverified_for` is how long the book was not valid in
@@ -254,7 +254,7 @@ pub struct SymbolReport {
 
 impl SymbolReport {
     /// Combines this report's trade fields with the book fields from another connection's report.
-    fn with_book(&self, book: Self) -> Self {
+    fn merge_book_report(&self, book: Self) -> Self {
         let state = match (self.state, book.state) {
             // Only the book connection considers the pair untraded. This can happen briefly, because each connection
             // refreshes the venue's list of pairs on its own schedule.
@@ -268,7 +268,7 @@ impl SymbolReport {
             gaps_open: self.gaps_open + book.gaps_open,
             checksums_passed: book.checksums_passed,
             checksums_failed: book.checksums_failed,
-            resyncs: book.resyncs,
+            book_resyncs: book.book_resyncs,
             quote: book.quote,
             last_quote: book.last_quote,
             unverified_for: book.unverified_for,
@@ -295,7 +295,7 @@ impl FeedReport {
             all.add_counters(&other);
             for (symbol, report) in &other.symbols {
                 let joined = match all.symbols.get(symbol) {
-                    Some(trades) => trades.with_book(report.clone()),
+                    Some(trades) => trades.merge_book_report(report.clone()),
                     None => report.clone(),
                 };
                 all.symbols.insert(symbol.clone(), joined);
@@ -309,10 +309,10 @@ impl FeedReport {
         self.connections += other.connections;
         self.frames += other.frames;
         self.data_frames += other.data_frames;
-        self.quarantined += other.quarantined;
-        self.unknown += other.unknown;
-        self.refused += other.refused;
-        self.last_data = self.last_data.max(other.last_data);
+        self.undecodable_frames += other.undecodable_frames;
+        self.unknown_messages += other.unknown_messages;
+        self.refused_requests += other.refused_requests;
+        self.last_data_at = self.last_data_at.max(other.last_data_at);
     }
 
     /// Returns the summary that a worker sends to its node with each lease renewal.
@@ -327,8 +327,8 @@ impl FeedReport {
             gaps: sum(|symbol| symbol.gaps),
             gaps_open,
             bad_checksums: sum(|symbol| symbol.checksums_failed),
-            quarantined: self.quarantined,
-            silent: self.last_data.map_or(Millis::ZERO, |at| (now - at).into()),
+            quarantined: self.undecodable_frames,
+            silent: self.last_data_at.map_or(Millis::ZERO, |at| (now - at).into()),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Parses a pair's fields from venue messages at the pair's precision. Errors name the pair and the field.
 
-use super::decimal::{SCALE_MAX, decimals_of, parse_fixed};
+use super::decimal::{SCALE_MAX, count_decimals, parse_fixed};
 use super::model::{Instrument, Level, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
 use serde::Deserialize;
@@ -16,15 +16,15 @@ pub struct FieldParser<'a> {
 }
 
 impl FieldParser<'_> {
-    pub fn malformed(&self, field: &'static str) -> DecodeError {
+    pub fn malformed_field_error(&self, field: &'static str) -> DecodeError {
         let symbol = Some(self.instrument.symbol.clone());
-        DecodeError::Field { channel: self.channel, symbol, field }
+        DecodeError::InvalidField { channel: self.channel, symbol, field }
     }
 
     fn number(&self, field: &'static str, text: &str, scale: u8) -> Result<i64, DecodeError> {
         parse_fixed(text, scale).map_err(|source| {
             let symbol = self.instrument.symbol.clone();
-            DecodeError::Number { channel: self.channel, symbol, field, source }
+            DecodeError::InvalidNumber { channel: self.channel, symbol, field, source }
         })
     }
 
@@ -49,7 +49,7 @@ impl FieldParser<'_> {
             qty: self.number("qty", qty, self.instrument.qty_scale)?,
         };
         match level.price < 0 || level.qty < 0 {
-            true => Err(self.malformed("level")),
+            true => Err(self.malformed_field_error("level")),
             false => Ok(level),
         }
     }
@@ -66,10 +66,11 @@ impl FieldParser<'_> {
         let (price, price_scale) =
             self.number_with_scale("price", price, self.instrument.price_scale)?;
         let (qty, qty_scale) = self.number_with_scale("qty", qty, self.instrument.qty_scale)?;
-        let taker = taker.ok_or_else(|| self.malformed("side"))?;
-        let at_us = at_us.filter(|at| *at > 0).ok_or_else(|| self.malformed("timestamp"))?;
+        let taker = taker.ok_or_else(|| self.malformed_field_error("side"))?;
+        let at_us =
+            at_us.filter(|at| *at > 0).ok_or_else(|| self.malformed_field_error("timestamp"))?;
         if price <= 0 || qty <= 0 {
-            return Err(self.malformed(if price <= 0 { "price" } else { "qty" }));
+            return Err(self.malformed_field_error(if price <= 0 { "price" } else { "qty" }));
         }
         let source = Source { venue, symbol: self.instrument.symbol.clone() };
         Ok(Trade { source, id, price, qty, price_scale, qty_scale, taker, at_us })
@@ -83,16 +84,16 @@ const EXTRA_DECIMALS: u8 = 4;
 /// Returns the scale for parsing numbers with the given step size, such as `0.01000000` or `1.0`.
 pub fn scale_of_step(step: &str) -> Option<u8> {
     let plain = if step.contains('.') { step.trim_end_matches('0') } else { step };
-    let declared = decimals_of(plain.trim_end_matches('.'))?;
+    let declared = count_decimals(plain.trim_end_matches('.'))?;
     Some(declared.saturating_add(EXTRA_DECIMALS).min(declared.max(8))).filter(|it| *it <= SCALE_MAX)
 }
 
 /// Formats a pair with a dash, such as `BTC-USD`.
-pub fn dashed(symbol: &Symbol) -> String {
+pub fn format_dashed(symbol: &Symbol) -> String {
     format!("{}-{}", symbol.base(), symbol.quote())
 }
 
-pub fn from_dashed(text: &str) -> Option<Symbol> {
+pub fn parse_dashed(text: &str) -> Option<Symbol> {
     Symbol::parse_exact(&text.replacen('-', "/", 1)).ok()
 }
 
@@ -105,12 +106,15 @@ pub fn parse_array<'a, T: Deserialize<'a>>(
     channel: Channel,
     array: Option<&'a RawValue>,
 ) -> Result<Vec<T>, DecodeError> {
-    read(channel, array.map_or("[]", RawValue::get).as_bytes())
+    parse_json(channel, array.map_or("[]", RawValue::get).as_bytes())
 }
 
 /// Deserializes JSON, and attributes any error to `channel`.
-pub fn read<'a, T: Deserialize<'a>>(channel: Channel, text: &'a [u8]) -> Result<T, DecodeError> {
-    serde_json::from_slice(text).map_err(|source| DecodeError::Shape { channel, source })
+pub fn parse_json<'a, T: Deserialize<'a>>(
+    channel: Channel,
+    text: &'a [u8],
+) -> Result<T, DecodeError> {
+    serde_json::from_slice(text).map_err(|source| DecodeError::UnexpectedShape { channel, source })
 }
 
 #[cfg(test)]

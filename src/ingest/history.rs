@@ -57,9 +57,9 @@ pub struct ListedTrades {
     pub trades: Vec<Trade>,
     /// The requested ids that the response accounts for: the venue has no trades with these ids other than those in
     /// `trades`. Empty if the venue's list does not reach the requested range.
-    pub covered: IdSet,
+    pub covered_ids: IdSet,
     /// The ids in `covered_ids` that the venue never assigned to a trade.
-    pub skipped: IdSet,
+    pub skipped_ids: IdSet,
 }
 
 #[async_trait]
@@ -90,7 +90,7 @@ pub trait TradeHistory: Send + Sync + 'static {
 pub struct VenueHistories(pub BTreeMap<VenueId, Arc<dyn TradeHistory>>);
 
 impl VenueHistories {
-    fn of(&self, source: &Source) -> Result<&Arc<dyn TradeHistory>, HistoryError> {
+    fn history_for(&self, source: &Source) -> Result<&Arc<dyn TradeHistory>, HistoryError> {
         self.0.get(&source.venue).ok_or_else(|| HistoryError::NoVenue(source.clone()))
     }
 }
@@ -103,7 +103,7 @@ impl TradeHistory for VenueHistories {
         from: u64,
         to: u64,
     ) -> Result<Vec<Trade>, HistoryError> {
-        self.of(source)?.trades(source, from, to).await
+        self.history_for(source)?.trades(source, from, to).await
     }
 
     async fn trades_by_id(
@@ -112,7 +112,7 @@ impl TradeHistory for VenueHistories {
         ids: IdRange,
         times_us: RangeInclusive<u64>,
     ) -> Result<ListedTrades, HistoryError> {
-        self.of(source)?.trades_by_id(source, ids, times_us).await
+        self.history_for(source)?.trades_by_id(source, ids, times_us).await
     }
 
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
@@ -130,41 +130,45 @@ pub struct VenueHistory {
 struct Adapter {
     venue: Box<dyn VenueAdapter>,
     /// Pairs whose precision the adapter has loaded.
-    known: BTreeSet<Symbol>,
+    loaded_symbols: BTreeSet<Symbol>,
 }
 
 impl VenueHistory {
     pub fn new(venue: Box<dyn VenueAdapter>, rest: Arc<RestClient>) -> Self {
-        Self { rest, adapter: Mutex::new(Adapter { venue, known: BTreeSet::new() }) }
+        Self { rest, adapter: Mutex::new(Adapter { venue, loaded_symbols: BTreeSet::new() }) }
     }
 
     async fn load_instrument(&self, symbol: &Symbol) -> Result<(), HistoryError> {
         let path = {
             let adapter = self.adapter();
-            if adapter.known.contains(symbol) {
+            if adapter.loaded_symbols.contains(symbol) {
                 return Ok(());
             }
             adapter.venue.instrument_path(symbol)
         };
-        let body = self.rest.listing(&path).await?.body;
+        let body = self.rest.cached_listing(&path).await?.body;
         let mut adapter = self.adapter();
         for instrument in adapter.venue.decode_instruments(symbol, &body)? {
-            adapter.known.insert(instrument.symbol.clone());
+            adapter.loaded_symbols.insert(instrument.symbol.clone());
             adapter.venue.set_instrument(instrument);
         }
-        let known = adapter.known.contains(symbol);
+        let known = adapter.loaded_symbols.contains(symbol);
         known.then_some(()).ok_or_else(|| HistoryError::UnknownPair(symbol.clone()))
     }
 
     async fn traded_pairs(&self) -> Result<BTreeSet<Symbol>, HistoryError> {
         let path = self.adapter().venue.pairs_path();
-        let body = self.rest.listing(path).await?.body;
+        let body = self.rest.cached_listing(path).await?.body;
         let pairs = self.adapter().venue.decode_pairs(&body)?;
         let trading = pairs.into_iter().filter(|pair| pair.status == PairStatus::Trading);
         Ok(trading.map(|pair| pair.symbol).collect())
     }
 
-    async fn page(&self, source: &Source, from: TradeCursor) -> Result<TradePage, HistoryError> {
+    async fn fetch_page(
+        &self,
+        source: &Source,
+        from: TradeCursor,
+    ) -> Result<TradePage, HistoryError> {
         let symbol = &source.symbol;
         let path = self.adapter().venue.trades_path(symbol, from);
         let path = path.ok_or_else(|| HistoryError::NotListedByTime(source.clone()))?;
@@ -174,7 +178,7 @@ impl VenueHistory {
 
     /// Binary-searches by time for the page of trades that contains the venue's trade id `wanted`. If no page contains
     /// that id, returns the last page before it.
-    async fn search(
+    async fn search_page_by_id(
         &self,
         source: &Source,
         wanted: u64,
@@ -185,11 +189,12 @@ impl VenueHistory {
         let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
         let mut from = early;
         for _ in 0..SEARCH_STEPS_MAX {
-            let mut page = self.page(source, from).await?;
+            let mut page = self.fetch_page(source, from).await?;
             // The venue may have restarted its trade numbering within this page. Keep only the run of trades whose ids
             // are closest to the wanted id.
             page.trades.sort_by_key(|trade| (trade.at_us, trade.id));
-            let runs = page.trades.chunk_by(|a, b| !is_out_of_order(a.mark(), b.mark()));
+            let runs =
+                page.trades.chunk_by(|a, b| !is_out_of_order(a.id_and_time(), b.id_and_time()));
             let distance = |run: &&[Trade]| run.iter().map(|trade| trade.id.abs_diff(wanted)).min();
             page.trades = runs.min_by_key(distance).unwrap_or_default().to_vec();
             page.trades.sort_by_key(|trade| trade.id);
@@ -229,8 +234,8 @@ impl TradeHistory for VenueHistory {
         let mut trades: Vec<Trade> = Vec::new();
         let mut from = TradeCursor { at_us: from_us, id: None };
         for _ in 0..PAGES_MAX {
-            let page = self.page(source, from).await?;
-            if page.unreadable > 0 {
+            let page = self.fetch_page(source, from).await?;
+            if page.unreadable_rows > 0 {
                 return Err(HistoryError::UnreadableRows(source.clone()));
             }
             let is_past_end = page.trades.iter().any(|trade| trade.at_us >= to_us);
@@ -260,9 +265,11 @@ impl TradeHistory for VenueHistory {
         self.load_instrument(&source.symbol).await?;
         let paging = self.adapter().venue.capabilities().paging;
         let mut page = match paging {
-            Paging::ByTime => self.search(source, venue_id(ids.first), &times_us).await?,
+            Paging::ByTime => {
+                self.search_page_by_id(source, venue_id(ids.first), &times_us).await?
+            }
             Paging::Forwards(_) | Paging::Backwards(_) => {
-                self.page(source, paging.cursor(ids, *times_us.start())).await?
+                self.fetch_page(source, paging.cursor(ids, *times_us.start())).await?
             }
         };
         page.trades = page.trades.into_iter().map(|trade| in_series_of(ids.first, trade)).collect();
@@ -282,10 +289,10 @@ impl TradeHistory for VenueHistory {
             (_, None) if page.extends_beyond(ids, paging) => IdSet::span(0, ids.last),
             (_, None) => IdSet::new(),
         };
-        let covered = IdSet::span(ids.first, ids.last).within(&listed);
-        let skipped = covered.within(&page.skipped());
+        let covered_ids = IdSet::span(ids.first, ids.last).within(&listed);
+        let skipped_ids = covered_ids.within(&page.skipped_ids());
         page.trades.retain(|trade| ids.contains(trade.id));
-        Ok(ListedTrades { trades: page.trades, covered, skipped })
+        Ok(ListedTrades { trades: page.trades, covered_ids, skipped_ids })
     }
 
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {

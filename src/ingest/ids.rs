@@ -39,7 +39,7 @@ impl IdSet {
     }
 
     /// Returns the run of consecutive ids that contains `id`.
-    pub fn run_of(&self, id: u64) -> Option<IdRange> {
+    pub fn range_containing(&self, id: u64) -> Option<IdRange> {
         self.overlapping(IdRange { first: id, last: id }).next()
     }
 

@@ -37,7 +37,7 @@ use requests::Requests;
 pub const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long before the venue's maximum connection age a replacement is prepared.
-const REPLACE_BEFORE: Duration = Duration::from_secs(3_600);
+const REPLACEMENT_LEAD_TIME: Duration = Duration::from_secs(3_600);
 const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(180);
 
 /// How often the venue is pinged for its time, so that the watermark advances in a quiet market.
@@ -56,7 +56,7 @@ pub struct Now {
 
 impl Now {
     /// Returns the venue timestamp `at_us`, or `None` if it is implausibly far ahead of the local clock.
-    fn plausible(self, at_us: u64) -> Option<u64> {
+    fn plausible_venue_time(self, at_us: u64) -> Option<u64> {
         (at_us <= self.wall.0.saturating_mul(1_000).saturating_add(VENUE_CLOCK_AHEAD_MAX_US))
             .then_some(at_us)
     }
@@ -70,7 +70,7 @@ pub enum IntakeAction {
     /// Drop the connection and reconnect.
     Reconnect(EndReason),
     /// Prepare a replacement connection, and switch to it before this one ends.
-    Replace,
+    PrepareReplacement,
 }
 
 impl IntakeAction {
@@ -131,12 +131,12 @@ pub struct Intake {
     requests: Requests,
     liveness: Liveness,
     /// The latest venue time received on this connection.
-    venue_us: u64,
+    latest_venue_time_us: u64,
     next_ping: BootTime,
     /// When to start preparing a replacement connection.
     replace_at: Option<BootTime>,
     delay: DelayEstimator,
-    counts: FeedReport,
+    report_counters: FeedReport,
     events: Vec<VenueEvent>,
 }
 
@@ -171,11 +171,14 @@ impl Intake {
             listing: Listing::default(),
             requests: Requests::default(),
             liveness: Liveness::default(),
-            venue_us: 0,
+            latest_venue_time_us: 0,
             next_ping: BootTime::default(),
             replace_at: None,
             delay: DelayEstimator::default(),
-            counts: FeedReport { venue: Some(capabilities.venue), ..FeedReport::default() },
+            report_counters: FeedReport {
+                venue: Some(capabilities.venue),
+                ..FeedReport::default()
+            },
             events: Vec::new(),
         }
     }
@@ -193,21 +196,21 @@ impl Intake {
     }
 
     pub fn connected(&mut self, now: Now, out: &mut Actions) {
-        self.counts.connections += 1;
-        (self.phase, self.connected_at, self.venue_us) =
-            (ConnectionPhase::Instruments, now.boot, 0);
+        self.report_counters.connections += 1;
+        (self.phase, self.connected_at, self.latest_venue_time_us) =
+            (ConnectionPhase::AwaitingInstruments, now.boot, 0);
         self.listing.connected(now.boot, self.capabilities.streams_instruments);
         self.requests = Requests::default();
         self.liveness.connected(now.boot);
         self.next_ping = now.boot + PING_EVERY;
         let max_age = self.capabilities.max_connection_age;
-        self.replace_at = max_age.map(|age| now.boot + age.saturating_sub(REPLACE_BEFORE));
+        self.replace_at = max_age.map(|age| now.boot + age.saturating_sub(REPLACEMENT_LEAD_TIME));
         self.streams.values_mut().for_each(|stream| stream.connected(now.boot));
         out.extend(self.venue.opening_messages().into_iter().map(IntakeAction::Send));
     }
 
     /// Returns an intake for a replacement connection with the same pairs.
-    pub fn successor(&self, now: Now) -> Self {
+    pub fn for_replacement_connection(&self, now: Now) -> Self {
         let symbols: Vec<Symbol> = self.streams.keys().cloned().collect();
         let mut next =
             Self::new(self.venue.new_instance(), &symbols, self.depth, &ResumePoints::new());
@@ -239,7 +242,7 @@ impl Intake {
             }
         }
         self.delay = before.delay;
-        self.counts.add_counters(&before.counts);
+        self.report_counters.add_counters(&before.report_counters);
         for trade in overlap_trades {
             if let Some(stream) = self.stream_of(&trade.source) {
                 stream.on_overlap_trade(now.boot, trade, out);
@@ -248,7 +251,8 @@ impl Intake {
     }
 
     pub fn disconnected(&mut self, now: Now, cause: String) {
-        (self.phase, self.counts.last_error) = (ConnectionPhase::Disconnected, Some(cause));
+        (self.phase, self.report_counters.last_error) =
+            (ConnectionPhase::Disconnected, Some(cause));
         self.streams.values_mut().for_each(|stream| stream.disconnected(now.boot));
     }
 
@@ -259,10 +263,10 @@ impl Intake {
 
     pub fn on_frame(&mut self, now: Now, frame: &[u8], out: &mut Actions) {
         self.message_received(now);
-        self.counts.frames += 1;
+        self.report_counters.frames += 1;
         let mut events = std::mem::take(&mut self.events);
         if let Err(error) = self.venue.decode(frame, &mut events) {
-            self.quarantine(now, &error, out);
+            self.on_undecodable_frame(now, &error, out);
         }
         let is_data =
             |it: &VenueEvent| matches!(it, VenueEvent::Trades { .. } | VenueEvent::Book(_));
@@ -278,14 +282,15 @@ impl Intake {
 
     /// Handles an undecodable frame by invalidating the books that it may have updated. A lost trade needs no action,
     /// because the next trade id reveals the gap.
-    fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Actions) {
-        self.counts.quarantined += 1;
+    fn on_undecodable_frame(&mut self, now: Now, error: &DecodeError, out: &mut Actions) {
+        self.report_counters.undecodable_frames += 1;
         tracing::warn!(
             venue = self.capabilities.venue.as_str(),
             error = error as &dyn std::error::Error,
             "frame quarantined"
         );
-        if let DecodeError::Number { source: DecimalError::NeedsRounding { .. }, .. } = error {
+        if let DecodeError::InvalidNumber { source: DecimalError::NeedsRounding { .. }, .. } = error
+        {
             self.listing.refresh_soon(now.boot); // The number has more decimals than expected, so the tick size has probably changed.
         }
         if matches!(error.channel(), Some(Channel::Trade | Channel::Instrument)) {
@@ -302,7 +307,7 @@ impl Intake {
         match event {
             VenueEvent::Status { halted } => self.set_maintenance(halted),
             VenueEvent::Heartbeat | VenueEvent::Ignored | VenueEvent::Unsubscribed { .. } => {}
-            VenueEvent::Unknown => self.counts.unknown += 1,
+            VenueEvent::Unknown => self.report_counters.unknown_messages += 1,
             VenueEvent::FramesLost => out.push(IntakeAction::Reconnect(EndReason::FramesLost)),
             VenueEvent::DisconnectNotice => self.replace_at = Some(now.boot),
             VenueEvent::Time { at_us } => {
@@ -310,19 +315,21 @@ impl Intake {
                     self.advance_venue_time(now, at_us);
                 }
             }
-            VenueEvent::Subscribed { channel, symbol } => self.acknowledged(now, channel, symbol),
+            VenueEvent::Subscribed { channel, symbol } => {
+                self.on_subscription_acknowledged(now, channel, symbol)
+            }
             VenueEvent::Refused { channel, symbol, reason } => {
-                self.refused(now, channel, symbol, reason);
+                self.on_subscription_refused(now, channel, symbol, reason);
             }
             VenueEvent::RequestRefused { channel, symbols, reason, is_rate_limit } => {
                 let failure = match is_rate_limit {
                     true => SubscriptionFailure::RateLimit,
-                    false => SubscriptionFailure::Request,
+                    false => SubscriptionFailure::WholeRequestRefused,
                 };
-                self.request_refused(now, channel, &symbols, failure, &reason);
+                self.on_whole_request_refused(now, channel, &symbols, failure, &reason);
             }
-            VenueEvent::Instrument(instrument) => self.instrument_streamed(now, instrument),
-            VenueEvent::ListingComplete => self.listing_streamed(now),
+            VenueEvent::Instrument(instrument) => self.on_streamed_instrument(now, instrument),
+            VenueEvent::ListingComplete => self.on_streamed_listing_complete(now),
             VenueEvent::Trades { trades, snapshot } => {
                 self.record_market_data(now);
                 if let Some(last) = trades.last().filter(|_| !snapshot) {
@@ -332,7 +339,7 @@ impl Intake {
                     self.advance_venue_time(now, trade.at_us);
                     if let Some(stream) = self.streams.get_mut(&trade.source.symbol) {
                         stream.on_trade(now.boot, trade, out);
-                        stream.repair(now.boot, self.venue.as_ref(), out);
+                        stream.request_missing_trades(now.boot, self.venue.as_ref(), out);
                     }
                 }
             }
@@ -350,7 +357,8 @@ impl Intake {
     }
 
     fn advance_venue_time(&mut self, now: Now, at_us: u64) {
-        self.venue_us = self.venue_us.max(now.plausible(at_us).unwrap_or(0));
+        self.latest_venue_time_us =
+            self.latest_venue_time_us.max(now.plausible_venue_time(at_us).unwrap_or(0));
     }
 
     /// Handles timeouts, pings, watermarks and retries. Called a few times a second.
@@ -362,15 +370,15 @@ impl Intake {
         out.extend(end.map(IntakeAction::Reconnect));
         if self.replace_at.is_some_and(|at| now.boot >= at) {
             self.replace_at = Some(now.boot + REPLACE_RETRY_INTERVAL);
-            out.push(IntakeAction::Replace);
+            out.push(IntakeAction::PrepareReplacement);
         }
         if now.boot >= self.next_ping {
             self.next_ping = now.boot + PING_EVERY;
             out.extend(self.venue.ping().map(IntakeAction::Send));
         }
-        let listed_us = self.listing.current_at(self.venue_us);
+        let listed_us = self.listing.up_to_date_as_of(self.latest_venue_time_us);
         for stream in self.streams.values_mut() {
-            stream.advance_watermark(now.boot, self.venue_us, listed_us, out);
+            stream.advance_watermark(now.boot, self.latest_venue_time_us, listed_us, out);
         }
         self.refresh_listing(now, out);
         self.confirm_quiet_pairs(now, out);
@@ -380,10 +388,10 @@ impl Intake {
     /// Starts the work that is due for each pair.
     fn run_due_work(&mut self, now: Now, out: &mut Actions) {
         for stream in self.streams.values_mut() {
-            if self.counts.maintenance.is_none() {
+            if self.report_counters.maintenance.is_none() {
                 stream.check_book(now.boot, self.venue.as_ref(), out);
             }
-            stream.repair(now.boot, self.venue.as_ref(), out);
+            stream.request_missing_trades(now.boot, self.venue.as_ref(), out);
         }
         self.send_requests(now, out);
     }
@@ -408,13 +416,15 @@ impl Intake {
                 }
             }
             Update::Complete { source, at_us } => {
-                if let Some((at_us, stream)) = now.plausible(at_us).zip(self.stream_of(&source)) {
+                if let Some((at_us, stream)) =
+                    now.plausible_venue_time(at_us).zip(self.stream_of(&source))
+                {
                     stream.on_region_watermark(now.boot, at_us, out);
                 }
             }
             Update::Evidence { source, fact } => {
                 if let Some(stream) = self.stream_of(&source) {
-                    stream.on_fact(now.boot, fact, out);
+                    stream.on_region_evidence(now.boot, fact, out);
                 }
             }
         }
@@ -434,14 +444,14 @@ impl Intake {
         out: &mut Actions,
     ) {
         let (venue, symbol) = (self.venue.as_ref(), &fetch.symbol);
-        let at_us = response.and_then(|it| now.plausible(it.at.0.saturating_mul(1_000)));
-        let (at_us, is_trusted) = (at_us.unwrap_or(0), self.liveness.is_trusted(now.boot));
+        let at_us = response.and_then(|it| now.plausible_venue_time(it.at.0.saturating_mul(1_000)));
+        let (at_us, is_trusted) = (at_us.unwrap_or(0), self.liveness.has_no_recent_stall(now.boot));
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let page = || ok_or_log(fetch, venue.decode_trades(symbol, &response?.body));
         match fetch.kind {
             FetchKind::Trades => match page() {
                 Some(page) => stream.on_gap_page(now.boot, page, venue, out),
-                None => stream.page_failed(now.boot),
+                None => stream.on_gap_page_failed(now.boot),
             },
             FetchKind::LatestTrades => match page() {
                 Some(page) => {
@@ -455,13 +465,13 @@ impl Intake {
                 let book =
                     response.and_then(|it| ok_or_log(fetch, venue.decode_book(symbol, &it.body)));
                 if stream.on_rest_snapshot(now.boot, book, at_us, venue, out) {
-                    self.liveness.fell_behind(now.boot);
+                    self.liveness.record_lag_behind_rest(now.boot);
                 }
             }
             FetchKind::Instrument => {
                 let decode = |it: &RestResponse| venue.decode_instruments(symbol, &it.body);
                 let listed = response.and_then(|it| ok_or_log(fetch, decode(it)));
-                self.listing_fetched(now, fetch, listed, at_us);
+                self.on_fetched_listing(now, fetch, listed, at_us);
             }
         }
         self.run_due_work(now, out);
@@ -470,8 +480,8 @@ impl Intake {
     pub fn report(&self, now: Now) -> FeedReport {
         // Withhold quotes during maintenance or after a stall. A book loaded by REST looks valid, but a stalled stream
         // would never update it.
-        let books_are_current =
-            self.counts.maintenance.is_none() && self.liveness.is_trusted(now.boot);
+        let books_are_current = self.report_counters.maintenance.is_none()
+            && self.liveness.has_no_recent_stall(now.boot);
         let symbol = |(symbol, stream): (&Symbol, &Stream)| {
             let mut report = stream.report(now.boot);
             report.quote = report.quote.filter(|_| books_are_current);
@@ -482,7 +492,7 @@ impl Intake {
             live: self.is_live(now),
             delay_us: self.delay.median_us(),
             symbols: self.streams.iter().map(symbol).collect(),
-            ..self.counts.clone()
+            ..self.report_counters.clone()
         }
     }
 }

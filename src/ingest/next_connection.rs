@@ -51,7 +51,7 @@ impl NextConnection {
                         if matches!(fetch.kind, FetchKind::Trades | FetchKind::SeriesStart) => {}
                     IntakeAction::Fetch(fetch) => self.socket.start_fetch(fetch),
                     IntakeAction::Reconnect(reason) => return Err(reason.into()),
-                    IntakeAction::Emit(_) | IntakeAction::Replace => {}
+                    IntakeAction::Emit(_) | IntakeAction::PrepareReplacement => {}
                 }
             }
             let now = connector.now().boot;

@@ -6,7 +6,8 @@
 //! that the venue no longer provides it.
 
 use super::fields::{
-    FieldParser, dashed, from_dashed, parse_array, read, scale_of_step, symbol_of_assets,
+    FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
+    symbol_of_assets,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use super::decimal::render;
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, ChecksumResult, DecodeError, LATEST_TRADES, Paging,
+    BookMessage, Capabilities, Channel, ChecksumResult, DecodeError, LATEST_TRADES_COUNT, Paging,
     TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
 
@@ -36,7 +37,7 @@ pub struct Okx {
     /// The channel that this connection carries: trades or books.
     carried_channel: Channel,
     pairs: BTreeMap<Symbol, Instrument>,
-    requests: u64,
+    request_count: u64,
 }
 
 #[derive(Deserialize)]
@@ -111,7 +112,7 @@ fn parse_rest_response<'a, T: Deserialize<'a>>(
     channel: Channel,
     body: &'a [u8],
 ) -> Result<Vec<T>, DecodeError> {
-    let response: RestEnvelope<'a> = read(channel, body)?;
+    let response: RestEnvelope<'a> = parse_json(channel, body)?;
     if response.code != "0" {
         let reason = response.msg.unwrap_or_default();
         return Err(DecodeError::ErrorResponse { reason: format!("{} {reason}", response.code) });
@@ -119,9 +120,9 @@ fn parse_rest_response<'a, T: Deserialize<'a>>(
     parse_array(channel, response.data)
 }
 
-fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
+fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
     let fields = FieldParser { channel: Channel::Trade, instrument };
-    let id = data.trade_id.parse().map_err(|_| fields.malformed("tradeId"))?;
+    let id = data.trade_id.parse().map_err(|_| fields.malformed_field_error("tradeId"))?;
     let taker = match data.side {
         "buy" => Some(Side::Buy),
         "sell" => Some(Side::Sell),
@@ -133,19 +134,24 @@ fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeE
 impl Okx {
     /// Creates an adapter for either the trade or the book channel.
     pub fn new(carried_channel: Channel) -> Self {
-        Self { carried_channel, pairs: BTreeMap::new(), requests: 0 }
+        Self { carried_channel, pairs: BTreeMap::new(), request_count: 0 }
     }
 
     fn request(&mut self, op: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
-        let Some(name) = name_of(channel) else { return Vec::new() };
-        let argument = |symbol: &Symbol| json!({ "channel": name, "instId": dashed(symbol) });
+        let Some(name) = channel_name(channel) else { return Vec::new() };
+        let argument =
+            |symbol: &Symbol| json!({ "channel": name, "instId": format_dashed(symbol) });
         let arguments: Vec<_> = symbols.iter().map(argument).collect();
-        self.requests += 1;
-        let id = self.requests.to_string();
+        self.request_count += 1;
+        let id = self.request_count.to_string();
         vec![json!({ "id": id, "op": op, "args": arguments }).to_string()]
     }
 
-    fn pair(&self, channel: Channel, symbol: &Symbol) -> Result<&Instrument, DecodeError> {
+    fn find_instrument(
+        &self,
+        channel: Channel,
+        symbol: &Symbol,
+    ) -> Result<&Instrument, DecodeError> {
         let unknown = || DecodeError::NoInstrument { channel, symbol: symbol.clone() };
         self.pairs.get(symbol).ok_or_else(unknown)
     }
@@ -157,10 +163,10 @@ impl Okx {
         symbol: &Symbol,
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
-        let instrument = self.pair(channel, symbol)?;
+        let instrument = self.find_instrument(channel, symbol)?;
         if channel == Channel::Trade {
             let rows: Vec<TradeData<'_>> = parse_array(channel, envelope.data)?;
-            let trades = rows.iter().map(|row| trade(instrument, row));
+            let trades = rows.iter().map(|row| parse_trade(instrument, row));
             let mut trades = trades.collect::<Result<Vec<_>, _>>()?;
             trades.sort_by_key(|trade| trade.id);
             out.push(VenueEvent::Trades { snapshot: false, trades });
@@ -183,14 +189,16 @@ impl Okx {
                 asks: side(&data.asks)?,
                 checksum: data.checksum.filter(|sum| *sum != 0).map(|sum| sum as u32),
                 update_range,
-                at_us: Some(millis_to_us(data.ts).ok_or_else(|| fields.malformed("ts"))?),
+                at_us: Some(
+                    millis_to_us(data.ts).ok_or_else(|| fields.malformed_field_error("ts"))?,
+                ),
             }));
         }
         Ok(())
     }
 }
 
-fn name_of(channel: Channel) -> Option<&'static str> {
+fn channel_name(channel: Channel) -> Option<&'static str> {
     match channel {
         Channel::Trade => Some("trades-all"),
         Channel::Book => Some("books"),
@@ -198,8 +206,8 @@ fn name_of(channel: Channel) -> Option<&'static str> {
     }
 }
 
-fn channel_of(name: &str) -> Option<Channel> {
-    [Channel::Trade, Channel::Book].into_iter().find(|channel| name_of(*channel) == Some(name))
+fn parse_channel(name: &str) -> Option<Channel> {
+    [Channel::Trade, Channel::Book].into_iter().find(|channel| channel_name(*channel) == Some(name))
 }
 
 /// Returns the word after `key` in an error text.
@@ -246,7 +254,7 @@ impl VenueAdapter for Okx {
             silence_max: Duration::from_secs(15),
             // Testing a quiet connection by resubscribing to a book uses two of the 480 requests an hour that a
             // connection may send.
-            quiet_max: Duration::from_secs(30),
+            probe_after_no_data_for: Duration::from_secs(30),
             // The venue allows three connection attempts a second per IP address.
             connect_every: Duration::from_secs(1),
             connect_burst: 2,
@@ -277,8 +285,8 @@ impl VenueAdapter for Okx {
         }
         let envelope: Envelope<'_> =
             serde_json::from_slice(frame).map_err(|source| DecodeError::NotJson { source })?;
-        let channel = envelope.arg.as_ref().and_then(|arg| channel_of(arg.channel));
-        let symbol = envelope.arg.as_ref().and_then(|arg| from_dashed(arg.product?));
+        let channel = envelope.arg.as_ref().and_then(|arg| parse_channel(arg.channel));
+        let symbol = envelope.arg.as_ref().and_then(|arg| parse_dashed(arg.product?));
         match (envelope.event, channel, symbol) {
             (None, Some(channel), Some(symbol)) => {
                 let before = out.len();
@@ -298,8 +306,8 @@ impl VenueAdapter for Okx {
                 // An error has no `arg` field, so take the channel and pair from its text, such as "…
                 // channel:books,instId:ODD-USD doesn't exist".
                 let text = envelope.msg.unwrap_or_default();
-                let channel = channel.or_else(|| channel_of(word_after(&text, "channel:")?));
-                let symbol = symbol.or_else(|| from_dashed(word_after(&text, "instId:")?));
+                let channel = channel.or_else(|| parse_channel(word_after(&text, "channel:")?));
+                let symbol = symbol.or_else(|| parse_dashed(word_after(&text, "instId:")?));
                 let reason = text.chars().take(200).collect();
                 out.push(VenueEvent::Refused { channel, symbol, reason });
             }
@@ -324,7 +332,8 @@ impl VenueAdapter for Okx {
     /// Builds the REST path for a page of trades. Despite its name, OKX's `after` parameter selects the trades with
     /// lower ids, newest first.
     fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
-        let (product, after_id) = (dashed(symbol), from.id?.saturating_add(PAGE_SIZE as u64));
+        let (product, after_id) =
+            (format_dashed(symbol), from.id?.saturating_add(PAGE_SIZE as u64));
         Some(format!(
             "/api/v5/market/history-trades?instId={product}&type=1&after={after_id}&limit={PAGE_SIZE}"
         ))
@@ -333,12 +342,17 @@ impl VenueAdapter for Okx {
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let channel = Channel::Trade;
         let rows: Vec<&RawValue> = parse_rest_response(channel, body)?;
-        let instrument = self.pair(channel, symbol)?;
-        Ok(TradePage::read(&rows, PAGE_SIZE, |row| trade(instrument, &read(channel, row)?)))
+        let instrument = self.find_instrument(channel, symbol)?;
+        Ok(TradePage::read(&rows, PAGE_SIZE, |row| {
+            parse_trade(instrument, &parse_json(channel, row)?)
+        }))
     }
 
     fn latest_trades_path(&self, symbol: &Symbol) -> String {
-        format!("/api/v5/market/trades?instId={}&limit={LATEST_TRADES}", dashed(symbol))
+        format!(
+            "/api/v5/market/trades?instId={}&limit={LATEST_TRADES_COUNT}",
+            format_dashed(symbol)
+        )
     }
 
     fn pairs_path(&self) -> &'static str {

@@ -57,7 +57,7 @@ pub struct RestLimits {
     pub per_pair: Duration,
     /// The time that one unit of request weight (the venue's measure of a request's cost) takes to replenish. All
     /// requests share this limit.
-    pub per_weight: Duration,
+    pub interval_per_weight_unit: Duration,
     /// The total request weight, in the venue's rate-limit units, that may be used in one burst.
     pub burst: u32,
     /// Returns how many of the venue's rate-limit units a request for the given path uses.
@@ -69,14 +69,21 @@ pub struct RestLimits {
 impl RestLimits {
     /// Returns limits of eight requests a second, all of equal weight. Coinbase and OKX allow ten.
     pub const fn per_pair(per_pair: Duration) -> Self {
-        let per_weight = Duration::from_millis(125);
-        Self { per_pair, per_weight, burst: 1, weight: |_| 1, is_throttled: |_| false }
+        let interval_per_weight_unit = Duration::from_millis(125);
+        Self {
+            per_pair,
+            interval_per_weight_unit,
+            burst: 1,
+            weight: |_| 1,
+            is_throttled: |_| false,
+        }
     }
 
     /// Returns the limits for one of `clients` processes that share an IP address.
     pub fn shared_by(self, clients: u32) -> Self {
-        let (per_pair, per_weight) = (self.per_pair * clients, self.per_weight * clients);
-        Self { per_pair, per_weight, burst: self.burst / clients, ..self }
+        let (per_pair, interval_per_weight_unit) =
+            (self.per_pair * clients, self.interval_per_weight_unit * clients);
+        Self { per_pair, interval_per_weight_unit, burst: self.burst / clients, ..self }
     }
 }
 
@@ -108,16 +115,16 @@ pub struct RestClient {
     limits: RestLimits,
     pacing: Mutex<Pacing>,
     /// One lock per priority, held by the first request of that priority that waits for the budget.
-    queues: [tokio::sync::Mutex<()>; Priority::Refresh as usize + 1],
+    priority_queues: [tokio::sync::Mutex<()>; Priority::Refresh as usize + 1],
     /// The last list of pairs: its path, when it arrived, and the response.
-    listing: tokio::sync::Mutex<Option<(String, BootTime, RestResponse)>>,
+    cached_listing: tokio::sync::Mutex<Option<(String, BootTime, RestResponse)>>,
 }
 
 struct Pacing {
     /// The earliest time of the next request for each pair.
-    pairs: BTreeMap<String, BootTime>,
-    weight: Budget,
-    confirmations: Budget,
+    next_request_at_by_pair: BTreeMap<String, BootTime>,
+    weight_budget: Budget,
+    confirmation_budget: Budget,
     paused_until: BootTime,
     last_error: Option<String>,
 }
@@ -130,10 +137,13 @@ impl RestClient {
         limits: RestLimits,
     ) -> Result<Self, UrlError> {
         let pacing = Pacing {
-            pairs: BTreeMap::new(),
-            confirmations: Budget::new(limits.per_weight * CONFIRMATION_BUDGET_DIVISOR, 1),
+            next_request_at_by_pair: BTreeMap::new(),
+            confirmation_budget: Budget::new(
+                limits.interval_per_weight_unit * CONFIRMATION_BUDGET_DIVISOR,
+                1,
+            ),
             last_error: None,
-            weight: Budget::new(limits.per_weight, limits.burst),
+            weight_budget: Budget::new(limits.interval_per_weight_unit, limits.burst),
             paused_until: BootTime::default(),
         };
         Ok(Self {
@@ -143,14 +153,14 @@ impl RestClient {
             query: url.split_once('?').map(|(_, query)| query.to_owned()),
             limits,
             pacing: Mutex::new(pacing),
-            queues: Default::default(),
-            listing: tokio::sync::Mutex::default(),
+            priority_queues: Default::default(),
+            cached_listing: tokio::sync::Mutex::default(),
         })
     }
 
     /// Requests a list of pairs, or returns a recent cached response.
-    pub async fn listing(&self, path: &str) -> Result<RestResponse, RestError> {
-        let mut cached = self.listing.lock().await;
+    pub async fn cached_listing(&self, path: &str) -> Result<RestResponse, RestError> {
+        let mut cached = self.cached_listing.lock().await;
         if let Some((known, at, response)) = &*cached
             && known == path
             && self.clock.boot() - *at < LISTING_MAX_AGE
@@ -170,7 +180,7 @@ impl RestClient {
         path: &str,
     ) -> Result<RestResponse, RestError> {
         self.wait_for_turn(priority, pair, (self.limits.weight)(path)).await?;
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(path)).await;
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(path)).await;
         let response =
             response.unwrap_or_else(|_| Err(RestError::TimedOut { to: self.endpoint.authority() }));
         self.pacing().last_error = match &response {
@@ -193,19 +203,23 @@ impl RestClient {
         pair: &str,
         weight: u32,
     ) -> Result<(), RestError> {
-        let (higher, own) = (&self.queues[..priority as usize], &self.queues[priority as usize]);
+        let (higher, own) =
+            (&self.priority_queues[..priority as usize], &self.priority_queues[priority as usize]);
         let mut head = None;
         loop {
             self.check_pause()?;
-            let pair_wait =
-                self.pacing().pairs.get(pair).map_or(Duration::ZERO, |at| *at - self.clock.boot());
+            let pair_wait = self
+                .pacing()
+                .next_request_at_by_pair
+                .get(pair)
+                .map_or(Duration::ZERO, |at| *at - self.clock.boot());
             if !pair_wait.is_zero() {
                 head = None; // Leave the queue, so that requests for other pairs do not wait for this pair's rate limit.
                 sleep(pair_wait).await;
             } else if head.is_none() {
                 head = Some(own.lock().await);
             } else if higher.iter().any(|queue| queue.try_lock().is_err()) {
-                sleep(self.limits.per_weight).await;
+                sleep(self.limits.interval_per_weight_unit).await;
             } else {
                 match self.take_budget(priority, pair, weight) {
                     Duration::ZERO => return Ok(()),
@@ -220,14 +234,14 @@ impl RestClient {
     fn take_budget(&self, priority: Priority, pair: &str, weight: u32) -> Duration {
         let (now, mut pacing) = (self.clock.boot(), self.pacing());
         let is_recurring = priority >= Priority::Candle;
-        let mut wait = pacing.weight.available_in(now, weight);
+        let mut wait = pacing.weight_budget.available_in(now, weight);
         if is_recurring {
-            wait = wait.max(pacing.confirmations.available_in(now, 1));
+            wait = wait.max(pacing.confirmation_budget.available_in(now, 1));
         }
         if wait.is_zero() {
-            pacing.weight.take_many(now, weight);
-            pacing.confirmations.take_many(now, u32::from(is_recurring));
-            pacing.pairs.insert(pair.to_owned(), now + self.limits.per_pair);
+            pacing.weight_budget.take_many(now, weight);
+            pacing.confirmation_budget.take_many(now, u32::from(is_recurring));
+            pacing.next_request_at_by_pair.insert(pair.to_owned(), now + self.limits.per_pair);
         }
         wait
     }
@@ -244,7 +258,7 @@ impl RestClient {
         }
     }
 
-    async fn exchange(&self, path: &str) -> Result<RestResponse, RestError> {
+    async fn send_request(&self, path: &str) -> Result<RestResponse, RestError> {
         let to = self.endpoint.authority();
         let mut url = format!("{}{path}", self.endpoint.origin());
         if let Some(query) = &self.query {

@@ -19,24 +19,24 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TradeSequence {
-    last: Option<TradeMark>,
+    last: Option<TradeIdAndTime>,
     missing: IdSet,
     /// The number of ids that could not be recovered. It is kept so that the reported share of missing trades is
     /// accurate.
-    given_up: u64,
+    lost_id_count: u64,
     /// The first trade since the venue last restarted its trade numbering, if this process knows of a restart.
-    series: Option<TradeMark>,
+    series_first_trade: Option<TradeIdAndTime>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TradeMark {
+pub struct TradeIdAndTime {
     pub id: u64,
     pub at_us: u64,
 }
 
 impl Trade {
-    pub fn mark(&self) -> TradeMark {
-        TradeMark { id: self.id, at_us: self.at_us }
+    pub fn id_and_time(&self) -> TradeIdAndTime {
+        TradeIdAndTime { id: self.id, at_us: self.at_us }
     }
 }
 
@@ -54,7 +54,7 @@ pub enum SeriesAssignment {
 /// losing or repeating a trade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResumePoint {
-    pub last: TradeMark,
+    pub last: TradeIdAndTime,
     pub missing: Vec<MissingIds>,
 }
 
@@ -95,13 +95,15 @@ impl TradeSequence {
     /// Determines whether a trade is from before or after a restart of the venue's numbering, and converts the venue's
     /// id to the id under which the trade is stored.
     pub fn assign_series(&self, trade: Trade) -> SeriesAssignment {
-        let Some(last) = self.last.or(self.series) else { return SeriesAssignment::Known(trade) };
+        let Some(last) = self.last.or(self.series_first_trade) else {
+            return SeriesAssignment::Known(trade);
+        };
         let placed = series::in_series_of(last.id, trade.clone());
-        let is_out_of_order = series::is_out_of_order(placed.mark(), last);
+        let is_out_of_order = series::is_out_of_order(placed.id_and_time(), last);
         if is_out_of_order && placed.id <= last.id && placed.at_us > last.at_us {
             return SeriesAssignment::Renumbered(trade);
         }
-        let is_earlier = self.series.is_some_and(|first| placed.at_us < first.at_us)
+        let is_earlier = self.series_first_trade.is_some_and(|first| placed.at_us < first.at_us)
             || is_out_of_order && placed.id > last.id;
         match placed.id.checked_sub(SERIES_SPAN).filter(|_| is_earlier && placed.id != trade.id) {
             Some(id) => SeriesAssignment::Known(Trade { id, ..placed }),
@@ -112,25 +114,27 @@ impl TradeSequence {
     /// Returns whether a stored id is from after a restart of the venue's numbering that this sequence has not reached
     /// yet.
     pub fn is_in_later_series(&self, id: u64) -> bool {
-        self.last.or(self.series).is_some_and(|last| series::offset(id) > series::offset(last.id))
+        self.last
+            .or(self.series_first_trade)
+            .is_some_and(|last| series::offset(id) > series::offset(last.id))
     }
 
     /// Continues after `first`, the first trade since the venue restarted its numbering; the ids before it do not count
     /// as missing. If no earlier trade was seen, the sequence starts with the next trade, like a new sequence.
-    pub fn begin_series(&mut self, first: TradeMark) {
+    pub fn begin_series(&mut self, first: TradeIdAndTime) {
         self.last = self.last.filter(|last| last.at_us < first.at_us).map(|_| first);
-        self.series = Some(first);
+        self.series_first_trade = Some(first);
     }
 
     /// Removes ids from the missing set without counting them as lost. Returns those that were missing.
-    pub fn dismiss(&mut self, range: IdRange) -> IdSet {
+    pub fn remove_from_missing(&mut self, range: IdRange) -> IdSet {
         let dismissed = self.missing.within(&IdSet::span(range.first, range.last));
         self.missing.remove_range(range);
         dismissed
     }
 
     pub fn observe(&mut self, trade: &Trade) -> SequenceVerdict {
-        let now = trade.mark();
+        let now = trade.id_and_time();
         let Some(last) = self.last else {
             self.last = Some(now);
             return SequenceVerdict::Next;
@@ -154,13 +158,13 @@ impl TradeSequence {
     }
 
     /// Declares ids unobtainable. Returns those that were in fact still missing.
-    pub fn give_up(&mut self, range: IdRange) -> Vec<IdRange> {
-        let lost = self.dismiss(range);
-        self.given_up += lost.count();
+    pub fn mark_lost(&mut self, range: IdRange) -> Vec<IdRange> {
+        let lost = self.remove_from_missing(range);
+        self.lost_id_count += lost.count();
         lost.into()
     }
 
-    pub fn last(&self) -> Option<TradeMark> {
+    pub fn last(&self) -> Option<TradeIdAndTime> {
         self.last
     }
 
@@ -172,8 +176,8 @@ impl TradeSequence {
         &self.missing
     }
 
-    pub fn given_up(&self) -> u64 {
-        self.given_up
+    pub fn lost_id_count(&self) -> u64 {
+        self.lost_id_count
     }
 }
 
@@ -195,17 +199,17 @@ mod tests {
         assert_eq!(sequence.observe(&trade(13)), SequenceVerdict::Duplicate);
         assert_eq!(sequence.observe(&trade(9)), SequenceVerdict::Duplicate);
         assert_eq!(
-            sequence.give_up(missing),
+            sequence.mark_lost(missing),
             [IdRange { first: 12, last: 12 }, IdRange { first: 14, last: 14 }]
         );
-        assert_eq!((sequence.has_gap(), sequence.given_up()), (false, 2));
+        assert_eq!((sequence.has_gap(), sequence.lost_id_count()), (false, 2));
         assert_eq!(sequence.observe(&trade(14)), SequenceVerdict::Duplicate);
     }
 
     #[test]
     fn resume_detects_trades_missed_during_downtime() {
         let mut sequence = TradeSequence::resume(Some(&ResumePoint {
-            last: TradeMark { id: 100, at_us: 7 },
+            last: TradeIdAndTime { id: 100, at_us: 7 },
             missing: vec![MissingIds { ids: IdRange { first: 90, last: 91 }, since_us: 5 }],
         }));
         assert_eq!(sequence.observe(&trade(91)), SequenceVerdict::FillsGap);

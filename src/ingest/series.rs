@@ -5,7 +5,7 @@
 //! between two series is a range of ids that were not issued.
 
 use crate::model::Trade;
-use crate::sequence::TradeMark;
+use crate::sequence::TradeIdAndTime;
 
 /// The number of stored ids reserved for each series, that is, for each restart of a venue's trade numbering. It
 /// exceeds any venue's ids. Nine series stay below 2^53, above which most JSON readers lose digits.
@@ -28,7 +28,7 @@ pub fn venue_id(id: u64) -> u64 {
 
 /// Returns whether the trade with the lower id is so much later than the other trade that the venue must have restarted
 /// its numbering between them.
-pub fn is_out_of_order(a: TradeMark, b: TradeMark) -> bool {
+pub fn is_out_of_order(a: TradeIdAndTime, b: TradeIdAndTime) -> bool {
     let (lower, higher) = if a.id <= b.id { (a, b) } else { (b, a) };
     let jitter_us = if higher.id - lower.id <= NEIGHBOUR_IDS { TIME_JITTER_US } else { 0 };
     lower.at_us > higher.at_us.saturating_add(jitter_us)
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn only_neighbouring_ids_may_step_back_in_time() {
-        let mark = |id, at_ms: u64| TradeMark { id, at_us: at_ms * 1000 };
+        let mark = |id, at_ms: u64| TradeIdAndTime { id, at_us: at_ms * 1000 };
         assert!(!is_out_of_order(mark(7, 5_000), mark(8, 9_000)));
         assert!(!is_out_of_order(mark(7, 5_900), mark(8, 5_000)));
         assert!(is_out_of_order(mark(8, 5_000), mark(7, 6_001)));

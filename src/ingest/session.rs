@@ -93,7 +93,7 @@ impl VenueSession {
                 _ => error_chain(&end),
             };
             self.intake.disconnected(self.connector.now(), cause);
-            self.publish();
+            self.publish_report();
             at_least = match &end {
                 CloseReason::Stopped => return,
                 CloseReason::Refused { retry_after, .. } => retry_after.unwrap_or_default(),
@@ -178,9 +178,11 @@ impl VenueSession {
                     IntakeAction::Send(text) => ended = socket.send(text).await.err(),
                     IntakeAction::Fetch(fetch) => socket.start_fetch(fetch),
                     IntakeAction::Reconnect(reason) => ended = Some(reason.into()),
-                    IntakeAction::Replace => {
-                        let (connector, intake) =
-                            (self.connector.clone(), self.intake.successor(self.connector.now()));
+                    IntakeAction::PrepareReplacement => {
+                        let (connector, intake) = (
+                            self.connector.clone(),
+                            self.intake.for_replacement_connection(self.connector.now()),
+                        );
                         let prepare =
                             || NextConnection::prepare(connector, address.clone(), intake).boxed();
                         successor.get_or_insert_with(prepare);
@@ -201,7 +203,7 @@ impl VenueSession {
                 }
                 Some(prepared) = OptionFuture::from(successor.as_mut()) => {
                     successor = None;
-                    if let Some(next) = self.replace(prepared, &mut actions) {
+                    if let Some(next) = self.switch_to_replacement(prepared, &mut actions) {
                         std::mem::replace(&mut socket, next).close().await;
                     }
                 }
@@ -210,7 +212,7 @@ impl VenueSession {
                     let is_tick = matches!(input, SocketEvent::Tick);
                     input.dispatch(&mut self.intake, self.connector.now(), &mut actions);
                     if is_tick {
-                        self.publish();
+                        self.publish_report();
                     }
                 }
             }
@@ -218,7 +220,7 @@ impl VenueSession {
     }
 
     /// Switches to the replacement connection's intake and returns its socket, or `None` if preparing it failed.
-    fn replace(
+    fn switch_to_replacement(
         &mut self,
         prepared: Result<NextConnection, CloseReason>,
         actions: &mut Vec<IntakeAction>,
@@ -228,7 +230,7 @@ impl VenueSession {
             Ok(NextConnection { socket, intake, trades }) => {
                 let before = std::mem::replace(&mut self.intake, intake);
                 self.intake.take_over(self.connector.now(), before, trades, actions);
-                self.publish();
+                self.publish_report();
                 tracing::info!(%venue, "switched to a new connection");
                 Some(socket)
             }
@@ -268,7 +270,7 @@ impl VenueSession {
         }
     }
 
-    fn publish(&self) {
+    fn publish_report(&self) {
         let mut report = self.intake.report(self.connector.now());
         report.rest_paused_until = self.connector.rest.paused_until();
         report.rest_error = self.connector.rest.last_error();

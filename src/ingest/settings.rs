@@ -19,7 +19,7 @@ pub struct VenueSettings {
     /// Whether to connect to the venue. If false, the feed receives only trades from other regions.
     pub connects: bool,
     /// The number of processes, including this one, that share an IP address and thus the venue's rate limits.
-    pub clients: u32,
+    pub processes_sharing_ip: u32,
 }
 
 impl VenueSettings {
@@ -36,7 +36,15 @@ impl VenueSettings {
             VenueId::Okx => ("wss://wsus.okx.com/ws/v5", "https://us.okx.com", 100),
         };
         let (ws_url, rest_url) = (ws_url.to_owned(), rest_url.to_owned());
-        Self { venue, ws_url, rest_url, symbols: Vec::new(), depth, connects: true, clients: 1 }
+        Self {
+            venue,
+            ws_url,
+            rest_url,
+            symbols: Vec::new(),
+            depth,
+            connects: true,
+            processes_sharing_ip: 1,
+        }
     }
 
     /// Returns a new adapter for the venue's trades.

@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the connection's timeouts are checked. A timeout can therefore fire up to this much too late.
-const TICK: Duration = Duration::from_millis(250);
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +63,7 @@ pub struct Connector {
     pub clock: Arc<dyn Clock>,
     pub dial: Arc<dyn Dial>,
     pub rest: Arc<RestClient>,
-    pub budget: Arc<Mutex<Budget>>,
+    pub connect_budget: Arc<Mutex<Budget>>,
 }
 
 impl Connector {
@@ -73,7 +73,7 @@ impl Connector {
 
     /// Reserves a connection attempt, and returns how long to wait before making it.
     pub fn reserve_attempt(&self) -> Duration {
-        let mut budget = self.budget.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budget = self.connect_budget.lock().unwrap_or_else(PoisonError::into_inner);
         budget.take(self.clock.boot())
     }
 }
@@ -143,7 +143,7 @@ impl Socket {
         };
         let stream =
             timeout(CONNECT_TIMEOUT, connected).await.unwrap_or(Err(CloseReason::TimedOut))?;
-        let mut ticks = interval(TICK);
+        let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let pending_fetches = FuturesUnordered::new();
         Ok(Self { stream, ticks, rest: Arc::clone(&connector.rest), pending_fetches })
@@ -176,7 +176,7 @@ impl Socket {
         let rest = Arc::clone(&self.rest);
         let pending = async move {
             let response = match fetch.kind {
-                FetchKind::Instrument => rest.listing(&fetch.path).await,
+                FetchKind::Instrument => rest.cached_listing(&fetch.path).await,
                 _ => rest.get(fetch.priority, fetch.symbol.as_str(), &fetch.path).await,
             };
             match &response {
@@ -193,6 +193,6 @@ impl Socket {
 
     /// Sends a close frame on a best-effort basis.
     pub async fn close(mut self) {
-        let _ = timeout(TICK, self.stream.close(None)).await;
+        let _ = timeout(TICK_INTERVAL, self.stream.close(None)).await;
     }
 }

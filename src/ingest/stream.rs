@@ -36,7 +36,7 @@ pub struct Stream {
     /// not depend on REST.
     instrument: Option<Instrument>,
     /// Whether the pair is missing from the venue's latest list.
-    absent: bool,
+    is_unlisted: bool,
     /// Whether the venue has traded the pair at any time since this process started.
     was_traded: bool,
     /// The subscription to the pair's trades. Like `book_subscription`, it is `None` if this connection does not carry
@@ -46,16 +46,16 @@ pub struct Stream {
     sequence: TradeSequence,
     /// Whether a streamed trade or a REST check has shown the pair's latest trade id since subscribing. Until then,
     /// trades from before the subscription could be missing without a detected gap.
-    is_synced: bool,
+    is_latest_trade_known: bool,
     confirmation: Confirmation,
     /// The time up to which the venue has confirmed that there is no trade after the last known one.
     confirmed_to_us: u64,
     confirmation_order: u64,
     /// The id of the last trade that the current subscription delivered.
-    last_streamed: Option<u64>,
+    last_streamed_id: Option<u64>,
     /// The id of the pair's last trade before the venue most recently halted trading in the pair.
-    halted_after: Option<u64>,
-    renumbering: Option<Renumbering>,
+    last_id_before_halt: Option<u64>,
+    suspected_renumbering: Option<Renumbering>,
     gaps: Vec<OpenGap>,
     page_request: Option<PageRequest>,
     book: VerifiedBook,
@@ -76,18 +76,18 @@ impl Stream {
         Self {
             source,
             instrument: None,
-            absent: false,
+            is_unlisted: false,
             was_traded: false,
             trade_subscription: subscription(Channel::Trade),
             book_subscription: subscription(Channel::Book),
             sequence: TradeSequence::resume(resume),
-            is_synced: false,
+            is_latest_trade_known: false,
             confirmation: Confirmation::default(),
             confirmed_to_us: 0,
             confirmation_order: 0,
-            last_streamed: None,
-            halted_after: None,
-            renumbering: None,
+            last_streamed_id: None,
+            last_id_before_halt: None,
+            suspected_renumbering: None,
             gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
             page_request: None,
             book: VerifiedBook::new(book, snapshots),
@@ -102,8 +102,8 @@ impl Stream {
     }
 
     pub fn disconnected(&mut self, now: BootTime) {
-        (self.is_synced, self.last_streamed) = (false, None);
-        self.renumbering.iter_mut().for_each(|it| it.is_requested = false);
+        (self.is_latest_trade_known, self.last_streamed_id) = (false, None);
+        self.suspected_renumbering.iter_mut().for_each(|it| it.is_requested = false);
         self.disconnected_since = self.disconnected_since.or(Some(now));
         self.book.reset(now);
         self.subscriptions().for_each(Subscription::disconnected);
@@ -113,21 +113,21 @@ impl Stream {
 
     /// Updates the pair's entry from the venue's list; `listed` is `None` if the list lacks the pair.
     pub fn update_listing(&mut self, now: BootTime, listed: Option<Instrument>) {
-        let (was_traded_now, scales) = (self.is_traded(), self.scales());
-        self.absent = listed.is_none();
+        let (was_traded_now, scales) = (self.is_traded(), self.price_and_qty_scales());
+        self.is_unlisted = listed.is_none();
         self.instrument = listed.or(self.instrument.take());
         if self.is_traded() && !was_traded_now {
             // The venue may have dropped the subscriptions while the pair was halted.
-            (self.was_traded, self.is_synced) = (true, false);
+            (self.was_traded, self.is_latest_trade_known) = (true, false);
             self.confirmation = Confirmation::default();
             self.book.discard(now);
             self.resubscribe();
         } else if was_traded_now && !self.is_traded() {
             // Trading has stopped, so no later trade id can reveal a gap. A REST request must check that the final
             // trades arrived.
-            self.is_synced = false;
-            self.confirmation.subscribed(now);
-        } else if self.is_traded() && scales != self.scales() {
+            self.is_latest_trade_known = false;
+            self.confirmation.on_subscribed(now);
+        } else if self.is_traded() && scales != self.price_and_qty_scales() {
             tracing::info!(source = %self.source, "tick size changed; reloading the book");
             self.book.discard(now);
             self.book_subscription.iter_mut().for_each(Subscription::renew);
@@ -140,12 +140,12 @@ impl Stream {
 
     /// Returns whether the pair is known to be in the venue's list or known to be absent from it.
     pub fn is_listing_known(&self) -> bool {
-        self.absent || self.instrument.is_some()
+        self.is_unlisted || self.instrument.is_some()
     }
 
     /// Returns whether the venue publishes data for the pair now.
     pub fn is_traded(&self) -> bool {
-        !self.absent && self.instrument.as_ref().is_some_and(|it| it.status.has_data())
+        !self.is_unlisted && self.instrument.as_ref().is_some_and(|it| it.status.has_data())
     }
 
     /// Returns whether the venue has stopped trading the pair since this process started.
@@ -153,27 +153,27 @@ impl Stream {
         self.was_traded && !self.is_traded()
     }
 
-    fn scales(&self) -> (u8, u8) {
+    fn price_and_qty_scales(&self) -> (u8, u8) {
         self.instrument.as_ref().map_or((0, 0), |it| (it.price_scale, it.qty_scale))
     }
 
     /// Continues where another connection stopped, after both have received the same data for a while.
     pub fn take_over(&mut self, now: BootTime, before: Self) {
         (self.sequence, self.gaps, self.page_request) = (before.sequence, before.gaps, None);
-        self.is_synced |= before.is_synced;
-        (self.confirmation_order, self.halted_after) =
-            (before.confirmation_order, before.halted_after);
+        self.is_latest_trade_known |= before.is_latest_trade_known;
+        (self.confirmation_order, self.last_id_before_halt) =
+            (before.confirmation_order, before.last_id_before_halt);
         // This connection saw its trade ids without knowing about earlier restarts of the venue's numbering, so discard
         // the state that is based on those ids.
-        (self.confirmation, self.last_streamed, self.renumbering) =
+        (self.confirmation, self.last_streamed_id, self.suspected_renumbering) =
             (Confirmation::default(), None, None);
-        self.confirmation.subscribed(now);
+        self.confirmation.on_subscribed(now);
         self.was_traded |= before.was_traded;
         self.book.take_over(now, before.book);
         let own = std::mem::replace(&mut self.report, before.report);
         self.report.checksums_passed += own.checksums_passed;
         self.report.checksums_failed += own.checksums_failed;
-        self.report.resyncs += own.resyncs;
+        self.report.book_resyncs += own.book_resyncs;
     }
 
     /// Handles a trade from the overlap of two connections, which the previous connection may also have delivered.
@@ -186,11 +186,11 @@ impl Stream {
 
     /// Handles a trade from the venue's stream.
     pub fn on_trade(&mut self, now: BootTime, trade: Trade, out: &mut Actions) {
-        (self.is_synced, self.disconnected_since) = (true, None);
+        (self.is_latest_trade_known, self.disconnected_since) = (true, None);
         let Some(trade) = self.assign_series(now, trade, true) else { return };
-        self.confirmation.streamed(now, trade.id);
-        self.last_streamed = Some(trade.id);
-        match self.observe(now, &trade, out) {
+        self.confirmation.on_streamed_trade(now, trade.id);
+        self.last_streamed_id = Some(trade.id);
+        match self.track_trade_id(now, &trade, out) {
             SequenceVerdict::Duplicate => self.report.duplicates += 1,
             SequenceVerdict::Next | SequenceVerdict::AfterGap { .. } => {
                 self.emit_trade(trade, Via::Feed, out)
@@ -224,13 +224,18 @@ impl Stream {
         if self.sequence.is_in_later_series(trade.id) {
             return; // This trade follows a restart of the venue's numbering. It is fetched again once the first trade after the restart is known.
         }
-        self.observe(now, &trade, out);
+        self.track_trade_id(now, &trade, out);
         self.report.backfilled += 1;
         self.emit_trade(trade, via, out);
         self.close_filled_gaps(out);
     }
 
-    fn observe(&mut self, now: BootTime, trade: &Trade, out: &mut Actions) -> SequenceVerdict {
+    fn track_trade_id(
+        &mut self,
+        now: BootTime,
+        trade: &Trade,
+        out: &mut Actions,
+    ) -> SequenceVerdict {
         let verdict = self.sequence.observe(trade);
         if let SequenceVerdict::AfterGap { missing, since_us } = verdict {
             self.open_gap(now, missing, since_us, out);
@@ -248,11 +253,11 @@ impl Stream {
     }
 
     /// Applies information about the pair's trade ids that another region obtained from the venue.
-    pub fn on_fact(&mut self, now: BootTime, fact: Fact, out: &mut Actions) {
+    pub fn on_region_evidence(&mut self, now: BootTime, fact: Fact, out: &mut Actions) {
         match fact {
             Fact::Latest(latest) => self.on_region_confirmation(now, latest),
             Fact::NotIssued(ids) => {
-                self.sequence.dismiss(ids);
+                self.sequence.remove_from_missing(ids);
                 self.close_filled_gaps(out);
             }
             Fact::SeriesBegan(first)
@@ -267,7 +272,7 @@ impl Stream {
     /// Advances the watermark because another region has sent every trade up to `at_us`. Does nothing while this
     /// region's own connection is up to date with the pair's trades.
     pub fn on_region_watermark(&mut self, now: BootTime, at_us: u64, out: &mut Actions) {
-        if !self.is_synced {
+        if !self.is_latest_trade_known {
             self.move_watermark_to(now, at_us, out);
         }
     }
@@ -285,21 +290,21 @@ impl Stream {
             return;
         }
         if self.is_traded() {
-            if self.is_synced {
+            if self.is_latest_trade_known {
                 self.move_watermark_to(now, stream_us, out);
             }
         } else if !self.may_lack_last_trades() {
             let at_us = if self.is_halted() { listed_us } else { listed_us.max(stream_us) };
             self.move_watermark_to(now, at_us, out);
-            self.prove_halted(at_us, out);
+            self.report_no_trades_while_halted(at_us, out);
         }
     }
 
     fn move_watermark_to(&mut self, now: BootTime, at_us: u64, out: &mut Actions) {
         let moves = at_us >= self.report.watermark_us.saturating_add(WATERMARK_STEP_US);
-        if moves && !self.holds_watermark(now) {
+        if moves && !self.is_watermark_blocked(now) {
             self.report.watermark_us = at_us;
-            if self.is_synced {
+            if self.is_latest_trade_known {
                 self.confirmation.postpone(now);
             }
             let source = self.source.clone();
@@ -315,8 +320,8 @@ impl Stream {
             is_listing_known: self.is_listing_known(),
             gaps_open: self.gaps.len() as u32 + u32::from(self.book.broken_since().is_some()),
             ids_missing: self.sequence.missing().count(),
-            ids_lost: self.sequence.given_up(),
-            quote: self.book.quote(self.scales()).filter(|_| self.is_traded()),
+            ids_lost: self.sequence.lost_id_count(),
+            quote: self.book.quote(self.price_and_qty_scales()).filter(|_| self.is_traded()),
             last_quote: self.book.last_quote,
             unverified_for: self.book.unverified_for(now),
             set_aside,
@@ -327,7 +332,7 @@ impl Stream {
     /// Returns the reason why the pair or its book is not streamed, if there is one.
     pub fn set_aside(&self) -> Option<SetAside> {
         if self.is_listing_known() && !self.is_traded() {
-            let (cause, reason) = match self.instrument.as_ref().filter(|_| !self.absent) {
+            let (cause, reason) = match self.instrument.as_ref().filter(|_| !self.is_unlisted) {
                 None => (SetAsideCause::Delisted, "the venue lists no such pair"),
                 Some(Instrument { status: PairStatus::Delisted, .. }) => {
                     (SetAsideCause::Delisted, "the venue has delisted the pair")
@@ -355,7 +360,7 @@ impl Stream {
         if let Some(since) = gaps.chain(self.book.broken_since()).min() {
             return SymbolState::Gap { since };
         }
-        let has_trades = self.is_synced || self.trade_subscription.is_none();
+        let has_trades = self.is_latest_trade_known || self.trade_subscription.is_none();
         if has_trades && self.is_book_ready() { SymbolState::Live } else { SymbolState::Waiting }
     }
 

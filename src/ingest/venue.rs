@@ -21,7 +21,7 @@ use super::series::venue_id;
 
 /// The number of latest trades requested by REST to check a quiet pair for missed trades. It equals the size of a
 /// venue's trade snapshot.
-pub const LATEST_TRADES: usize = 50;
+pub const LATEST_TRADES_COUNT: usize = 50;
 
 pub trait VenueAdapter: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
@@ -87,7 +87,7 @@ pub trait VenueAdapter: Send + Sync + 'static {
 
     fn decode_book(&self, symbol: &Symbol, _body: &[u8]) -> Result<BookMessage, DecodeError> {
         let (channel, symbol) = (Channel::Book, Some(symbol.clone()));
-        Err(DecodeError::Field { channel, symbol, field: "snapshot by REST" })
+        Err(DecodeError::InvalidField { channel, symbol, field: "snapshot by REST" })
     }
 }
 
@@ -111,7 +111,7 @@ pub struct Capabilities {
     /// A connection without any message for this long is considered dead, even if the socket is open.
     pub silence_max: Duration,
     /// After this long without market data, a snapshot is requested to check that the stream works.
-    pub quiet_max: Duration,
+    pub probe_after_no_data_for: Duration,
     /// The sustained rate limit for connection attempts: one per this interval.
     pub connect_every: Duration,
     /// The number of connection attempts that may be made in a burst.
@@ -284,7 +284,7 @@ pub struct TradePage {
     /// The start of the next page; `None` at the current end of the venue's list.
     pub next: Option<TradeCursor>,
     /// The number of rows that could not be parsed and were left out.
-    pub unreadable: usize,
+    pub unreadable_rows: usize,
 }
 
 impl TradePage {
@@ -303,26 +303,30 @@ impl TradePage {
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        let unreadable = rows.len() - trades.len();
+        let unreadable_rows = rows.len() - trades.len();
         if let Some(error) = &first_error {
             let error = error as &dyn std::error::Error;
-            tracing::warn!(rows = unreadable, error, "skipping unreadable rows of a trade listing");
+            tracing::warn!(
+                rows = unreadable_rows,
+                error,
+                "skipping unreadable rows of a trade listing"
+            );
         }
         trades.sort_by_key(|trade| trade.id);
         let cursor_after =
             |last: &Trade| TradeCursor { at_us: last.at_us, id: last.id.checked_add(1) };
         let next = trades.last().filter(|_| rows.len() >= full).map(cursor_after);
-        Self { trades, next, unreadable }
+        Self { trades, next, unreadable_rows }
     }
 
     /// Returns the ids between consecutive trades of the page, which the venue never issued. The result is empty if a
     /// row was unreadable, because that row could have any of those ids.
-    pub fn skipped(&self) -> IdSet {
+    pub fn skipped_ids(&self) -> IdSet {
         let between = |two: &[Trade]| IdRange {
             first: two[0].id.saturating_add(1),
             last: two[1].id.saturating_sub(1),
         };
-        self.trades.windows(2).filter(|_| self.unreadable == 0).map(between).collect()
+        self.trades.windows(2).filter(|_| self.unreadable_rows == 0).map(between).collect()
     }
 
     /// Returns whether the venue's list extends beyond `ids`, as opposed to not having reached them yet.
@@ -331,7 +335,7 @@ impl TradePage {
             Some(last) => last.id > ids.last,
             // When paging backwards, an empty page means that there is no older trade either, so the venue's history
             // begins after `ids`.
-            None => matches!(paging, Paging::Backwards(_)) && self.unreadable == 0,
+            None => matches!(paging, Paging::Backwards(_)) && self.unreadable_rows == 0,
         }
     }
 }
@@ -342,11 +346,11 @@ pub enum DecodeError {
     #[error("not a json message")]
     NotJson { source: serde_json::Error },
     #[error("{channel} message of an unexpected shape")]
-    Shape { channel: Channel, source: serde_json::Error },
+    UnexpectedShape { channel: Channel, source: serde_json::Error },
     #[error("{channel} message: {field} is missing or malformed")]
-    Field { channel: Channel, symbol: Option<Symbol>, field: &'static str },
+    InvalidField { channel: Channel, symbol: Option<Symbol>, field: &'static str },
     #[error("{channel} {symbol}: {field} is unusable")]
-    Number { channel: Channel, symbol: Symbol, field: &'static str, source: DecimalError },
+    InvalidNumber { channel: Channel, symbol: Symbol, field: &'static str, source: DecimalError },
     #[error("{channel} {symbol}: the pair's precision is not known")]
     NoInstrument { channel: Channel, symbol: Symbol },
     #[error("the venue answered: {reason}")]
@@ -358,18 +362,20 @@ impl DecodeError {
     pub fn channel(&self) -> Option<Channel> {
         match self {
             Self::NotJson { .. } | Self::ErrorResponse { .. } => None,
-            Self::Shape { channel, .. }
-            | Self::Field { channel, .. }
-            | Self::Number { channel, .. }
+            Self::UnexpectedShape { channel, .. }
+            | Self::InvalidField { channel, .. }
+            | Self::InvalidNumber { channel, .. }
             | Self::NoInstrument { channel, .. } => Some(*channel),
         }
     }
 
     pub fn symbol(&self) -> Option<&Symbol> {
         match self {
-            Self::NotJson { .. } | Self::ErrorResponse { .. } | Self::Shape { .. } => None,
-            Self::Field { symbol, .. } => symbol.as_ref(),
-            Self::Number { symbol, .. } | Self::NoInstrument { symbol, .. } => Some(symbol),
+            Self::NotJson { .. } | Self::ErrorResponse { .. } | Self::UnexpectedShape { .. } => {
+                None
+            }
+            Self::InvalidField { symbol, .. } => symbol.as_ref(),
+            Self::InvalidNumber { symbol, .. } | Self::NoInstrument { symbol, .. } => Some(symbol),
         }
     }
 }

@@ -11,7 +11,7 @@ pub fn rfc3339_us(text: &str) -> Option<u64> {
     if bytes.len() < 20 || fixed.iter().any(|(at, byte)| bytes[*at] != *byte) {
         return None;
     }
-    let field = |from: usize, to: usize| number(bytes.get(from..to)?);
+    let field = |from: usize, to: usize| parse_digits(bytes.get(from..to)?);
     let (year, month, day) = (field(0, 4)?, field(5, 7)?, field(8, 10)?);
     let (hour, minute, second) = (field(11, 13)?, field(14, 16)?, field(17, 19)?);
     // Second 60 is a leap second, which is clamped to the last microsecond of the day.
@@ -21,7 +21,7 @@ pub fn rfc3339_us(text: &str) -> Option<u64> {
     let rest = &bytes[19..];
     let fraction = match rest {
         b"Z" => 0,
-        [b'.', digits @ .., b'Z'] if !digits.is_empty() => micros(digits)?,
+        [b'.', digits @ .., b'Z'] if !digits.is_empty() => fraction_to_micros(digits)?,
         _ => return None,
     };
     let seconds = (hour * 60 + minute) * 60 + second;
@@ -35,10 +35,12 @@ pub fn unix_seconds_us(text: &str) -> Option<u64> {
     if whole.is_empty() || whole.len() > 12 || fraction.is_empty() {
         return None;
     }
-    number(whole.as_bytes())?.checked_mul(1_000_000)?.checked_add(micros(fraction.as_bytes())?)
+    parse_digits(whole.as_bytes())?
+        .checked_mul(1_000_000)?
+        .checked_add(fraction_to_micros(fraction.as_bytes())?)
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
+fn parse_digits(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0u64, |sum, digit| {
         let value = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
         sum.checked_mul(10)?.checked_add(value)
@@ -46,12 +48,12 @@ fn number(digits: &[u8]) -> Option<u64> {
 }
 
 /// Converts a fraction of a second to microseconds. Digits after the sixth are validated but ignored.
-fn micros(digits: &[u8]) -> Option<u64> {
+fn fraction_to_micros(digits: &[u8]) -> Option<u64> {
     if !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
     let kept = &digits[..digits.len().min(6)];
-    Some(number(kept)? * 10u64.pow(6 - kept.len() as u32))
+    Some(parse_digits(kept)? * 10u64.pow(6 - kept.len() as u32))
 }
 
 #[cfg(test)]

@@ -129,7 +129,7 @@ impl Namespaces {
 
     /// Returns a region's address. For an unknown region, returns the address of the central (hub) namespace.
     pub fn address(&self, region: &str) -> IpAddr {
-        match self.number(region) {
+        match self.subnet_number(region) {
             Ok(n) => Ipv4Addr::new(10, 77, n, 2).into(),
             Err(_) => self.hub(),
         }
@@ -150,7 +150,7 @@ impl Namespaces {
 
     /// Brings a region's network interface up or down.
     pub fn set_link_up(&self, region: &str, is_up: bool) -> Result<(), NetnsError> {
-        let n = self.number(region)?;
+        let n = self.subnet_number(region)?;
         let far = format!("region{n}");
         if !is_up {
             return run("ip", &["-n", region, "link", "set", &far, "down"]).map(drop);
@@ -185,12 +185,12 @@ impl Namespaces {
     }
 
     fn run_in_region(&self, region: &str, words: &[&str]) -> Result<String, NetnsError> {
-        self.number(region)?;
+        self.subnet_number(region)?;
         let entry = format!("--net={NETNS_FOLDER}/{region}");
         run("nsenter", &[&[entry.as_str()], words].concat())
     }
 
-    fn number(&self, region: &str) -> Result<u8, NetnsError> {
+    fn subnet_number(&self, region: &str) -> Result<u8, NetnsError> {
         let unknown = || NetnsError::UnknownRegion(region.to_owned());
         let at = self.regions.iter().position(|name| name == region).ok_or_else(unknown)?;
         u8::try_from(at + 1).map_err(|_| unknown())

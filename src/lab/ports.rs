@@ -47,7 +47,7 @@ impl std::fmt::Display for PortOwner {
 
 impl PortBlock {
     /// Checks that the ports `base..base + count` are free. The error names the first busy port and its process.
-    pub fn take(base: u16, count: u16) -> Result<Self, PortError> {
+    pub fn check_free(base: u16, count: u16) -> Result<Self, PortError> {
         let (start, end) = (u32::from(base), u32::from(base) + u32::from(count));
         if base == 0 || end > 65_536 {
             return Err(PortError::OutOfRange { base, count });
@@ -86,7 +86,7 @@ pub fn reserve_free_block(count: u16) -> Result<(u16, TcpListener), PortError> {
     let mut reserved = bases.filter_map(|base| {
         Some((base, TcpListener::bind((Ipv4Addr::LOCALHOST, base + count)).ok()?))
     });
-    let free = reserved.find(|(base, _)| PortBlock::take(*base, count).is_ok());
+    let free = reserved.find(|(base, _)| PortBlock::check_free(*base, count).is_ok());
     free.ok_or(PortError::NoFreeBlock { count })
 }
 
@@ -142,7 +142,7 @@ mod tests {
     fn busy_port_error_names_the_port_and_process() {
         let holder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let taken = holder.local_addr().unwrap().port();
-        let error = PortBlock::take(taken, 1).unwrap_err();
+        let error = PortBlock::check_free(taken, 1).unwrap_err();
         let PortError::Taken { port, holder } = &error else { panic!("{error}") };
         assert_eq!(*port, taken);
         assert_eq!(holder.process.as_ref().map(|(pid, _)| *pid), Some(std::process::id()));
@@ -160,9 +160,9 @@ mod tests {
         // Bind to port 0 to find a free port.
         let base =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
-        let mut block = PortBlock::take(base, 1).unwrap();
+        let mut block = PortBlock::check_free(base, 1).unwrap();
         assert_eq!(block.next_address().unwrap().port(), base);
         assert!(matches!(block.next_address(), Err(PortError::Exhausted { .. })));
-        assert!(matches!(PortBlock::take(65_500, 100), Err(PortError::OutOfRange { .. })));
+        assert!(matches!(PortBlock::check_free(65_500, 100), Err(PortError::OutOfRange { .. })));
     }
 }

@@ -158,17 +158,17 @@ impl Clock for TokioClock {
 /// outside that bound. The oscillator's own error cannot be measured here.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RateMeter {
-    from: Option<(BootTime, Duration)>,
+    window_start: Option<(BootTime, Duration)>,
     /// The reading that becomes the start of the measurement when the window ends, so that a measurement always covers
     /// between half a window and a full window.
-    middle: Option<(BootTime, Duration)>,
-    last: Option<(BootTime, Duration)>,
+    next_window_start: Option<(BootTime, Duration)>,
+    last_reading: Option<(BootTime, Duration)>,
 }
 
 impl RateMeter {
     /// Minimum measurement period. Reading two clocks in a row takes a few microseconds at most, which causes an error
     /// below 1 ppm over 10 s.
-    pub const SHORTEST: Duration = Duration::from_secs(10);
+    pub const MEASUREMENT_MIN: Duration = Duration::from_secs(10);
     pub const WINDOW: Duration = Duration::from_secs(300);
     /// If boot time advances this much more than raw time between two readings, the host was suspended, and the
     /// difference is not a rate error.
@@ -178,19 +178,19 @@ impl RateMeter {
     /// readings span [`Self::MEASUREMENT_MIN`].
     pub fn observe(&mut self, clock: &dyn Clock) -> Option<i64> {
         let now = (clock.boot(), clock.raw());
-        if let Some((boot, raw)) = self.last.replace(now)
+        if let Some((boot, raw)) = self.last_reading.replace(now)
             && now.0 - boot > now.1.saturating_sub(raw) + Self::SUSPEND_THRESHOLD
         {
-            (self.from, self.middle) = (None, None);
+            (self.window_start, self.next_window_start) = (None, None);
         }
-        let from = *self.from.get_or_insert(now);
+        let from = *self.window_start.get_or_insert(now);
         let raw = now.1.saturating_sub(from.1);
-        if raw >= Self::WINDOW / 2 && self.middle.is_none() {
-            self.middle = Some(now);
+        if raw >= Self::WINDOW / 2 && self.next_window_start.is_none() {
+            self.next_window_start = Some(now);
         } else if raw >= Self::WINDOW {
-            self.from = self.middle.replace(now);
+            self.window_start = self.next_window_start.replace(now);
         }
-        if raw < Self::SHORTEST {
+        if raw < Self::MEASUREMENT_MIN {
             return None;
         }
         let (boot, raw) = (i128::from(nanos(now.0 - from.0)), i128::from(nanos(raw)));

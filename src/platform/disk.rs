@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use cryptorun_core::types::time::WallTime;
 
 pub use real::RealDisk;
-pub use sim::{DiskFault, Keep, SimDisk};
+pub use sim::{CrashSurvival, DiskFault, SimDisk};
 pub use space_watch::SpaceWatch;
 pub use stream::FileStream;
 
@@ -37,7 +37,7 @@ pub enum SyncMode {
 }
 
 /// Alignment and padding unit of direct writes, in bytes. No common device has larger sectors.
-pub const BLOCK: u64 = 4096;
+pub const BLOCK_BYTES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {

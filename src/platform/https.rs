@@ -137,7 +137,7 @@ struct PooledConnection {
     ended: oneshot::Receiver<Option<hyper::Error>>,
     idle_since: Instant,
     /// Generation of the TLS credentials that opened the connection.
-    generation: u64,
+    tls_generation: u64,
 }
 
 /// Outcome of sending a request on one connection.
@@ -263,7 +263,7 @@ impl HttpsClient {
         let tls = &self.tls;
         // Read the TLS credentials' reload count before dialing. If they are reloaded meanwhile, the worst result is
         // that this connection is discarded early.
-        let generation = *tls.store().changes().borrow();
+        let tls_generation = *tls.store().changes().borrow();
         let within = CONNECT_TIMEOUT.min(deadline.at.saturating_duration_since(Instant::now()));
         let dialed = tls.dial(endpoint, within).await;
         let stream = dialed.map_err(|error| not_sent(endpoint, Cause::Dial(Box::new(error))))?;
@@ -274,7 +274,7 @@ impl HttpsClient {
             // The receiver may already have been dropped.
             let _ = end.send(connection.await.err());
         });
-        Ok(PooledConnection { sender, ended, idle_since: Instant::now(), generation })
+        Ok(PooledConnection { sender, ended, idle_since: Instant::now(), tls_generation })
     }
 
     /// Takes the most recently used idle connection to `endpoint`, discarding closed and stale ones.
@@ -284,7 +284,7 @@ impl HttpsClient {
         let pooled = idle.get_mut(endpoint)?;
         pooled.retain(|idle| {
             !idle.sender.is_closed()
-                && idle.generation == generation
+                && idle.tls_generation == generation
                 && idle.idle_since.elapsed() < IDLE_TIMEOUT
         });
         let newest = pooled.pop();

@@ -136,7 +136,7 @@ impl MtlsListener {
             tls: Arc::new(tls),
             limits,
             ready,
-            slots: Arc::new(Semaphore::new(limits.connections)),
+            connection_slots: Arc::new(Semaphore::new(limits.connections)),
             handshake_slots: Arc::new(Semaphore::new(limits.handshakes)),
             registry: Arc::default(),
         };
@@ -189,7 +189,7 @@ impl Connected<IncomingStream<'_, MtlsListener>> for Peer {
 /// Open connections, keyed by order of arrival.
 #[derive(Default)]
 struct ConnectionRegistry {
-    next: u64,
+    next_id: u64,
     connections: BTreeMap<u64, OpenConnection>,
 }
 
@@ -204,13 +204,13 @@ struct OpenConnection {
 #[derive(Default)]
 struct AbortSignal {
     is_aborted: AtomicBool,
-    reader: AtomicWaker,
+    read_waker: AtomicWaker,
 }
 
 impl AbortSignal {
     fn abort(&self) {
         self.is_aborted.store(true, Ordering::Release);
-        self.reader.wake();
+        self.read_waker.wake();
     }
 
     fn check(&self) -> io::Result<()> {
@@ -228,7 +228,7 @@ struct Acceptor {
     tls: Arc<ServerTls>,
     limits: ListenerLimits,
     ready: mpsc::Sender<(MtlsIo, Peer)>,
-    slots: Arc<Semaphore>,
+    connection_slots: Arc<Semaphore>,
     handshake_slots: Arc<Semaphore>,
     registry: Arc<Mutex<ConnectionRegistry>>,
 }
@@ -254,8 +254,10 @@ impl Acceptor {
     }
 
     async fn accept(&self) -> (TcpStream, SocketAddr, [OwnedSemaphorePermit; 2]) {
-        let permits =
-            [acquire_permit(&self.slots).await, acquire_permit(&self.handshake_slots).await];
+        let permits = [
+            acquire_permit(&self.connection_slots).await,
+            acquire_permit(&self.handshake_slots).await,
+        ];
         let (stream, addr) = accept(&self.listener).await;
         (stream, addr, permits)
     }
@@ -350,8 +352,8 @@ impl Registration {
         if same.count() >= max {
             return None;
         }
-        let number = list.next;
-        list.next += 1;
+        let number = list.next_id;
+        list.next_id += 1;
         list.connections.insert(number, connection);
         drop(list);
         Some(Self { registry, number })
@@ -386,7 +388,7 @@ impl AsyncRead for MtlsIo {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         // Register the waker before the check, so that a concurrent abort is not missed.
-        self.abort_signal.reader.register(cx.waker());
+        self.abort_signal.read_waker.register(cx.waker());
         self.abort_signal.check()?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }

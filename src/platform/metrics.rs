@@ -224,7 +224,7 @@ impl Counter<0> {
 
 impl<const N: usize> Gauge<N> {
     pub fn set(&self, labels: [&str; N], value: f64) {
-        self.0.with(labels, |cell| cell.store(value.to_bits(), Ordering::Relaxed));
+        self.0.with_series(labels, |cell| cell.store(value.to_bits(), Ordering::Relaxed));
     }
 
     /// Removes a series whose subject no longer exists, such as a released lease or a removed region.
@@ -248,14 +248,14 @@ impl<const N: usize> Counter<N> {
     }
 
     pub fn add(&self, labels: [&str; N], by: u64) {
-        self.0.with(labels, |cell| {
+        self.0.with_series(labels, |cell| {
             cell.fetch_add(by, Ordering::Relaxed);
         });
     }
 
     /// Sets the counter to a total that is counted elsewhere. A total below the current value is ignored.
     pub fn record(&self, labels: [&str; N], total: u64) {
-        self.0.with(labels, |cell| {
+        self.0.with_series(labels, |cell| {
             cell.fetch_max(total, Ordering::Relaxed);
         });
     }
@@ -288,12 +288,12 @@ impl<const N: usize> Family<N> {
         let family =
             Self { name, help: help.trim(), kind, labels, series: Mutex::default(), dropped };
         if N == 0 && kind == Counter::<0>::TYPE {
-            family.with(labels, |_| {});
+            family.with_series(labels, |_| {});
         }
         family
     }
 
-    fn with(&self, labels: [&str; N], act: impl FnOnce(&AtomicU64)) {
+    fn with_series(&self, labels: [&str; N], act: impl FnOnce(&AtomicU64)) {
         let mut series = lock(&self.series);
         let key = labels.map(str::to_owned);
         if let Some(cell) = series.get(&key) {

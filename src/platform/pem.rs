@@ -171,7 +171,7 @@ mod tests {
     use crate::pki::Authority;
     use crate::testkit::{CLUSTER, DOMAIN, id, one_hour_validity};
 
-    fn two_lists() -> [String; 2] {
+    fn two_crls() -> [String; 2] {
         [(); 2].map(|()| {
             let authority = Authority::new(DOMAIN, CLUSTER).unwrap();
             authority.revoke(&[vec![7]], one_hour_validity()).unwrap()
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn all_crls_are_read_despite_encoding_and_layout() {
-        let [a, b] = two_lists();
+        let [a, b] = two_crls();
         let (joined, windows) =
             (format!("{}{b}", a.trim_end()), |text: &str| text.replace('\n', "\r\n"));
         let json = |text: &str| format!("{:?}", text);
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn malformed_block_rejects_the_file_with_a_reason() {
-        let [a, b] = two_lists();
+        let [a, b] = two_crls();
         let cut = &b[..b.len() / 2];
         for (file, why) in [
             (format!("{a}{cut}"), "last line of a block X509 CRL"),

@@ -39,17 +39,17 @@ pub enum PkiError {
     #[error("invalid identity")]
     Identity(#[from] IdentityError),
     #[error("cannot create the certificate")]
-    Make(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
     #[error("the request is for {}, not for {expected}", found.join(", "))]
-    OtherRequest { expected: String, found: Vec<String> },
+    RequestIdentityMismatch { expected: String, found: Vec<String> },
     #[error("no randomness for a serial number: {0}")]
     Random(getrandom::Error),
     #[error("{path} is not a CA created by cryptorun: {reason}")]
     NotAuthority { path: PathBuf, reason: &'static str },
     #[error("{path} holds no certificate of this CA")]
-    NotOurs { path: PathBuf },
+    NotIssuedByThisCa { path: PathBuf },
     #[error("{path} holds a revocation list of another CA: keep each in its own folder")]
-    OtherList { path: PathBuf },
+    ForeignCrl { path: PathBuf },
     #[error("the request cannot be read: {0}")]
     Request(String),
     #[error(
@@ -248,7 +248,7 @@ impl Authority {
     ) -> Result<T, PkiError> {
         let own = self.issuer.key().subject_public_key_info();
         let (_, own) = SubjectPublicKeyInfo::from_der(&own)
-            .map_err(|_| PkiError::NotOurs { path: folder.join("ca.key") })?;
+            .map_err(|_| PkiError::NotIssuedByThisCa { path: folder.join("ca.key") })?;
         with(&own)
     }
 
@@ -294,7 +294,7 @@ impl Authority {
             }
         }
         if found != [id.to_string()] {
-            return Err(PkiError::OtherRequest { expected: id.to_string(), found });
+            return Err(PkiError::RequestIdentityMismatch { expected: id.to_string(), found });
         }
         // Take only the key and names from the request; the CA sets the key usages.
         csr.params = leaf_params(id, hosts)?;
@@ -420,7 +420,11 @@ fn read_issued_serials(
         .filter(|(_, cert)| !cert.is_ca() && cert.verify_signature(Some(own)).is_ok())
         .map(|(_, cert)| cert.raw_serial().to_vec())
         .collect();
-    if serials.is_empty() { Err(PkiError::NotOurs { path: path.to_owned() }) } else { Ok(serials) }
+    if serials.is_empty() {
+        Err(PkiError::NotIssuedByThisCa { path: path.to_owned() })
+    } else {
+        Ok(serials)
+    }
 }
 
 /// Returns the revoked serial numbers in a CRL file, or an empty list if the file does not exist.
@@ -441,7 +445,7 @@ fn read_revoked_serials(
     for list in &lists {
         let list = CertificateRevocationList::from_der(list.as_ref()).ok();
         let ours = list.filter(|(_, list)| list.verify_signature(own).is_ok());
-        let (_, list) = ours.ok_or_else(|| PkiError::OtherList { path: path.to_owned() })?;
+        let (_, list) = ours.ok_or_else(|| PkiError::ForeignCrl { path: path.to_owned() })?;
         serials.extend(list.iter_revoked_certificates().map(|one| one.raw_serial().to_vec()));
     }
     Ok(serials)

@@ -295,7 +295,7 @@ impl SegmentedLog {
     }
 
     pub fn first_segment(&self) -> u64 {
-        self.shared().view().first()
+        self.shared().view().first_segment()
     }
 
     /// Returns the end of the durable records. Reading from this position yields only later records.

@@ -40,7 +40,7 @@ pub use material::TlsError;
 pub use refusals::{DeniedLogin, Reason, Refusals};
 pub use verify::spiffe_of;
 
-use material::{Fingerprint, Material};
+use material::{Fingerprint, LoadedCredentials};
 
 mod checkpoint;
 mod credentials;
@@ -116,11 +116,11 @@ impl Protocol {
 /// This process's TLS credentials, which can be reloaded at runtime.
 pub struct TlsStore {
     files: TlsFiles,
-    current: ArcSwap<Material>,
+    current: ArcSwap<LoadedCredentials>,
     generation: watch::Sender<u64>,
-    attempt: Mutex<LoadAttempt>,
+    last_load_attempt: Mutex<LoadAttempt>,
     refusals: Arc<Refusals>,
-    peers: credentials::PeerCertificates,
+    peer_certificates: credentials::PeerCertificates,
 }
 
 /// Outcome of the last attempt to load the credential files.
@@ -133,14 +133,14 @@ struct LoadAttempt {
 impl TlsStore {
     pub fn load(files: TlsFiles) -> Result<Arc<TlsStore>, TlsError> {
         let fingerprint = Fingerprint::of(&files);
-        let material = Material::load(&files)?;
+        let material = LoadedCredentials::load(&files)?;
         Ok(Arc::new(TlsStore {
             files,
             current: ArcSwap::from_pointee(material),
             generation: watch::Sender::new(0),
-            attempt: Mutex::new(LoadAttempt { fingerprint, error: None }),
+            last_load_attempt: Mutex::new(LoadAttempt { fingerprint, error: None }),
             refusals: Arc::default(),
-            peers: credentials::PeerCertificates::default(),
+            peer_certificates: credentials::PeerCertificates::default(),
         }))
     }
 
@@ -183,7 +183,7 @@ impl TlsStore {
 
     /// Reloads the credential files. On error, the previous credentials stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let mut attempt = lock(&self.attempt);
+        let mut attempt = lock(&self.last_load_attempt);
         // Record the files' sizes and times before reading them, so that a write during the read is detected next time.
         attempt.fingerprint = Fingerprint::of(&self.files);
         self.load_and_swap(&mut attempt)
@@ -191,7 +191,7 @@ impl TlsStore {
 
     /// Reloads if a file has changed or the last attempt failed. Returns whether it reloaded.
     pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
-        let mut attempt = lock(&self.attempt);
+        let mut attempt = lock(&self.last_load_attempt);
         let now = Fingerprint::of(&self.files);
         // Always retry after a failed load: a key is often written just after its certificate, and the files' sizes and
         // times may not show the change.
@@ -204,7 +204,8 @@ impl TlsStore {
 
     fn load_and_swap(&self, attempt: &mut LoadAttempt) -> Result<(), TlsError> {
         let current = self.current.load();
-        let loaded = Material::load(&self.files).and_then(|new| new.ensure_same_identity(&current));
+        let loaded =
+            LoadedCredentials::load(&self.files).and_then(|new| new.ensure_same_identity(&current));
         match loaded {
             Ok(new) => {
                 let (cert, not_after) = (&self.files.cert, new.not_after_unix_s);
@@ -269,7 +270,7 @@ impl TlsStore {
     }
 
     /// Returns whether the credentials with which a peer was verified are still the current ones.
-    fn is_current_material(&self, verified_with: &Arc<Material>) -> bool {
+    fn are_credentials_current(&self, verified_with: &Arc<LoadedCredentials>) -> bool {
         Arc::ptr_eq(verified_with, &self.current.load())
     }
 }
@@ -292,7 +293,7 @@ pub struct ClientTls {
 
 /// A cached rustls configuration and the credentials from which it was built.
 struct CachedConfig<C> {
-    from: Arc<Material>,
+    built_from: Arc<LoadedCredentials>,
     config: Arc<C>,
 }
 
@@ -327,16 +328,16 @@ impl ClientTls {
 fn get_or_build_config<C>(
     store: &TlsStore,
     cached: &ArcSwapOption<CachedConfig<C>>,
-    build: impl FnOnce(&Material) -> Result<C, TlsError>,
+    build: impl FnOnce(&LoadedCredentials) -> Result<C, TlsError>,
 ) -> Result<Arc<CachedConfig<C>>, TlsError> {
     let material = store.current.load_full();
     if let Some(built) = cached.load_full()
-        && Arc::ptr_eq(&built.from, &material)
+        && Arc::ptr_eq(&built.built_from, &material)
     {
         return Ok(built);
     }
     let config = Arc::new(build(&material)?);
-    let built = Arc::new(CachedConfig { from: material, config });
+    let built = Arc::new(CachedConfig { built_from: material, config });
     cached.store(Some(Arc::clone(&built)));
     Ok(built)
 }

@@ -77,7 +77,7 @@ pub struct ClientArgs {
     )]
     pub output: Format,
     /// Idempotency key of an earlier attempt, to retry a change safely
-    #[arg(long, global = true, value_name = "KEY", value_parser = request_key, help_heading = "Client")]
+    #[arg(long, global = true, value_name = "KEY", value_parser = parse_idempotency_key, help_heading = "Client")]
     pub request: Option<String>,
 }
 
@@ -241,7 +241,7 @@ impl ScopeFilter {
 }
 
 /// Parses a group of the warm tier, given as `global` or as `warm/global`.
-pub fn warm_group(text: &str) -> Result<String, Failure> {
+pub fn parse_warm_group(text: &str) -> Result<String, Failure> {
     let TierOrScope { tier, group } = match text.contains('/') {
         true => text.parse()?,
         false => TierOrScope { tier: Tier::Warm, group: Some(text.to_owned()) },
@@ -275,7 +275,7 @@ pub struct WaitArgs {
     #[arg(long)]
     pub no_wait: bool,
     /// Stop waiting after this long; the promotion continues
-    #[arg(long, value_name = "SPAN", value_parser = span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     pub timeout: Option<Duration>,
 }
 
@@ -325,7 +325,7 @@ impl FromStr for TimeWindow {
                  times with a slash between them"
             ))
         })?;
-        let (start, end) = (past_time(start)?, past_time(end)?);
+        let (start, end) = (parse_time_or_age(start)?, parse_time_or_age(end)?);
         match start < end {
             true => Ok(Self { start, end }),
             false => {
@@ -342,16 +342,16 @@ impl std::fmt::Display for TimeWindow {
 }
 
 /// Parses a duration such as `90s` or `10m`.
-pub fn span(text: &str) -> Result<Duration, Failure> {
+pub fn parse_span(text: &str) -> Result<Duration, Failure> {
     parse_duration(text).map_err(Failure::usage)
 }
 
 /// Parses a time, a date, or a duration before now.
-pub fn past_time(text: &str) -> Result<WallTime, Failure> {
+pub fn parse_time_or_age(text: &str) -> Result<WallTime, Failure> {
     parse_past_time(text, SystemClock.wall()).map_err(Failure::usage)
 }
 
-fn request_key(text: &str) -> Result<String, Failure> {
+fn parse_idempotency_key(text: &str) -> Result<String, Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     match !text.is_empty() && text.len() <= 64 && text.chars().all(plain) {
         true => Ok(text.to_owned()),
@@ -360,7 +360,7 @@ fn request_key(text: &str) -> Result<String, Failure> {
 }
 
 /// Checks the syntax of a region name or alias. The server resolves it.
-pub fn region(text: &str) -> Result<RegionName, Failure> {
+pub fn parse_region(text: &str) -> Result<RegionName, Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     match !text.is_empty() && text.len() <= 64 && text.chars().all(plain) {
         true => Ok(RegionName::from(text)),

@@ -46,7 +46,10 @@ pub struct AuditMatches {
 
 /// Returns an audit filter for a time period. Fails if the period ends before it starts, because an empty result would
 /// be misleading.
-pub fn period(since: Option<WallTime>, until: Option<WallTime>) -> Result<AuditFilter, Failure> {
+pub fn period_filter(
+    since: Option<WallTime>,
+    until: Option<WallTime>,
+) -> Result<AuditFilter, Failure> {
     match since.zip(until) {
         Some((since, until)) if since > until => {
             Err(Failure::usage(format!("the period's end, {until}, is before its start, {since}")))
@@ -105,7 +108,7 @@ async fn first_after_gap(next: u64, client: &Client) -> Result<Option<u64>, Fail
 fn filter_query(filter: &AuditFilter) -> String {
     let parameters = [
         ("by", filter.by.as_ref().map(ToString::to_string)),
-        ("about", filter.about.clone()),
+        ("about", filter.mentioned_object.clone()),
         ("search", filter.search.clone()),
         ("since", filter.since.map(|time| time.to_string())),
         ("until", filter.until.map(|time| time.to_string())),

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 /// The name of the context file in a user bundle, the folder of credentials that `deploy render` writes for a user.
 pub const BUNDLE_FILE: &str = "context.yaml";
-pub const CURRENT: &str = "current-context";
+pub const CURRENT_CONTEXT_FILE: &str = "current-context";
 
 /// The content of a context file.
 #[derive(Clone, Debug, Serialize)]
@@ -31,7 +31,7 @@ pub struct Profile {
 ///
 /// # Errors
 /// The bundle is unreadable, or the configuration folder is not writable.
-pub fn link(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
+pub fn add_from_bundle(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
     let file = if bundle.is_dir() { bundle.join(BUNDLE_FILE) } else { bundle.to_owned() };
     let name = name.unwrap_or(read(&file)?.name);
     let (target, path) =
@@ -49,7 +49,7 @@ pub fn link(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
 /// There is no such context, or the configuration folder is not writable.
 pub fn make_current(name: &str) -> Result<String, Failure> {
     read(&existing_context_path(name)?)?;
-    let path = folder()?.join(CURRENT);
+    let path = user_config_folder()?.join(CURRENT_CONTEXT_FILE);
     private::write(&path, format!("{name}\n").as_bytes()).map_err(cannot_write(&path))?;
     Ok(format!("the current context is {name}"))
 }
@@ -61,7 +61,7 @@ pub fn make_current(name: &str) -> Result<String, Failure> {
 pub fn resolve(given: &ClientArgs) -> Result<ClientArgs, Failure> {
     let named = given.context.clone().filter(|name| !name.is_empty());
     let has_identity = given.cert.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
-    let default = || (!has_identity).then(current)?.ok().flatten();
+    let default = || (!has_identity).then(current_context_name)?.ok().flatten();
     let Some(name) = named.clone().or_else(default) else { return Ok(given.clone()) };
     let profile = read(&existing_context_path(&name)?)?;
     let is_kept = |variable: &str, value: &str| {
@@ -118,20 +118,22 @@ pub fn read(path: &Path) -> Result<Profile, Failure> {
     profile.map_err(Failure::usage)
 }
 
-pub fn folder() -> Result<PathBuf, Failure> {
+pub fn user_config_folder() -> Result<PathBuf, Failure> {
     let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
     let base = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
     let missing = || Failure::usage("contexts need HOME or XDG_CONFIG_HOME to be set");
     Ok(base.ok_or_else(missing)?.join("cryptorun"))
 }
 
-pub fn current() -> Result<Option<String>, Failure> {
-    let text = std::fs::read_to_string(folder()?.join(CURRENT)).unwrap_or_default();
+pub fn current_context_name() -> Result<Option<String>, Failure> {
+    let text = std::fs::read_to_string(user_config_folder()?.join(CURRENT_CONTEXT_FILE))
+        .unwrap_or_default();
     Ok(Some(text.trim().to_owned()).filter(|name| !name.is_empty()))
 }
 
-pub fn names() -> Result<Vec<String>, Failure> {
-    let entries = std::fs::read_dir(folder()?.join("contexts")).into_iter().flatten().flatten();
+pub fn list_context_names() -> Result<Vec<String>, Failure> {
+    let entries =
+        std::fs::read_dir(user_config_folder()?.join("contexts")).into_iter().flatten().flatten();
     let name = |entry: std::fs::DirEntry| {
         Some(entry.file_name().to_str()?.strip_suffix(".yaml")?.to_owned())
     };
@@ -141,12 +143,12 @@ pub fn names() -> Result<Vec<String>, Failure> {
 }
 
 pub fn existing_context_path(name: &str) -> Result<PathBuf, Failure> {
-    let names = names()?;
+    let names = list_context_names()?;
     if !names.iter().any(|known| known == name) {
         let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         return Err(Failure::usage(format!("unknown context '{name}'; known: {known}")));
     }
-    Ok(folder()?.join("contexts").join(format!("{name}.yaml")))
+    Ok(user_config_folder()?.join("contexts").join(format!("{name}.yaml")))
 }
 
 /// Checks a new context's name, creates the folder and returns the file's path.
@@ -156,7 +158,7 @@ fn new_context_path(name: &str) -> Result<PathBuf, Failure> {
             "a context's name may contain only letters, digits and . _ - @",
         ));
     }
-    let folder = folder()?.join("contexts");
+    let folder = user_config_folder()?.join("contexts");
     private::create_folder(&folder).map_err(cannot_write(&folder))?;
     Ok(folder.join(format!("{name}.yaml")))
 }

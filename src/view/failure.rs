@@ -97,11 +97,11 @@ impl Failure {
                 hint = problem.hint.clone();
             }
             Self::Unreachable { tried, hint: h } => {
-                list(&mut text, tried);
+                append_failed_endpoints(&mut text, tried);
                 hint = h.clone();
             }
             Self::Unknown { key, tried } => {
-                list(&mut text, tried);
+                append_failed_endpoints(&mut text, tried);
                 hint = Some(format!(
                     "it may have taken effect; check with: cryptorun replication history\n\x20     the \
                      same command with --request {key} takes effect at most once"
@@ -117,7 +117,7 @@ impl Failure {
     }
 }
 
-fn list(text: &mut String, tried: &[FailedEndpoint]) {
+fn append_failed_endpoints(text: &mut String, tried: &[FailedEndpoint]) {
     for one in tried {
         text.push_str(&format!("  {}: {}\n", one.endpoint, one.cause));
     }

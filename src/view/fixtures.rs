@@ -35,7 +35,7 @@ pub fn region(name: &str) -> RegionName {
     RegionName::from(name)
 }
 
-pub fn warm() -> ScopeId {
+pub fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
@@ -126,7 +126,10 @@ pub fn status() -> Status {
         at: read_at(),
         diagnoses: Vec::new(),
         todo: Vec::new(),
-        scopes: vec![eu, scope(warm(), "us-east-1", &["eu-west-1", "us-east-1", "us-west-2"])],
+        scopes: vec![
+            eu,
+            scope(warm_scope(), "us-east-1", &["eu-west-1", "us-east-1", "us-west-2"]),
+        ],
         open: Vec::new(),
     }
 }
@@ -164,7 +167,7 @@ pub fn region_lost_status() -> Status {
     warm.lease = None;
     warm.unsealed = vec![region("us-east-1")];
     warm.forks =
-        vec![ForkStatus { region: region("us-east-1"), scope: self::warm(), fork: fork() }];
+        vec![ForkStatus { region: region("us-east-1"), scope: self::warm_scope(), fork: fork() }];
     if let Some(sink) = warm.regions.get_mut(&region("us-east-1")) {
         sink.level = Level::Crit;
         sink.age = Some(Millis::secs(190));
@@ -198,7 +201,7 @@ pub fn policy() -> ScopePolicy {
 }
 
 pub fn plan(kind: Kind) -> Plan {
-    Plan::new(&warm(), kind, (&region("us-east-1"), &region("us-west-2")), &policy(), 1)
+    Plan::new(&warm_scope(), kind, (&region("us-east-1"), &region("us-west-2")), &policy(), 1)
 }
 
 pub fn predicates() -> Vec<Predicate> {
@@ -233,7 +236,7 @@ pub fn decision(kind: Kind) -> Decision {
     Decision {
         choice: Choice::Ask,
         kind,
-        scope: warm(),
+        scope: warm_scope(),
         from: region("us-east-1"),
         to: region("us-west-2"),
         predicates: predicates(),
@@ -291,7 +294,7 @@ pub fn promotion() -> Promotion {
     Promotion {
         id: PromotionId(3),
         kind: Kind::Switchover,
-        scope: warm(),
+        scope: warm_scope(),
         from: region("us-east-1"),
         to: region("us-west-2"),
         requester: Actor::Person("ana".into()),
@@ -328,7 +331,7 @@ pub fn promotion() -> Promotion {
 }
 
 /// Returns the sample promotion P-3 after the user ben approved it.
-pub fn running() -> Promotion {
+pub fn running_promotion() -> Promotion {
     let mut p = promotion();
     let why = Some("seen".to_owned());
     p.approvals.insert("ben".into(), Approval { at: at(9_000), reason: why, certificate: None });
@@ -338,8 +341,8 @@ pub fn running() -> Promotion {
 }
 
 /// Returns the sample promotion P-3 after it completed.
-pub fn done() -> Promotion {
-    let mut p = running();
+pub fn completed_promotion() -> Promotion {
+    let mut p = running_promotion();
     p.state = State::Ended(cryptorun_core::model::promotion::Outcome::Done);
     for (n, record) in (0u64..).zip(&mut p.steps) {
         record.attempt = 1;
@@ -400,9 +403,9 @@ pub fn sessions() -> Vec<SessionStatus> {
         renewed: Millis(300),
         barred: false,
         holds,
-        scopes: vec![warm()],
+        scopes: vec![warm_scope()],
     };
     let token = Token { incarnation: 0, epoch: 3 };
-    let lease = Extended { scope: warm(), token, start: Position::START };
+    let lease = Extended { scope: warm_scope(), token, start: Position::START };
     vec![session("w1", "us-east-1", vec![lease]), session("w2", "us-west-2", Vec::new())]
 }

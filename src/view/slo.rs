@@ -5,9 +5,9 @@ use crate::failure::Failure;
 use crate::render::status::tone;
 use crate::render::table::{Cell, Tone};
 use crate::render::text::{NONE, list};
-use crate::workers::{RegionResponses, query_members};
+use crate::workers::{RegionResponses, query_all_regions};
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::model::slo::{Level, Objective, SloUnit, share};
+use cryptorun_core::model::slo::{Level, Objective, SloUnit, parts_per_million};
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
@@ -65,21 +65,25 @@ pub struct SloStatus {
 pub async fn measure(client: &Client) -> Result<[SloStatus; 8], Failure> {
     let (status, regions) = (client.get("/v1/status").await?, client.get("/v1/regions").await?);
     let (streams, caches, tables, samples) = tokio::join!(
-        query_members("/v1/hot/streams", None, client),
-        query_members("/v1/warm/cache", None, client),
-        query_members("/v1/cold/tables", None, client),
-        query_members("/v1/slo", None, client),
+        query_all_regions("/v1/hot/streams", None, client),
+        query_all_regions("/v1/warm/cache", None, client),
+        query_all_regions("/v1/cold/tables", None, client),
+        query_all_regions("/v1/slo", None, client),
     );
     // A user who may read only one tier is refused access to the other tiers. Ignore those errors, and leave the
     // affected objectives unmeasured.
     let unavailable = streams.iter().flat_map(|it| it.unavailable.keys()).cloned().collect();
-    let (streams, caches, tables, samples) =
-        (rows(streams), rows(caches), rows(tables), rows(samples));
+    let (streams, caches, tables, samples) = (
+        rows_or_empty(streams),
+        rows_or_empty(caches),
+        rows_or_empty(tables),
+        rows_or_empty(samples),
+    );
     let observed = Observations { status, regions, streams, tables, caches, samples, unavailable };
     Ok(Objective::ALL.map(|objective| evaluate(objective, &observed)))
 }
 
-fn rows<T>(responses: Result<RegionResponses<T>, Failure>) -> Vec<T> {
+fn rows_or_empty<T>(responses: Result<RegionResponses<T>, Failure>) -> Vec<T> {
     responses.map(|responses| responses.rows).unwrap_or_default()
 }
 
@@ -101,8 +105,8 @@ fn evaluate(objective: Objective, observed: &Observations) -> SloStatus {
         (level, at) = (Some(Level::Ok), Some(format!("fewer than {MIN_CACHE_READS} reads")));
     }
     let unmeasured = match objective {
-        Objective::WarmLag => unreported(observed, Tier::Warm),
-        Objective::ColdLag => unreported(observed, Tier::Cold),
+        Objective::WarmLag => regions_with_unreported_copy(observed, Tier::Warm),
+        Objective::ColdLag => regions_with_unreported_copy(observed, Tier::Cold),
         Objective::RoundTrip => Vec::new(),
         _ => observed.unavailable.clone(),
     };
@@ -121,7 +125,7 @@ fn evaluate(objective: Objective, observed: &Observations) -> SloStatus {
         target: text(thresholds.target),
         warning: text(thresholds.warning),
         critical: text(thresholds.critical),
-        recovery: thresholds.recovery.map_or(NONE.to_owned(), format_limit),
+        recovery: thresholds.max_breach_duration.map_or(NONE.to_owned(), format_limit),
         breached_for_ms: samples().filter_map(|sample| sample.breached_for).max().map(|it| it.0),
         last_recovery_ms: samples().filter_map(|sample| sample.last_recovery).max().map(|it| it.0),
     }
@@ -151,7 +155,7 @@ impl SloStatus {
     }
 
     /// Returns a table cell that shows whether the objective is met, or names the regions where it is not measured.
-    pub fn verdict(&self) -> Cell {
+    pub fn verdict_cell(&self) -> Cell {
         match self.level {
             None if self.unmeasured.is_empty() => Cell::from("not measured"),
             None => Cell::toned(format!("not measured in {}", list(&self.unmeasured)), Tone::Warn),
@@ -160,10 +164,10 @@ impl SloStatus {
     }
 
     /// Returns a cell that compares the duration of the current or last breach with the recovery limit.
-    pub fn breach(&self) -> Option<Cell> {
+    pub fn breach_cell(&self) -> Option<Cell> {
         let current = self.breached_for_ms.map(|ms| ("breached for", ms));
         let (label, ms) = current.or(self.last_recovery_ms.map(|ms| ("took", ms)))?;
-        Some(match ms > self.objective.thresholds().recovery?.0 {
+        Some(match ms > self.objective.thresholds().max_breach_duration?.0 {
             true => {
                 Cell::toned(format!("{label} {}, OVER {}", Millis(ms), self.recovery), Tone::Bad)
             }
@@ -187,7 +191,7 @@ fn worst_gap_share(observed: &Observations) -> WorstValue {
         // breached with no way to fix it.
         let missing = count(&it.missing).saturating_sub(count(&it.lost));
         let location = format!("{} in {}", it.symbol, it.region);
-        (share(missing, it.trades.saturating_add(missing)), location)
+        (parts_per_million(missing, it.trades.saturating_add(missing)), location)
     };
     observed.streams.iter().map(of).max()
 }
@@ -196,7 +200,7 @@ fn worst_gap_share(observed: &Observations) -> WorstValue {
 fn worst_damage_share(observed: &Observations) -> WorstValue {
     let of = |it: &ColdTable| {
         let location = format!("{} {} in {}", it.scope, it.table, it.region);
-        (share(it.missing.max(it.damaged), it.files), location)
+        (parts_per_million(it.missing.max(it.damaged), it.files), location)
     };
     observed.tables.iter().map(of).max()
 }
@@ -204,7 +208,9 @@ fn worst_damage_share(observed: &Observations) -> WorstValue {
 /// Returns the lowest hit rate among the caches with enough reads.
 fn worst_hit_rate(observed: &Observations) -> WorstValue {
     let active = observed.caches.iter().filter(|it| it.reads >= MIN_CACHE_READS);
-    active.map(|it| (share(it.hits, it.reads), format!("{} in {}", it.scope, it.region))).min()
+    active
+        .map(|it| (parts_per_million(it.hits, it.reads), format!("{} in {}", it.scope, it.region)))
+        .min()
 }
 
 /// Returns the age of the oldest copy of a tier's data.
@@ -220,7 +226,7 @@ fn oldest_copy(observed: &Observations, tier: Tier) -> WorstValue {
 }
 
 /// Returns the regions with a copy whose age the nodes do not know, because no live worker reports it.
-fn unreported(observed: &Observations, tier: Tier) -> Vec<RegionName> {
+fn regions_with_unreported_copy(observed: &Observations, tier: Tier) -> Vec<RegionName> {
     let scopes = observed.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
     let copies =
         scopes.flat_map(|scope| &scope.regions).filter(|(_, sink)| sink.reported.is_none());

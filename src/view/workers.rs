@@ -20,7 +20,7 @@ pub const STATUS_HINT: &str = "see: cryptorun replication status";
 /// Clients for a set of one region's workers that together have a copy of each of the region's scopes.
 pub struct Workers {
     pub region: RegionName,
-    pub all: Vec<Client>,
+    pub clients: Vec<Client>,
 }
 
 impl Workers {
@@ -30,12 +30,12 @@ impl Workers {
         &self,
         ask: impl AsyncFn(&Client) -> Result<Vec<T>, Failure>,
     ) -> Result<Vec<T>, Failure> {
-        self.merge(join_all(self.all.iter().map(|worker| ask(worker))).await)
+        self.merge(join_all(self.clients.iter().map(|worker| ask(worker))).await)
     }
 
     /// Reads a list from each worker, as [`Self::query_all`] does. Unlike that method's future, this one is `Send`.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Failure> {
-        let requests: Vec<_> = self.all.iter().map(|worker| worker.get(path)).collect();
+        let requests: Vec<_> = self.clients.iter().map(|worker| worker.get(path)).collect();
         self.merge(join_all(requests).await)
     }
 
@@ -48,7 +48,7 @@ impl Workers {
                 Err(failure) => return Err(failure),
             }
         }
-        match refused.pop().filter(|_| refused.len() + 1 == self.all.len()) {
+        match refused.pop().filter(|_| refused.len() + 1 == self.clients.len()) {
             Some(problem) => Err(Failure::Refused(problem)),
             None => Ok(found),
         }
@@ -104,14 +104,14 @@ pub async fn workers(
         let message = format!("no worker{of} has a session");
         return Err(Failure::check_hint(message, STATUS_HINT));
     }
-    Ok(by_region(&sessions, client))
+    Ok(group_workers_by_region(&sessions, client))
 }
 
 /// Returns, for each region, clients of the fewest workers that together keep all its scopes.
-pub fn by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
+pub fn group_workers_by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
     let all = covering_sessions(sessions).into_iter().map(|(region, sessions)| Workers {
         region: region.clone(),
-        all: sessions.iter().map(|it| client.at(&it.addresses.api)).collect(),
+        clients: sessions.iter().map(|it| client.at(&it.addresses.api)).collect(),
     });
     all.collect()
 }
@@ -137,7 +137,7 @@ impl<T> RegionResponses<T> {
 }
 
 /// Queries the workers of every region that keeps a scope, or only of `region`.
-pub async fn query_members<T: DeserializeOwned>(
+pub async fn query_all_regions<T: DeserializeOwned>(
     path: &str,
     region: Option<&RegionName>,
     client: &Client,

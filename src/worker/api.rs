@@ -87,7 +87,7 @@ where
 }
 
 /// Returns the routes that are served under mutual TLS.
-pub fn api(api: WorkerApi) -> Router {
+pub fn api_routes(api: WorkerApi) -> Router {
     let health =
         health::routes().route_layer(middleware::from_fn_with_state(api.clone(), health::guard));
     routes::router(&api).merge(health).fallback(no_route).with_state(api)
@@ -105,7 +105,7 @@ async fn no_route(State(api): State<WorkerApi>, uri: Uri) -> ErrorResponse {
 }
 
 /// Returns the health routes, which are served in plain HTTP, on loopback by default.
-pub fn health(api: WorkerApi) -> Router {
+pub fn health_routes(api: WorkerApi) -> Router {
     health::routes().fallback(no_route).with_state(api)
 }
 
@@ -191,7 +191,7 @@ impl WorkerApi {
         })
     }
 
-    fn partition(&self) -> PartitionState {
+    fn partition_state(&self) -> PartitionState {
         let partition_mode = self.session.is_cut_off();
         let since = self.session.answered_ago().filter(|_| partition_mode).map(Into::into);
         PartitionState { partition_mode, since, region: self.region.clone() }

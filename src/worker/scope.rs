@@ -81,7 +81,7 @@ pub struct ScopeContext {
     pub status: watch::Sender<ScopeWorkerStatus>,
     pub seal_every: Duration,
     /// Copies the files that the scope's records refer to.
-    pub blobs: Option<Arc<dyn BlobCopier>>,
+    pub blob_copier: Option<Arc<dyn BlobCopier>>,
 }
 
 /// The first cluster version whose binaries can open a batch log without its oldest segments.
@@ -104,8 +104,9 @@ impl ScopeContext {
             }
         };
         let view = self.sink.view();
-        let ends_with_barrier =
-            view.last.is_some_and(|last| last.kind == BatchKind::Barrier && last.token == token);
+        let ends_with_barrier = view
+            .last_header
+            .is_some_and(|last| last.kind == BatchKind::Barrier && last.token == token);
         let holds = self.session.holds(self.sink.scope()).is_some_and(|held| held.token == token);
         if view.end != end || !ends_with_barrier || !holds {
             report.await;
@@ -145,8 +146,8 @@ pub struct ScopeWorker<T> {
 
 impl<T: TierWriter> ScopeWorker<T> {
     pub fn new(context: ScopeContext, tier: T) -> Self {
-        let ScopeContext { sink, regions, blobs, .. } = &context;
-        let follower = Follower::new(sink.clone(), Arc::clone(regions), blobs.clone());
+        let ScopeContext { sink, regions, blob_copier, .. } = &context;
+        let follower = Follower::new(sink.clone(), Arc::clone(regions), blob_copier.clone());
         Self { context, tier, follower, rejoining: false, acknowledge_error: None }
     }
 
@@ -191,7 +192,7 @@ impl<T: TierWriter> ScopeWorker<T> {
         if directive.cluster_version >= LOG_SHORTENING_SINCE {
             self.context.sink.enable_log_shortening();
         }
-        match self.context.sink.acknowledge(directive.epochs.clone()).await {
+        match self.context.sink.apply_epochs(directive.epochs.clone()).await {
             Ok(cut) => {
                 if let Some(cause) = self.acknowledge_error.take() {
                     self.context.sink.clear_degraded(&cause);
@@ -262,7 +263,7 @@ impl<T: TierWriter> ScopeWorker<T> {
     /// Returns whether to keep writing without a lease. That requires that the scope's policy allows forks, that the
     /// last record was written under `token`, and that the worker is cut off from the cluster.
     fn should_write_isolated(&self, directive: &Directive, token: Token) -> bool {
-        let wrote = self.context.sink.view().last.is_some_and(|last| last.token == token);
+        let wrote = self.context.sink.view().last_header.is_some_and(|last| last.token == token);
         let may = directive.partition_writes == PartitionWrites::Fork;
         may && wrote && self.context.session.is_cut_off()
     }
@@ -276,7 +277,7 @@ impl<T: TierWriter> ScopeWorker<T> {
         changed: impl Future<Output = ()>,
     ) {
         let view = self.context.sink.view();
-        let continues_epoch = view.last.is_some_and(|last| last.token == token);
+        let continues_epoch = view.last_header.is_some_and(|last| last.token == token);
         if !continues_epoch && view.end != start {
             // The lease was granted for a log that ends at `start`, so first fetch any missing records from other
             // regions.
@@ -397,8 +398,10 @@ impl<T: TierWriter> ScopeWorker<T> {
                 let now = self.context.session.cluster_time();
                 // Measure the delivery latency only when caught up, because the age of a record from a backlog says
                 // nothing about the link.
-                let delivery =
-                    view.last.filter(|_| was == Role::Replica).map(|it| now.since(it.sealed_at));
+                let delivery = view
+                    .last_header
+                    .filter(|_| was == Role::Replica)
+                    .map(|it| now.since(it.sealed_at));
                 self.context.status.send_modify(|status| status.delivery_latency = delivery);
                 self.update_replica_role(behind, token);
                 if crosses_epoch || was != self.context.status.borrow().role {
@@ -411,8 +414,8 @@ impl<T: TierWriter> ScopeWorker<T> {
                 }
             }
             FollowStep::CaughtUp => self.update_replica_role(behind, token),
-            FollowStep::Copied => {}
-            FollowStep::NotGranted => {
+            FollowStep::CopyingRows => {}
+            FollowStep::TokenNotGranted => {
                 self.context.session.renew_now();
                 tokio::time::sleep(RETRY_DELAY).await;
             }

@@ -24,9 +24,9 @@ fn unreachable_error_lists_every_endpoint() {
     let endpoints = [format!("127.0.0.1:{port}"), format!("localhost:{port}")];
     let output = cryptorun(&["replication", "status"])
         .env("CRYPTORUN_ENDPOINTS", endpoints.join(","))
-        .env("CRYPTORUN_CA", pki.at("ana/ca.pem"))
-        .env("CRYPTORUN_CERT", pki.at("ana/cert.pem"))
-        .env("CRYPTORUN_KEY", pki.at("ana/key.pem"))
+        .env("CRYPTORUN_CA", pki.path_of("ana/ca.pem"))
+        .env("CRYPTORUN_CERT", pki.path_of("ana/cert.pem"))
+        .env("CRYPTORUN_KEY", pki.path_of("ana/key.pem"))
         .output()
         .unwrap();
     let err = String::from_utf8_lossy(&output.stderr);

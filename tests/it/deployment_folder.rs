@@ -18,8 +18,8 @@ pub struct DeploymentFolder {
 impl DeploymentFolder {
     /// Runs `deploy init` and fills in the hosts.
     pub fn new() -> Self {
-        static NEXT: AtomicU8 = AtomicU8::new(1);
-        let fixture = NEXT.fetch_add(1, Ordering::Relaxed);
+        static NEXT_NETWORK: AtomicU8 = AtomicU8::new(1);
+        let fixture = NEXT_NETWORK.fetch_add(1, Ordering::Relaxed);
         let network = format!("127.{}.{fixture}.", 100 + std::process::id() % 100);
         let (_venue, port) = closed_port();
         let site = Self { folder: tempfile::tempdir().unwrap(), network, _venue };

@@ -6,13 +6,13 @@ use std::path::Path;
 
 /// The modules of `core`, lowest layer first. Each module may import only the modules listed before it, so there can be
 /// no cycle.
-const CORE: &[&str] = &["types", "model", "machine", "controller", "wire"];
-const WORKER: &[&str] =
+const CORE_LAYERS: &[&str] = &["types", "model", "machine", "controller", "wire"];
+const WORKER_LAYERS: &[&str] =
     &["lock", "ingest", "storage", "replication", "scope", "tiers", "query", "api", "app"];
 
 #[test]
 fn layers_import_only_lower_layers() {
-    for (folder, layers) in [("src/core", CORE), ("src/worker", WORKER)] {
+    for (folder, layers) in [("src/core", CORE_LAYERS), ("src/worker", WORKER_LAYERS)] {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
         let (mut checked, mut violations) = (0, Vec::new());
         for file in source_files(&root) {
@@ -32,7 +32,7 @@ fn layers_import_only_lower_layers() {
 
 #[test]
 fn upward_import_is_found_in_every_spelling() {
-    let upward = |source| upward_imports(CORE, &["model", "scope"], source);
+    let upward = |source| upward_imports(CORE_LAYERS, &["model", "scope"], source);
     for source in [
         "use crate::wire::Status;",
         "use crate::{types::time, wire::{self, Status}};",

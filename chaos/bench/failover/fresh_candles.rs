@@ -31,14 +31,14 @@ pub async fn measure(options: DemoOptions) -> Result<Duration, BenchError> {
     let options =
         DemoOptions { fast: false, shipped_timers: true, rtt: None, auto_tiers, ..options };
     let lab = cluster::start_full_lab(options).await?;
-    let took = tokio::time::timeout(FAILOVER_TIMEOUT, lose_holder(&lab)).await;
+    let took = tokio::time::timeout(FAILOVER_TIMEOUT, kill_holder_and_measure(&lab)).await;
     lab.stop().await;
     took.map_err(|_| {
         BenchError::bad_response("the failover", "no fresh candles within three minutes")
     })?
 }
 
-async fn lose_holder(lab: &Lab) -> Result<Duration, BenchError> {
+async fn kill_holder_and_measure(lab: &Lab) -> Result<Duration, BenchError> {
     let ana = Operator::new(lab, USERS[0])?;
     let killed = lab.supervisor.kill(LOST_REGION, KillSignal::Kill, true);
     killed.context("losing a region")?;

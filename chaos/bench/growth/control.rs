@@ -55,7 +55,7 @@ const ROWS: [RowSpec<Metric>; 7] = [
 const CONCURRENCY: usize = 32;
 /// How often a short operation is repeated for one measurement. Such an operation takes about a millisecond, and its
 /// duration varies by about as much.
-const SHORT_RUNS: usize = 25;
+const SHORT_OPERATION_RUNS: usize = 25;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait after generating history, because snapshots and history files are still being written after the
 /// last response.
@@ -69,7 +69,7 @@ pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let lab = cluster::start_full_lab(options.lab_args.lab("growth")).await?;
+    let lab = cluster::start_full_lab(options.lab_args.lab_options("growth")).await?;
     let measured = measure(&lab, options, &wanted).await;
     lab.stop().await;
     measured
@@ -100,7 +100,7 @@ async fn measure(
 }
 
 /// Returns the next switchover target, alternating between the first two regions.
-fn other_region(scope: &ScopeStatus) -> &'static str {
+fn next_switchover_target(scope: &ScopeStatus) -> &'static str {
     let at_home = scope.holder.as_ref().is_some_and(|holder| holder.0 == REGIONS[0]);
     if at_home { REGIONS[1] } else { REGIONS[0] }
 }
@@ -115,8 +115,8 @@ struct ClusterDriver<'l> {
 impl ClusterDriver<'_> {
     /// Adds promotions and audit entries until the cluster's history reaches `size`.
     async fn generate_history(&self, size: &HistorySize) -> Result<(), BenchError> {
-        let existing = self.ana.promotions().await.response_of("promotions")?;
-        let to = other_region(&self.scope().await?);
+        let existing = self.ana.promotions().await.response_context("promotions")?;
+        let to = next_switchover_target(&self.scope_status().await?);
         for _ in existing.len()..size.promotions {
             let id = self.request_switchover(to).await?;
             let body = ReasonRequest { reason: Some("not now".to_owned()) };
@@ -124,7 +124,7 @@ impl ClusterDriver<'_> {
                 post(&self.ana, &format!("/v1/promotions/{id}/cancel"), &body).await?;
         }
         let page: AuditPage = get(&self.ana, "/v1/audit?from=1&limit=1").await?;
-        let missing = (size.audit as u64).saturating_sub(page.end.seq);
+        let missing = (size.audit_entries as u64).saturating_sub(page.end.seq);
         let pauses = stream::iter(0..missing).map(|_| self.pause());
         pauses.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
         Ok(())
@@ -174,27 +174,29 @@ impl ClusterDriver<'_> {
     async fn measure(&self, metric: Metric) -> Result<f64, BenchError> {
         let status = async || timed(get::<Status>(&self.ana, "/v1/status")).await;
         match metric {
-            Metric::WritePause => self.switchover().await,
-            Metric::Command => median_of(SHORT_RUNS, async || timed(self.pause()).await).await,
-            Metric::Status => median_of(SHORT_RUNS, status).await,
-            Metric::NodeStart => self.restart().await,
-            Metric::NodeMemory => self.memory().await,
-            Metric::Simulate => self.simulate().await,
+            Metric::WritePause => self.measure_switchover_pause().await,
+            Metric::Command => {
+                median_of(SHORT_OPERATION_RUNS, async || timed(self.pause()).await).await
+            }
+            Metric::Status => median_of(SHORT_OPERATION_RUNS, status).await,
+            Metric::NodeStart => self.time_node_restart().await,
+            Metric::NodeMemory => self.measure_node_memory().await,
+            Metric::Simulate => self.time_offline_simulation().await,
             Metric::AuditVerify => timed(self.run_cli(&["audit", "verify"])).await,
         }
     }
 
-    async fn scope(&self) -> Result<ScopeStatus, BenchError> {
+    async fn scope_status(&self) -> Result<ScopeStatus, BenchError> {
         get(&self.ana, "/v1/scopes/warm/global").await
     }
 
     /// Switches the scope over to the other region and returns the write pause in ms.
-    async fn switchover(&self) -> Result<f64, BenchError> {
-        let scope = self.scope().await?;
+    async fn measure_switchover_pause(&self) -> Result<f64, BenchError> {
+        let scope = self.scope_status().await?;
         if scope.pause.is_some() {
             self.run_cli(&["replication", "resume", "--tier", "warm"]).await?;
         }
-        let id = self.request_switchover(other_region(&scope)).await?;
+        let id = self.request_switchover(next_switchover_target(&scope)).await?;
         let path = format!("/v1/promotions/{id}");
         let body = ReasonRequest::default();
         let _: Accepted = post(&self.ben, &format!("{path}/approve"), &body).await?;
@@ -214,7 +216,7 @@ impl ClusterDriver<'_> {
     }
 
     /// Kills a follower node, restarts it, and returns the ms until it responds again.
-    async fn restart(&self) -> Result<f64, BenchError> {
+    async fn time_node_restart(&self) -> Result<f64, BenchError> {
         let (supervisor, process) = (&self.lab.supervisor, self.lab.sites[2].node_process_name());
         supervisor.kill(&process, KillSignal::Kill, true).context("a node")?;
         supervisor.wait_until(&process, |now| now.pid.is_none()).await.context("a node")?;
@@ -231,8 +233,8 @@ impl ClusterDriver<'_> {
 
     /// Returns a node's resident memory in MiB. Restarts the node first, to exclude memory left over from a burst of
     /// commands.
-    async fn memory(&self) -> Result<f64, BenchError> {
-        self.restart().await?;
+    async fn measure_node_memory(&self) -> Result<f64, BenchError> {
+        self.time_node_restart().await?;
         tokio::time::sleep(STARTUP_DELAY).await;
         let process = self.lab.sites[2].node_process_name();
         let children = self.lab.supervisor.status();
@@ -243,7 +245,7 @@ impl ClusterDriver<'_> {
 
     /// Returns how many milliseconds the offline `simulate` analysis takes for a day without incidents, starting from
     /// the cluster's full state.
-    async fn simulate(&self) -> Result<f64, BenchError> {
+    async fn time_offline_simulation(&self) -> Result<f64, BenchError> {
         let now = SystemClock.wall();
         let window = format!("since={}&until={now}", now - Millis::secs(2));
         let found: Incident = get(&self.ana, &format!("/v1/incident?{window}")).await?;
@@ -271,7 +273,7 @@ impl ClusterDriver<'_> {
         let begun = SystemClock.boot();
         let found = simulate_offline(&folder, &request);
         let took = elapsed_ms(begun);
-        found.map(|_| took).response_of("simulate")
+        found.map(|_| took).response_context("simulate")
     }
 }
 
@@ -327,7 +329,7 @@ async fn median_of(
 }
 
 async fn get<A: DeserializeOwned>(operator: &Operator, path: &str) -> Result<A, BenchError> {
-    operator.get_from_node(0, path).await.response_of(path)
+    operator.get_from_node(0, path).await.response_context(path)
 }
 
 async fn post<A: DeserializeOwned>(
@@ -336,10 +338,10 @@ async fn post<A: DeserializeOwned>(
     body: &impl Serialize,
 ) -> Result<A, BenchError> {
     let key = format!("{:032x}", OsRandom.next_u64());
-    let body = serde_json::to_vec(body).response_of(path)?;
-    let (code, response) = operator.post(0, path, &key, body).await.response_of(path)?;
+    let body = serde_json::to_vec(body).response_context(path)?;
+    let (code, response) = operator.post(0, path, &key, body).await.response_context(path)?;
     match code {
-        200..300 => serde_json::from_slice(&response).response_of(path),
-        _ => Err(format!("{code} {}", String::from_utf8_lossy(&response))).response_of(path),
+        200..300 => serde_json::from_slice(&response).response_context(path),
+        _ => Err(format!("{code} {}", String::from_utf8_lossy(&response))).response_context(path),
     }
 }

@@ -39,7 +39,7 @@ use std::time::Duration;
 /// Directory name of the cold scope.
 pub const SCOPE_DIR: &str = "cold-global";
 /// The two history lengths in days: ten weeks and two years.
-const DAYS: [u64; 2] = [73, 730];
+const HISTORY_DAYS: [u64; 2] = [73, 730];
 const VERSIONS_PER_DAY: u64 = 480;
 const UNBATCHED_VERSIONS: u64 = 3 * VERSIONS_PER_DAY;
 const VERSION_INTERVAL_MS: u64 = 180_000;
@@ -69,9 +69,9 @@ pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
         return Ok(Vec::new());
     }
     let mut folders = Vec::new();
-    for days in DAYS {
+    for days in HISTORY_DAYS {
         let folder = empty_folder(options, &format!("history-{days}"))?;
-        fill(&folder, days).await.context("the history")?;
+        write_table_history(&folder, days).await.context("the history")?;
         folders.push(folder);
     }
     Ok(median_rows(wanted, &measure_interleaved(&folders, options.rounds)?))
@@ -104,7 +104,7 @@ pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BoxError> {
     writer.begin().await?;
     writer.drain_input().await?;
     let ready = writer.drain(WallTime(0), token).await?;
-    if ready.count != 1 {
+    if ready.row_count != 1 {
         return Err("no version was made".into());
     }
     write(&sink, token, BatchKind::EpochStart, SystemClock.wall(), ready).await?;
@@ -119,18 +119,18 @@ pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BoxError> {
 ///
 /// Each recent version, which a worker may keep in memory, gets its own log record. Older versions share one record per
 /// day, so that writing the table takes only minutes.
-async fn fill(folder: &Path, days: u64) -> Result<(), BoxError> {
+async fn write_table_history(folder: &Path, days: u64) -> Result<(), BoxError> {
     let (sink, _, _) = open(folder)?;
     sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
     grant(&sink, token).await?;
     let begins = SystemClock.wall().0 - (days + 1) * VERSIONS_PER_DAY * VERSION_INTERVAL_MS;
-    let (mut previous, mut small, mut merged) = (Hash::ZERO, Vec::new(), Vec::new());
+    let (mut previous_hash, mut small, mut merged) = (Hash::ZERO, Vec::new(), Vec::new());
     let (mut next, all) = (0, days * VERSIONS_PER_DAY);
     while next < all {
-        let (first, count) =
+        let (first, row_count) =
             (next, if next < all - UNBATCHED_VERSIONS { VERSIONS_PER_DAY } else { 1 });
-        next += count;
+        next += row_count;
         let mut rows = Vec::new();
         for number in first..next {
             let at = WallTime(begins + number * VERSION_INTERVAL_MS);
@@ -165,21 +165,21 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BoxError> {
                 number,
                 at,
                 token,
-                previous,
+                previous_hash,
                 settings,
                 files,
                 replaced,
                 ids,
             };
             let entry = VersionEntry::new(TRADES, version);
-            previous = entry.head();
+            previous_hash = entry.head();
             rows.extend(entry.encode());
         }
-        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        let row_count = u32::try_from(row_count).unwrap_or(u32::MAX);
         let kind = if first == 0 { BatchKind::EpochStart } else { BatchKind::Data };
         // Log retention depends on each record's timestamp.
         let at = WallTime(begins + next * VERSION_INTERVAL_MS);
-        write(&sink, token, kind, at, PendingWrite { rows, count, ..PendingWrite::default() })
+        write(&sink, token, kind, at, PendingWrite { rows, row_count, ..PendingWrite::default() })
             .await?;
     }
     Ok(sink.close().await?)
@@ -206,7 +206,7 @@ async fn write(
     ready: PendingWrite,
 ) -> Result<(), BoxError> {
     let make = move |prev: Position| {
-        let (opened_at, sealed_at, watermark, rows) = (at, at, ready.watermark, ready.count);
+        let (opened_at, sealed_at, watermark, rows) = (at, at, ready.watermark, ready.row_count);
         let header = BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows };
         BatchRecord { header, proofs: Vec::new(), rows: ready.rows }
     };

@@ -63,15 +63,15 @@ pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
 pub async fn measure_startup(options: &Options) -> Result<bool, BenchError> {
     const START_MS_MAX: f64 = 2_000.0;
     const EXTRA_MIB_MAX: f64 = 50e6 / (1 << 20) as f64;
-    let day_bytes = batch::encode_rows(&minute(SIZES[0].symbols, 1)).len() * 24 * 60;
+    let day_bytes = batch::encode_rows(&candles_for_minute(SIZES[0].symbols, 1)).len() * 24 * 60;
     let (mut empty_mib, mut holds) = (None, true);
     println!("| batches written, GB | days | opens in, ms | memory, MiB |\n|---|---|---|---|");
     for gb in [&0].into_iter().chain(&options.batch_gb) {
-        let days = (usize::from(*gb) * 1_000_000_000).div_ceil(day_bytes);
-        let samples = measure(options, &[HistorySize { days, ..SIZES[0] }]).await?.concat();
+        let candle_days = (usize::from(*gb) * 1_000_000_000).div_ceil(day_bytes);
+        let samples = measure(options, &[HistorySize { candle_days, ..SIZES[0] }]).await?.concat();
         let middle = |of: MetricGetter| median(samples.iter().map(of).collect());
         let (start_ms, mib) = (middle(|f| f.start_ms), middle(|f| f.memory_mib));
-        println!("| {gb} | {days} | {start_ms:.0} | {mib:.0} |");
+        println!("| {gb} | {candle_days} | {start_ms:.0} | {mib:.0} |");
         holds &= start_ms <= START_MS_MAX && mib - *empty_mib.get_or_insert(mib) <= EXTRA_MIB_MAX;
     }
     Ok(holds)
@@ -84,8 +84,8 @@ async fn measure(
 ) -> Result<Vec<Vec<CandleMetrics>>, BenchError> {
     let mut folders = Vec::new();
     for size in sizes {
-        let folder = empty_folder(options, &format!("worker-{}", size.days))?;
-        fill(&folder, *size).await.context("the candles")?;
+        let folder = empty_folder(options, &format!("worker-{}", size.candle_days))?;
+        write_candle_history(&folder, *size).await.context("the candles")?;
         folders.push(folder);
     }
     measure_interleaved(&folders, options.rounds)
@@ -140,12 +140,12 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
     let token = Token { incarnation: 0, epoch: view.highest_token.epoch + 1 };
     grant(&sink, token).await?;
     write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;
-    let keep = CandleSettings::default().keep;
+    let keep = CandleSettings::default().closed_candles_kept;
     let stored = candles.query(move |store| store.newest(keep)).await?;
     let next = stored.iter().map(|candle| candle.open_us).max().unwrap_or(0) / MINUTE_US + 1;
     let symbols = stored.iter().filter(|c| c.open_us / MINUTE_US + 1 == next).count();
     Aggregator::new(CandleSettings::default()).seed(stored)?;
-    write(&sink, token, BatchKind::Data, minute(symbols, next)).await?;
+    write(&sink, token, BatchKind::Data, candles_for_minute(symbols, next)).await?;
     let first_write_ms = elapsed_ms(begun);
 
     let begun = SystemClock.boot();
@@ -154,7 +154,7 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
         let mut slowest = 0.0_f64;
         for later in 1..=20 {
             let begun = SystemClock.boot();
-            write(&sink, token, BatchKind::Data, minute(symbols, next + later)).await?;
+            write(&sink, token, BatchKind::Data, candles_for_minute(symbols, next + later)).await?;
             slowest = slowest.max(elapsed_ms(begun));
         }
         Ok::<_, BoxError>(slowest)
@@ -170,13 +170,13 @@ const UNBATCHED_MINUTES: u64 = 720;
 
 /// Writes `size.candle_days` days of candles. All but the last hours are written in large batches, because writing one
 /// batch per minute of candles would take an hour.
-async fn fill(folder: &Path, size: HistorySize) -> Result<(), BoxError> {
+async fn write_candle_history(folder: &Path, size: HistorySize) -> Result<(), BoxError> {
     let (sink, _) = open(folder)?;
     sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
     grant(&sink, token).await?;
     write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;
-    let minutes = size.days as u64 * 24 * 60;
+    let minutes = size.candle_days as u64 * 24 * 60;
     let batched_minutes = minutes.saturating_sub(UNBATCHED_MINUTES);
     let at_once = (ROWS_MAX / size.symbols) as u64;
     let mut at = 1;
@@ -195,7 +195,7 @@ fn open(folder: &Path) -> Result<(Sink, CandleStoreHandle), BoxError> {
     let place = SinkConfig {
         dir: Path::new("warm-global"),
         store: candles.store(),
-        validate_record: batch::check,
+        validate_record: batch::validate_record,
         owner: Owner::new(1, 1),
         segment_bytes: SEGMENT_BYTES,
     };
@@ -207,7 +207,7 @@ pub(super) async fn grant(sink: &Sink, token: Token) -> Result<(), BenchError> {
     let start = sink.view().end;
     let region = sink.region().clone();
     let epoch = Epoch { token, region, start, at: Stamp::default(), promotion: None };
-    sink.acknowledge(vec![epoch]).await.map(drop).context("a grant")
+    sink.apply_epochs(vec![epoch]).await.map(drop).context("a grant")
 }
 
 async fn write(
@@ -229,7 +229,7 @@ async fn write(
 }
 
 /// Returns one closed candle with ten trades for each symbol.
-fn minute(symbols: usize, minute: u64) -> Vec<Candle> {
+fn candles_for_minute(symbols: usize, minute: u64) -> Vec<Candle> {
     (0..symbols).filter_map(|number| candle(number, minute)).collect()
 }
 

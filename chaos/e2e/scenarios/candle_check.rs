@@ -1,6 +1,6 @@
 //! Compares candles with the venue's own list of trades, minute by minute.
 
-use crate::reader::Reader;
+use crate::reader::CandleClient;
 use crate::venue::{Venue, parse_units};
 use crate::verdict::check;
 use crate::world::World;
@@ -34,7 +34,8 @@ pub async fn check_trades_counted_once(
         let within = Millis(CLOSED_WITHIN.0 + MINUTE_MS);
         let served = wait_for("the last minute's candle is closed", within, async || {
             let rows = read(region, minutes.clone().count() + 2).await?;
-            let closed = |row: &CandleRow| minute(row.open_time) == last && row.state != "open";
+            let closed =
+                |row: &CandleRow| unix_minute(row.open_time) == last && row.state != "open";
             ensure(
                 rows.iter().any(closed),
                 format!("{symbol} in {region} up to {:?}", rows.last()),
@@ -69,25 +70,26 @@ pub async fn check_served_candles(
     symbol: &str,
     minutes: RangeInclusive<u64>,
 ) -> Result {
-    let read = async |region: &str, count| Reader::new(world, region)?.rows(symbol, count).await;
+    let read =
+        async |region: &str, count| CandleClient::new(world, region)?.rows(symbol, count).await;
     check_trades_counted_once(world, symbol, minutes, read).await
 }
 
 /// Sleeps until the next minute begins, and returns that minute.
 pub async fn wait_for_next_minute() -> u64 {
-    let next = minute(SystemClock.wall()) + 1;
+    let next = unix_minute(SystemClock.wall()) + 1;
     sleep(WallTime(next * MINUTE_MS).since(SystemClock.wall()).to_duration()).await;
     next
 }
 
 /// Returns the number of whole minutes since the Unix epoch.
-pub fn minute(at: WallTime) -> u64 {
+pub fn unix_minute(at: WallTime) -> u64 {
     at.0 / MINUTE_MS
 }
 
 fn candle_totals(rows: &[CandleRow]) -> Result<MinuteTotals> {
     let count =
-        |row: &CandleRow| Ok((minute(row.open_time), (row.trades, parse_units(&row.volume)?)));
+        |row: &CandleRow| Ok((unix_minute(row.open_time), (row.trades, parse_units(&row.volume)?)));
     rows.iter().map(count).collect()
 }
 

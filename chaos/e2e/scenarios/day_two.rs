@@ -16,18 +16,18 @@ use crate::Arguments;
 use crate::judge::run_case;
 use crate::verdict::{check, note};
 use crate::world::{Baseline, LabConfig, World};
-use crate::writes::{Pace, check_writes_durable, under_load};
+use crate::writes::{WritePace, check_writes_durable, under_load};
 use cryptorun_lab::demo::stages::warm_scope;
 use cryptorun_lab::probe::Result;
 use std::time::Duration;
 
 /// Pause between background writes. At this rate a user's idempotency keys are retained for several minutes.
-const WRITE_PACE: Pace = Pace::Every(Duration::from_millis(300));
+const WRITE_PACE: WritePace = WritePace::Every(Duration::from_millis(300));
 
 pub async fn run(arguments: &Arguments) -> Result {
     let default = LabConfig::default();
-    let feeds = LabConfig { feeds: true, ..LabConfig::default() };
-    let tables = LabConfig { tables: true, ..LabConfig::default() };
+    let feeds = LabConfig { feed_failover: true, ..LabConfig::default() };
+    let tables = LabConfig { cold_tables: true, ..LabConfig::default() };
     run_case(&default, "day-two configuration", arguments, configuration::run).await?;
     run_case(&default, "day-two incidents", arguments, incidents::run).await?;
     run_case(&feeds, "day-two playbooks", arguments, playbooks::run).await?;

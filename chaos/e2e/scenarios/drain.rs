@@ -26,7 +26,7 @@ pub async fn run(arguments: &Arguments) -> Result {
 
 async fn run_in_lab(world: &World, rounds: usize) -> Result {
     // Keep the region down for longer than the controller needs to declare a region lost and request a failover.
-    let downtime = Millis(world.options.detection().0 + 5_000);
+    let downtime = Millis(world.options.detection_time().0 + 5_000);
     for round in 1..=rounds {
         let name = format!("{NAME} {round}");
         let book = Runbook::new(world, &name, RUNBOOK).with("REGION", REGION);

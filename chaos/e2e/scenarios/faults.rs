@@ -19,9 +19,9 @@ mod trial;
 mod warm;
 
 pub use cold::flip_middle_bit;
-pub use effects::Effect;
-pub use indicator::{Indicator, Reading, error_counts};
-pub use signals::{Alerts, Diagnosed, Indicators};
+pub use effects::FaultEffect;
+pub use indicator::{Indicator, IndicatorReading, error_counts};
+pub use signals::{ExpectedAlerts, ExpectedDiagnosis, ExpectedIndicators};
 pub use table::table;
 pub use trial::{HANG_TIMEOUT, READING_INTERVAL, Trial};
 
@@ -41,9 +41,9 @@ pub struct Fault {
     pub requires: Option<Requirement>,
     /// Whether the injection step waits while the fault is active and records its effect in [`Trial::effect`].
     pub measures_effect: bool,
-    pub diagnosis: Option<Diagnosed>,
-    pub indicators: Option<Indicators>,
-    pub alerts: Option<Alerts>,
+    pub diagnosis: Option<ExpectedDiagnosis>,
+    pub indicators: Option<ExpectedIndicators>,
+    pub alerts: Option<ExpectedAlerts>,
     inject: Step,
     cycle: Option<Step>,
     heal: Option<Step>,
@@ -107,7 +107,7 @@ impl Fault {
             diagnosis: None,
             indicators: None,
             alerts: None,
-            inject: boxed(inject),
+            inject: box_step(inject),
             cycle: None,
             heal: None,
             verify: None,
@@ -118,7 +118,7 @@ impl Fault {
     /// evidence of its effect.
     fn measured(
         name: &'static str,
-        inject: impl AsyncFn(&Trial<'_>) -> Result<Effect> + 'static,
+        inject: impl AsyncFn(&Trial<'_>) -> Result<FaultEffect> + 'static,
     ) -> Self {
         let fault = Self::new(name, async move |trial| {
             trial.effect = Some(inject(trial).await?);
@@ -132,7 +132,7 @@ impl Fault {
         name: &'static str,
         cycle: impl AsyncFn(&mut Trial<'_>) -> Result + 'static,
     ) -> Self {
-        Self { cycle: Some(boxed(cycle)), ..Self::new(name, async |_trial| Ok(())) }
+        Self { cycle: Some(box_step(cycle)), ..Self::new(name, async |_trial| Ok(())) }
     }
 
     /// Creates a fault of the simulated venues, which ends by itself.
@@ -151,27 +151,27 @@ impl Fault {
     }
 
     fn healed_by(self, heal: impl AsyncFn(&mut Trial<'_>) -> Result + 'static) -> Self {
-        Self { heal: Some(boxed(heal)), ..self }
+        Self { heal: Some(box_step(heal)), ..self }
     }
 
     fn verified_by(self, verify: impl AsyncFn(&mut Trial<'_>) -> Result + 'static) -> Self {
-        Self { verify: Some(boxed(verify)), ..self }
+        Self { verify: Some(box_step(verify)), ..self }
     }
 
-    fn diagnosed_as(self, diagnosis: Diagnosed) -> Self {
+    fn diagnosed_as(self, diagnosis: ExpectedDiagnosis) -> Self {
         Self { diagnosis: Some(diagnosis), ..self }
     }
 
-    fn raises(self, indicators: Indicators) -> Self {
+    fn expecting_indicators(self, indicators: ExpectedIndicators) -> Self {
         Self { indicators: Some(indicators), ..self }
     }
 
-    fn alerts(self, alerts: Alerts) -> Self {
+    fn alerts(self, alerts: ExpectedAlerts) -> Self {
         Self { alerts: Some(alerts), ..self }
     }
 }
 
-fn boxed(step: impl AsyncFn(&mut Trial<'_>) -> Result + 'static) -> Step {
+fn box_step(step: impl AsyncFn(&mut Trial<'_>) -> Result + 'static) -> Step {
     let step = Rc::new(step);
     Box::new(move |trial| {
         let step = Rc::clone(&step);

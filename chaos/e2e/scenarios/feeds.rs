@@ -12,7 +12,7 @@ use crate::world::{LabConfig, World};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{HotComparison, HotQuote, HotReconciliation, HotStream, HotTrade};
-use cryptorun_lab::demo::stages::{diagnostics, holder_of};
+use cryptorun_lab::demo::stages::{holder_of, summarize_status};
 use cryptorun_lab::demo::{REGIONS, tiers};
 use cryptorun_lab::probe::{OrFail, Result, ensure, now, since, sleep_until_elapsed, wait_for};
 use cryptorun_lab::protocol::Direction;
@@ -41,16 +41,16 @@ const TRADES_PER_POLL: usize = 50;
 const BUSY_PAIRS: [&str; 2] = ["BTC/USD", "ETH/USD"];
 /// The maximum staleness of a busy pair. It allows for the stream's progress being reported only twice a second, and
 /// being held back while trades are missing.
-const AGE_MAX: Millis = Millis::secs(5);
+const BUSY_PAIR_STALENESS_MAX: Millis = Millis::secs(5);
 /// The maximum staleness of any pair. A pair without trades is confirmed to be up to date only after 10 s of silence.
-const QUIET_AGE_MAX: Millis = Millis::secs(15);
+const QUIET_PAIR_STALENESS_MAX: Millis = Millis::secs(15);
 /// The age that a trade must reach before `hot reconcile` compares it.
 const RECONCILE_MIN_AGE: Duration = Duration::from_secs(11);
 /// The traffic limit between two regions in a quiet market, summed over both directions.
 const MAX_BYTES_PER_HOUR: u64 = 5_000_000;
 
 pub async fn run(arguments: &Arguments) -> Result {
-    let config = LabConfig { feeds: true, ..LabConfig::default() };
+    let config = LabConfig { feed_failover: true, ..LabConfig::default() };
     run_case(&config, NAME, arguments, async |world| run_in_lab(world, arguments).await).await?;
     many_pairs::run(arguments).await
 }
@@ -126,7 +126,7 @@ async fn cut_links(world: &World, from: Option<&str>, span: Millis) -> Result {
 /// Checks the p99 delay from a trade's venue timestamp until each region serves the trade.
 async fn check_trade_latency(world: &World, span: Millis) -> Result {
     let (mut holds, mut text) = (true, Vec::new());
-    for (region, seen) in REGIONS.iter().zip(first_seen(world, REGIONS, span).await?) {
+    for (region, seen) in REGIONS.iter().zip(record_trade_arrivals(world, REGIONS, span).await?) {
         let late =
             seen.values().skip(TRADES_PER_POLL).map(|(seen, happened)| seen.since(*happened));
         let latency = p99(late);
@@ -140,7 +140,7 @@ async fn check_trade_latency(world: &World, span: Millis) -> Result {
 
 /// Polls the regions for `span`. Returns, by region and trade id, when the trade was first seen and its venue
 /// timestamp. The first [`TRADES_PER_POLL`] trades predate the measurement.
-async fn first_seen<const N: usize>(
+async fn record_trade_arrivals<const N: usize>(
     world: &World,
     regions: [&str; N],
     span: Millis,
@@ -196,7 +196,8 @@ async fn check_feed_failover(world: &World, arguments: &Arguments, span: Millis)
 
 /// Checks how much later a trade appears in a region without a feed than in the nearest region with one.
 async fn check_relay_latency(world: &World, span: Millis) -> Result {
-    let [direct, relayed] = first_seen(world, [NEAREST_REGION, FAULTY_REGION], span).await?;
+    let [direct, relayed] =
+        record_trade_arrivals(world, [NEAREST_REGION, FAULTY_REGION], span).await?;
     let both = direct.iter().skip(TRADES_PER_POLL);
     let late: Vec<Millis> =
         both.filter_map(|(id, (direct, _))| Some(relayed.get(id)?.0.since(*direct))).collect();
@@ -217,7 +218,7 @@ async fn wait_for_feed_holder(
     let served = wait_for(what, FEED_MOVE_TIMEOUT, async || {
         let status = world.status().await?;
         let holder = holder_of(&status, &feed).filter(|holder| wanted(holder));
-        holder.map(str::to_owned).or_fail(diagnostics(&status))
+        holder.map(str::to_owned).or_fail(summarize_status(&status))
     });
     let served = served.await;
     let text = match &served {
@@ -241,7 +242,9 @@ async fn check_without_control_plane(world: &World, span: Millis) -> Result {
     }
     world.heal()?;
     lost?;
-    for (busy, which, limit) in [(true, "busy", AGE_MAX), (false, "quiet", QUIET_AGE_MAX)] {
+    for (busy, which, limit) in
+        [(true, "busy", BUSY_PAIR_STALENESS_MAX), (false, "quiet", QUIET_PAIR_STALENESS_MAX)]
+    {
         let oldest = ages.iter().filter(|(is_busy, ..)| *is_busy == busy).max();
         let (_, age, pair) = oldest.or_fail(format!("no {which} pair"))?;
         let name = format!("live reads of {which} pairs need no control plane");
@@ -252,10 +255,10 @@ async fn check_without_control_plane(world: &World, span: Millis) -> Result {
 
 /// Checks the traffic between regions while all feeds are healthy.
 async fn check_peer_traffic(world: &World, span: Millis) {
-    let (_, before) = tiers::traffic(&world.lab, world.ana()).await;
+    let (_, before) = tiers::stored_and_sent_bytes(&world.lab, world.ana()).await;
     let begun = now();
     sleep(span.to_duration()).await;
-    let (_, after) = tiers::traffic(&world.lab, world.ana()).await;
+    let (_, after) = tiers::stored_and_sent_bytes(&world.lab, world.ana()).await;
     let pairs = REGIONS.len() as u64; // Three regions form three pairs.
     let bytes_per_hour = (after - before) * 3_600_000 / since(begun).0.max(1) / pairs;
     let text = format!("{} kB an hour between two regions", bytes_per_hour / 1000);

@@ -6,7 +6,7 @@ use crate::faults::flip_middle_bit;
 use crate::judge::{self, run_case};
 use crate::runbook::Runbook;
 use crate::verdict::{check, check_invariant};
-use crate::world::{LabConfig, World, cold};
+use crate::world::{LabConfig, World, cold_scope};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_lab::demo::stages::scope_of;
@@ -18,8 +18,8 @@ use std::{fs, io};
 
 const NAME: &str = "history";
 const RUNBOOK: &str = include_str!("../../../docs/runbooks/lost-history.md");
-const IMPORT: &str = include_str!("../../../docs/runbooks/import-history.md");
-const LOST_COPY: &str = include_str!("../../../docs/runbooks/lost-copy.md");
+const IMPORT_RUNBOOK: &str = include_str!("../../../docs/runbooks/import-history.md");
+const LOST_COPY_RUNBOOK: &str = include_str!("../../../docs/runbooks/lost-copy.md");
 const SYNC_TIMEOUT: Millis = Millis::secs(60);
 const FAILOVER_REQUEST_TIMEOUT: Millis = Millis::secs(90);
 /// In each round, at most this many files are deleted, this many truncated, and this many corrupted.
@@ -31,14 +31,14 @@ pub async fn run(arguments: &Arguments) -> Result {
     // Raise `regrant_max`. The writer is killed so often that, with the default limit, granting its lease again would
     // require an approval.
     let config =
-        LabConfig { limits: &[("regrant_max", "1000")], tables: true, ..LabConfig::default() };
+        LabConfig { limits: &[("regrant_max", "1000")], cold_tables: true, ..LabConfig::default() };
     let act = async |world: &World| run_in_lab(world, rounds).await;
     run_case(&config, NAME, arguments, act).await
 }
 
 async fn run_in_lab(world: &World, rounds: usize) -> Result {
     wait_for_writer(world, REGIONS[0], Token::NONE).await?;
-    let book = Runbook::new(world, "import", IMPORT).with("SOURCE", "kraken:SOL/USD");
+    let book = Runbook::new(world, "import", IMPORT_RUNBOOK).with("SOURCE", "kraken:SOL/USD");
     let book = book.with("FILE", world.write_trades_csv(IMPORTED_TRADES)?);
     book.follow(&["Procedure", "Verification"]).await?;
     let (mut killed, mut damaged) = (Token::NONE, DamageCounts::default());
@@ -50,14 +50,14 @@ async fn run_in_lab(world: &World, rounds: usize) -> Result {
         let book = Runbook::new(world, &name, RUNBOOK).with("TARGET", target);
         book.with("PROMOTION", format!("P-{round}")).follow(&["Procedure", "Verification"]).await?;
         // Kill the writer, possibly in the middle of a table commit.
-        killed = world.baseline().await?.token(&cold());
+        killed = world.baseline().await?.token(&cold_scope());
         world.kill(&format!("worker-{target}"), KillSignal::Kill)?;
     }
     let writer = REGIONS[rounds % 2];
     wait_for_writer(world, writer, killed).await?;
-    let DamageCounts { files, entries, checkpoints } = damaged;
-    let text = format!("{files} files, {entries} log entries, {checkpoints} checkpoints");
-    check("data files and log entries were damaged", files > 2 && entries > 0, text);
+    let DamageCounts { files, log_entries, checkpoints } = damaged;
+    let text = format!("{files} files, {log_entries} log entries, {checkpoints} checkpoints");
+    check("data files and log entries were damaged", files > 2 && log_entries > 0, text);
     judge::check_cold_tables(world).await;
     wipe_writer(world, writer).await?;
     judge::check_cold_tables(world).await;
@@ -67,12 +67,13 @@ async fn run_in_lab(world: &World, rounds: usize) -> Result {
 /// Kills the writer and deletes its data. It restarts with an empty disk after the scope has failed over.
 async fn wipe_writer(world: &World, writer: &str) -> Result {
     let process = world.site(writer)?.worker_process_name();
-    let before = world.baseline().await?.token(&cold());
+    let before = world.baseline().await?.token(&cold_scope());
     world.lose_disk(&process).await?;
-    let request = world.wait_for_request(FAILOVER_REQUEST_TIMEOUT, |it| it.scope == cold()).await?;
+    let request =
+        world.wait_for_request(FAILOVER_REQUEST_TIMEOUT, |it| it.scope == cold_scope()).await?;
     let book = Runbook::new(world, NAME, RUNBOOK).with("TARGET", &request.to);
     book.with("PROMOTION", request.id).follow(&["When the writer's disk is gone"]).await?;
-    let book = Runbook::new(world, NAME, LOST_COPY).with_path("WORKER_DATA", &process);
+    let book = Runbook::new(world, NAME, LOST_COPY_RUNBOOK).with_path("WORKER_DATA", &process);
     book.follow(&["Procedure"]).await?;
     // The lost worker's other scopes also need a writer.
     world.approve_until_healthy(SYNC_TIMEOUT).await?;
@@ -105,7 +106,7 @@ async fn delete_file_everywhere(world: &World) -> Result {
 async fn wait_for_writer(world: &World, writer: &str, killed: Token) -> Result {
     let found = wait_for("tables in every region", SYNC_TIMEOUT, async || {
         let status = world.ana().status().await?;
-        let scope = scope_of(&status, &cold()).filter(|scope| scope.token > killed);
+        let scope = scope_of(&status, &cold_scope()).filter(|scope| scope.token > killed);
         let holder = scope.and_then(|scope| scope.holder.clone());
         let tables = tiers::trades_tables(&world.lab, world.ana()).await?;
         let table_count = tables.iter().filter(|table| table.files > 0).count();
@@ -120,7 +121,7 @@ async fn wait_for_writer(world: &World, writer: &str, killed: Token) -> Result {
 #[derive(Default)]
 struct DamageCounts {
     files: usize,
-    entries: usize,
+    log_entries: usize,
     checkpoints: usize,
 }
 
@@ -150,7 +151,7 @@ impl DamageCounts {
             };
             if let Some(entry) = named(".json") {
                 truncate_to_half(entry)?;
-                self.entries += 1;
+                self.log_entries += 1;
             }
             if let Some(checkpoint) = named(".checkpoint.parquet") {
                 flip_middle_bit(checkpoint)?;

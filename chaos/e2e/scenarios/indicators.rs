@@ -5,9 +5,10 @@
 //! Faults share a test cluster until one of them fails a check. The shipped Prometheus alerts are tested separately, in
 //! `config/prometheus/alerts.test.yaml`.
 
-use crate::candle_check::{check_served_candles, minute};
+use crate::candle_check::{check_served_candles, unix_minute};
 use crate::faults::{
-    Fault, HANG_TIMEOUT, Indicator, Indicators, READING_INTERVAL, Reading, Trial, error_counts,
+    ExpectedIndicators, Fault, HANG_TIMEOUT, Indicator, IndicatorReading, READING_INTERVAL, Trial,
+    error_counts,
 };
 use crate::verdict::{begin_case, check_empty, check_ok, has_case_failed, ok_or_fail};
 use crate::world::{LabConfig, TimeShim, World, launch};
@@ -26,20 +27,20 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
         faults.iter().filter_map(|it| Some((it, it.indicators.as_ref()?))).collect();
     let required = Indicator::required();
     let without_row =
-        required.iter().filter(|it| !rows.iter().any(|(_, row)| row.red.contains(it)));
+        required.iter().filter(|it| !rows.iter().any(|(_, row)| row.must_fire.contains(it)));
     check_empty("every indicator has a row", without_row, format!("{} indicators", required.len()));
 
     let shim = TimeShim::build_or_skip().or_fail("the clock fault needs a C compiler")?;
     rows.retain(|(fault, row)| arguments.selects(fault.name) && !(arguments.quick && row.is_slow));
     let mut rows = rows.into_iter().peekable();
-    while let Some(&(first, &Indicators { all_venues, .. })) = rows.peek() {
+    while let Some(&(first, &ExpectedIndicators { all_venues, .. })) = rows.peek() {
         let config = LabConfig {
             // Raise `regrant_max`, because lease holders are restarted more often than the default limit allows without
             // an approval.
             limits: &[("regrant_max", "1000")],
-            tables: true,
+            cold_tables: true,
             // Use only the two busy pairs, which have a candle in every minute.
-            options: Some(|options| options.pairs = 2),
+            adjust_options: Some(|options| options.pairs = 2),
             all_venues,
             shim: Some(Rc::clone(&shim)),
             ..LabConfig::default()
@@ -59,7 +60,7 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
     Ok(())
 }
 
-async fn run_fault(world: &World, fault: &Fault, expected: &Indicators) -> Result {
+async fn run_fault(world: &World, fault: &Fault, expected: &ExpectedIndicators) -> Result {
     let mut trial = Trial::begin(world, fault).await?;
     expect_not_red(&mut trial, expected, "is silent", true).await?;
     trial.audit_start = world.audit().await?.end.seq;
@@ -74,11 +75,11 @@ async fn run_fault(world: &World, fault: &Fault, expected: &Indicators) -> Resul
 
 /// Waits for each expected indicator to fire, in the listed order, so that a general indicator is read only after a
 /// specific one has fired.
-async fn expect_red(trial: &Trial<'_>, expected: &Indicators) {
-    for indicator in &expected.red {
+async fn expect_red(trial: &Trial<'_>, expected: &ExpectedIndicators) {
+    for indicator in &expected.must_fire {
         let fired = loop {
             match indicator.has_fired(trial).await {
-                Err(_) if since(trial.injected_at) <= expected.within => {
+                Err(_) if since(trial.injected_at) <= expected.fire_timeout => {
                     sleep(READING_INTERVAL).await
                 }
                 fired => break fired.map(|it| format!("after {}: {it}", since(trial.injected_at))),
@@ -92,22 +93,24 @@ async fn expect_red(trial: &Trial<'_>, expected: &Indicators) {
 /// stops increasing.
 async fn expect_not_red(
     trial: &mut Trial<'_>,
-    expected: &Indicators,
+    expected: &ExpectedIndicators,
     expectation: &str,
     may_be_unknown: bool,
 ) -> Result {
-    for indicator in &expected.red {
+    for indicator in &expected.must_fire {
         let begun = now();
         let green = loop {
-            if let Indicator::Errors(_) = indicator {
+            if let Indicator::ErrorCount(_) = indicator {
                 trial.error_counts = error_counts(trial).await?;
                 sleep(READING_INTERVAL * 4).await;
             }
             match indicator.read(trial).await {
-                Ok(Reading::Green(evidence)) => break Ok(evidence),
-                Ok(Reading::Unknown(evidence)) if may_be_unknown => break Ok(evidence),
+                Ok(IndicatorReading::Green(evidence)) => break Ok(evidence),
+                Ok(IndicatorReading::Unknown(evidence)) if may_be_unknown => break Ok(evidence),
                 _ if since(begun) <= HANG_TIMEOUT => sleep(READING_INTERVAL).await,
-                Ok(Reading::Red(seen) | Reading::Unknown(seen)) => break fail(seen),
+                Ok(IndicatorReading::Red(seen) | IndicatorReading::Unknown(seen)) => {
+                    break fail(seen);
+                }
                 Err(failure) => break Err(failure),
             }
         };
@@ -123,8 +126,8 @@ async fn compare_with_venue(trial: &Trial<'_>, tier: Tier) -> Result {
     stored::check_tables(world, &(world.ready_at..end)).await?;
     // Skip the first minute, which is incomplete. If the last minute is still open, the comparison must wait for it to
     // close.
-    let first = minute(world.ready_at) + 1;
-    let last = first.max(minute(end) - u64::from(trial.candle.is_some()));
+    let first = unix_minute(world.ready_at) + 1;
+    let last = first.max(unix_minute(end) - u64::from(trial.edited_candle.is_some()));
     for symbol in world.options.symbols().into_iter().filter(|_| tier == Tier::Warm) {
         check_served_candles(world, symbol, first..=last).await?;
     }

@@ -3,7 +3,7 @@
 
 use crate::Arguments;
 use crate::judge::run_case;
-use crate::reader::Reader;
+use crate::reader::CandleClient;
 use crate::verdict::{check, check_ok};
 use crate::world::{LabConfig, World, replace_in_config};
 use cryptorun_core::model::reconcile::{End, Reconciliation};
@@ -35,9 +35,9 @@ pub async fn run(arguments: &Arguments) -> Result {
 
 async fn run_in_lab(world: &World, arguments: &Arguments) -> Result {
     let before = world.baseline().await?;
-    let inside = Reader::new(world, ISOLATED_REGION)?;
+    let inside = CandleClient::new(world, ISOLATED_REGION)?;
     let foreign_identity = world.site(OTHER_REGION)?.worker_process_name();
-    let outside = Reader::with_identity(world, ISOLATED_REGION, &foreign_identity)?;
+    let outside = CandleClient::with_identity(world, ISOLATED_REGION, &foreign_identity)?;
     world.cut(ISOLATED_REGION, None, Direction::Both)?;
     let forked = wait_for("local readers are served a fork", FORK_TIMEOUT, async || {
         let candles = inside.candles().await?;

@@ -3,7 +3,7 @@
 
 use crate::Arguments;
 use crate::verdict::{begin_case, check, check_invariant, ok_or_fail};
-use crate::world::{Baseline, LabConfig, World, cold, launch, warm_eu};
+use crate::world::{Baseline, LabConfig, World, cold_scope, launch, warm_eu_scope};
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{Fate, Journal, JournalRange};
@@ -33,8 +33,8 @@ pub async fn run_case(
 
 /// Checks the invariants that must hold in every lab before it is stopped.
 pub async fn check_invariants(world: &World) -> Result {
-    let tables = world.options.tables.then(cold);
-    for scope in [warm_scope(), warm_eu()].into_iter().chain(tables) {
+    let tables = world.options.cold_tables.then(cold_scope);
+    for scope in [warm_scope(), warm_eu_scope()].into_iter().chain(tables) {
         let mut journals = world.journals(&scope).await?;
         for (region, journal) in &mut journals {
             for range in &mut journal.ranges {
@@ -152,14 +152,14 @@ mod tests {
         });
         let covers =
             |scope, forks: &[&Fork]| forks_cover_journal(&scope, &ranges.each_ref(), forks);
-        for scope in [warm_scope, cold] {
+        for scope in [warm_scope, cold_scope] {
             assert!(covers(scope(), &[&first, &second]));
             assert!(!covers(scope(), &[]), "all forks were discarded");
             assert!(!covers(scope(), &[&first]), "one fork was discarded");
             assert!(!covers(scope(), &[&fork(1, 5, 5, 1), &second]), "one record was discarded");
             assert!(!covers(scope(), &[&first, &second, &fork(3, 12, 12, 1)]), "not journaled");
         }
-        assert!(covers(cold(), &[&fork(1, 5, 6, 700), &second]), "a cold fork counts trades");
-        assert!(!covers(cold(), &[&fork(3, 5, 6, 2), &second]), "another token's fork");
+        assert!(covers(cold_scope(), &[&fork(1, 5, 6, 700), &second]), "a cold fork counts trades");
+        assert!(!covers(cold_scope(), &[&fork(3, 5, 6, 2), &second]), "another token's fork");
     }
 }

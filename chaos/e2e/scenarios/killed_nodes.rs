@@ -8,7 +8,7 @@ use crate::Arguments;
 use crate::judge::run_case;
 use crate::verdict::note;
 use crate::world::{LabConfig, World};
-use crate::writes::{Pace, check_writes_durable, under_load};
+use crate::writes::{WritePace, check_writes_durable, under_load};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::REGIONS;
 use cryptorun_lab::probe::{Result, now, since, sleep_until_elapsed};
@@ -60,7 +60,7 @@ async fn run_round(world: &World, victims: Victims, round: usize) -> Result {
         Ok(at)
     };
     let (killed_at, acknowledged) =
-        under_load(world, &format!("r{round}"), Pace::Flood, kill).await?;
+        under_load(world, &format!("r{round}"), WritePace::Flood, kill).await?;
     world.wait_until_healthy(&before).await?;
     note(format!(
         "round {round}: killed {}, {} writes acknowledged, {} of them retried, recovered {} after the kill",

@@ -72,7 +72,7 @@ async fn check_clean_restarts(world: &World) -> Result {
 }
 
 async fn check_stopped_worker(world: &World) -> Result {
-    world.keep_down("worker-us-west-2", KillSignal::Kill)?;
+    world.kill_and_keep_down("worker-us-west-2", KillSignal::Kill)?;
     let shown = wait_for_status_text(world, "worker_down us-west-2").await?;
     let is_right = !shown.contains("link") && shown.contains("systemctl start cryptorun-worker");
     let summary = shown.lines().nth(1).unwrap_or_default();

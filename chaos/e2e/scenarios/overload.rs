@@ -6,7 +6,7 @@
 use crate::Arguments;
 use crate::judge::run_case;
 use crate::verdict::check;
-use crate::world::{LabConfig, World, warm_eu};
+use crate::world::{LabConfig, World, warm_eu_scope};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::CLUSTER;
 use cryptorun_lab::demo::stages::{scope_of, warm_scope};
@@ -43,7 +43,7 @@ const LATENCY_NOISE_FLOOR: Duration = Duration::from_millis(10);
 
 pub async fn run(arguments: &Arguments) -> Result {
     let config = LabConfig {
-        options: Some(|options| options.requests_per_second = ALLOWED_PER_SECOND),
+        adjust_options: Some(|options| options.requests_per_second = ALLOWED_PER_SECOND),
         ..LabConfig::default()
     };
     let duration = if arguments.quick { Millis::secs(10) } else { Millis::secs(30) };
@@ -101,7 +101,7 @@ async fn run_in_lab(world: &World, duration: Millis) -> Result {
 
     let status = world.status().await?;
     let expired = world.leases_ended_since(&before).await?;
-    let same = [warm_scope(), warm_eu()].iter().all(|scope| {
+    let same = [warm_scope(), warm_eu_scope()].iter().all(|scope| {
         let now = scope_of(&status, scope);
         now.is_some_and(|now| now.token == before.token(scope) && now.holder.is_some())
     });

@@ -23,7 +23,7 @@ const STALE_AGE: Millis = Millis::secs(62);
 const STALL_DURATION: Millis = Millis::secs(45);
 
 pub async fn run(arguments: &Arguments) -> Result {
-    let config = LabConfig { feeds: true, all_venues: true, ..LabConfig::default() };
+    let config = LabConfig { feed_failover: true, all_venues: true, ..LabConfig::default() };
     run_case(&config, NAME, arguments, run_in_lab).await
 }
 

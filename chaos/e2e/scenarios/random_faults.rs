@@ -9,7 +9,7 @@ mod clients;
 mod final_checks;
 mod holders;
 
-use crate::faults::{Effect, Fault, Trial};
+use crate::faults::{Fault, FaultEffect, Trial};
 use crate::verdict::{begin_case, check, check_ok, ok_or_fail, skip};
 use crate::world::{Baseline, LabConfig, TimeShim, World, launch, replace_in_config};
 use crate::{Arguments, judge};
@@ -30,7 +30,7 @@ const DEFAULT_DURATION: Millis = Millis::secs(180);
 /// How often a fault kind was injected, and how often it had an observable effect.
 #[derive(Clone, Copy, Debug, Default)]
 struct InjectionCount {
-    tried: u32,
+    injected: u32,
     effective: u32,
 }
 
@@ -50,8 +50,8 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
         limits: &[("regrant_max", "1000"), ("cooldown", "10s"), ("daily_budget", "1000")],
         namespaces,
         shim: TimeShim::build_or_skip(),
-        tables: true,
-        setup: arguments.real_times.then_some(&seal_often),
+        cold_tables: true,
+        setup: arguments.real_times.then_some(&shorten_batch_interval),
         ..LabConfig::default()
     };
     let is_wanted = |fault: &&Fault| arguments.selects(fault.name) && fault.is_possible(&config);
@@ -70,7 +70,7 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
 
 /// Shortens the batch interval of a cluster that runs with `--real-times` from 20 s to 2 s, so that some batches are
 /// written during every fault.
-fn seal_often(lab: &Lab) -> Result {
+fn shorten_batch_interval(lab: &Lab) -> Result {
     lab.sites.iter().map(Site::worker_process_name).try_for_each(|worker| {
         replace_in_config(lab, &worker, "seal_every: 20000ms", "seal_every: 2000ms")
     })
@@ -113,9 +113,9 @@ async fn inject_faults(
         let Some(fault) = remaining.pop() else { break };
         let (at, name) = (since(begun).to_string(), fault.name);
         let count = counts.entry(name).or_default();
-        count.tried += 1;
+        count.injected += 1;
         match inject_one(world, fault, client_log).await {
-            Ok((Effect { target, is_observed, evidence }, recovery_time)) => {
+            Ok((FaultEffect { target, is_observed, evidence }, recovery_time)) => {
                 count.effective += u32::from(is_observed);
                 let label = if is_observed { "effective" } else { "NOT EFFECTIVE" };
                 println!(
@@ -135,7 +135,7 @@ async fn inject_one(
     world: &World,
     fault: &Fault,
     client_log: &ClientLog,
-) -> Result<(Effect, Millis)> {
+) -> Result<(FaultEffect, Millis)> {
     let (status, mut trial) = (world.status().await?, Trial::begin(world, fault).await?);
     let injected = fault.inject(&mut trial).await;
     let healed = fault.heal(&mut trial).await;
@@ -159,8 +159,8 @@ fn shuffled<'a>(kinds: &[&'a Fault], random: &SeededRandom) -> Vec<&'a Fault> {
 fn print_counts(counts: &InjectionCounts) {
     println!("\n{:<34} {:>9} {:>9}", "kind", "injected", "effective");
     for (kind, count) in counts {
-        println!("{kind:<34} {:>9} {:>9}", count.tried, count.effective);
+        println!("{kind:<34} {:>9} {:>9}", count.injected, count.effective);
     }
     let sum = |of: fn(&InjectionCount) -> u32| counts.values().map(of).sum::<u32>();
-    println!("{:<34} {:>9} {:>9}\n", "all", sum(|c| c.tried), sum(|c| c.effective));
+    println!("{:<34} {:>9} {:>9}\n", "all", sum(|c| c.injected), sum(|c| c.effective));
 }

@@ -12,12 +12,12 @@ use std::time::Duration;
 /// The timeout of a read. It is long enough for a frozen worker to be resumed and then respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct Reader {
+pub struct CandleClient {
     client: HttpsClient,
     endpoint: String,
 }
 
-impl Reader {
+impl CandleClient {
     pub fn new(world: &World, region: &str) -> Result<Self> {
         Self::with_identity(world, region, "ana")
     }

@@ -8,7 +8,7 @@ mod replay;
 
 use crate::Arguments;
 use crate::soak::use_production_options;
-use crate::soak::watch::Watch;
+use crate::soak::watch::SoakMonitor;
 use crate::verdict::{begin_case, check, ok_or_fail};
 use crate::world::{LabConfig, World, launch};
 use cryptorun_core::types::time::Millis;
@@ -16,7 +16,7 @@ use cryptorun_core::wire::{HotFeed, HotStream};
 use cryptorun_lab::demo::Lab;
 use cryptorun_lab::probe::{OrFail, Result, fail, wait_for};
 use cryptorun_lab::protocol::Exchange::{Binance, Coinbase, Kraken, Okx};
-use recording::{Recording, Samples};
+use recording::{Recording, RecordingFolder};
 use replay::Replay;
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,7 +25,7 @@ use std::fs;
 type ExpectedCounts = (u64, u64);
 
 pub async fn run(arguments: &Arguments) -> Result {
-    let samples = Samples(&arguments.samples);
+    let samples = RecordingFolder(&arguments.samples);
     let deep = vec![
         (samples.kraken_deep()?, (4_269, 0)),
         (samples.binance("BINANCE_US", "BINANCE_US.http.0.0")?, (0, 11)),
@@ -59,12 +59,12 @@ async fn replay_in_lab(
     let (replay, _servers) = Replay::serve(recordings).await?;
     let setup = |lab: &Lab| configure_workers(lab, &replay, depth);
     let config = LabConfig {
-        options: Some(use_production_options),
+        adjust_options: Some(use_production_options),
         setup: Some(&setup),
         ..LabConfig::default()
     };
     launch(&config, name, arguments, async |world| {
-        let mut watch = Watch::begin(world, None).await?;
+        let mut watch = SoakMonitor::begin(world, None).await?;
         watch.sample_for(Millis(replay.time_left().0 + 2_000)).await;
         watch.check_no_alarms();
         for (recording, counts) in replay.recordings.iter().zip(expected) {

@@ -14,7 +14,7 @@ use crate::world::{LabConfig, World, is_done};
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::REGIONS;
-use cryptorun_lab::demo::stages::{diagnostics, holder_of, warm_scope};
+use cryptorun_lab::demo::stages::{holder_of, summarize_status, warm_scope};
 use cryptorun_lab::probe::{OrFail, Result, now, since, sleep_until_elapsed, wait_for};
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::BootTime;
@@ -54,20 +54,24 @@ pub async fn run(arguments: &Arguments) -> Result {
 async fn run_in_lab(world: &World, delay: Millis) -> Result {
     let before = world.baseline().await?;
     let lost_at = now();
-    world.keep_down(LOST_REGION, KillSignal::Kill)?;
+    world.kill_and_keep_down(LOST_REGION, KillSignal::Kill)?;
     let finished = Cell::new(false);
     let (explained, moved) = tokio::join!(poll_explain(world, lost_at, &finished), async {
         let moved = approve_failover(world, lost_at, delay).await;
         finished.set(true);
         moved
     });
-    let detection = world.options.detection();
+    let detection = world.options.detection_time();
     let text = match explained.first_command_after {
         Some(first) => format!(
             "first after {first}, then {} of {} polls; polls without a command: {}",
             explained.polls_with_command,
             explained.polls,
-            if explained.gaps.is_empty() { "none".into() } else { explained.gaps.join("; ") },
+            if explained.polls_without_command.is_empty() {
+                "none".into()
+            } else {
+                explained.polls_without_command.join("; ")
+            },
         ),
         None => format!(
             "the scope moved before explain named a command, after {} polls",
@@ -80,7 +84,7 @@ async fn run_in_lab(world: &World, delay: Millis) -> Result {
     // Compare whole seconds, because each poll starts just after a whole second.
     let timely =
         first.is_some_and(|first| first.0 / 1000 <= (detection.0 + MAX_EXPLAIN_DELAY.0) / 1000);
-    let holds = timely && explained.gaps.is_empty();
+    let holds = timely && explained.polls_without_command.is_empty();
     check("explain names an allowed command once the loss is detected", holds, text);
     moved?;
 
@@ -90,7 +94,7 @@ async fn run_in_lab(world: &World, delay: Millis) -> Result {
 }
 
 async fn approve_failover(world: &World, lost_at: BootTime, delay: Millis) -> Result {
-    let timeout = Millis(world.options.detection().0 + 60_000);
+    let timeout = Millis(world.options.detection_time().0 + 60_000);
     let request = world.wait_for_request(timeout, |it| it.scope == warm_scope()).await;
     let request =
         ok_or_fail("the controller requests a failover", request).or_fail("nothing to approve")?;
@@ -119,7 +123,7 @@ async fn approve_failover(world: &World, lost_at: BootTime, delay: Millis) -> Re
     let holder = wait_for("a new holder", Millis::secs(60), async || {
         let status = world.ana().status().await?;
         let holder = holder_of(&status, &warm_scope()).filter(|holder| *holder != LOST_REGION);
-        holder.map(str::to_owned).or_fail(format!("{}; {output}", diagnostics(&status)))
+        holder.map(str::to_owned).or_fail(format!("{}; {output}", summarize_status(&status)))
     })
     .await;
     if let Some(holder) = ok_or_fail("the scope moves within 10 s of the second approval", holder) {
@@ -143,7 +147,7 @@ struct ExplainSamples {
     polls: u32,
     polls_with_command: u32,
     /// A description of each poll in which `explain` should have suggested a command but did not.
-    gaps: Vec<String>,
+    polls_without_command: Vec<String>,
 }
 
 /// Calls `explain` every second for both surviving regions, until `finished` is set.
@@ -160,7 +164,7 @@ async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -
             continue; // The failover is approved and running.
         }
         let at = since(lost_at);
-        if at < world.options.detection() {
+        if at < world.options.detection_time() {
             continue; // Skip polls before the loss is detected, because `explain` may suggest a switchover until the lease expires.
         }
         let mut reasons = Vec::new();
@@ -183,7 +187,7 @@ async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -
             found.first_command_after = found.first_command_after.or(Some(at));
             found.polls_with_command += 1;
         } else if found.first_command_after.is_some() || !opens {
-            found.gaps.push(format!("at {at} {}", reasons.join(", ")));
+            found.polls_without_command.push(format!("at {at} {}", reasons.join(", ")));
         }
     }
     found

@@ -24,7 +24,7 @@ const ROWS: u64 = 500;
 const WAIT_TIMEOUT: Millis = Millis::secs(60);
 
 pub async fn run(arguments: &Arguments) -> Result {
-    let config = LabConfig { tables: true, setup: Some(&add_scope), ..LabConfig::default() };
+    let config = LabConfig { cold_tables: true, setup: Some(&add_scope), ..LabConfig::default() };
     run_case(&config, NAME, arguments, run_in_lab).await
 }
 

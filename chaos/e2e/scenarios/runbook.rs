@@ -23,7 +23,7 @@ use tokio::time::timeout;
 /// The time limit for one command, including any waiting that it does.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(150);
 /// How long `systemctl` waits for a process to stop or start.
-const UNIT_TIMEOUT: Duration = Duration::from_secs(20);
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(20);
 const WILDCARD: char = '…';
 
 /// A runbook, with the lab and the shell variables to run its commands with.
@@ -35,14 +35,14 @@ pub struct Runbook<'a> {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Block {
+struct ConsoleBlock {
     user: String,
-    place: Place,
+    place: CommandLocation,
     commands: Vec<Command>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-enum Place {
+enum CommandLocation {
     #[default]
     Workstation,
     Region(String),
@@ -97,13 +97,13 @@ impl<'a> Runbook<'a> {
 }
 
 /// Parses the commands between the `##` heading and the next `##` heading.
-fn parse_section(text: &str, heading: &str) -> Result<Vec<Block>> {
+fn parse_section(text: &str, heading: &str) -> Result<Vec<ConsoleBlock>> {
     let whole = format!("\n{text}");
     let (_, rest) = whole.split_once(&format!("\n## {heading}\n")).or_fail("no such section")?;
     parse_blocks(rest.split_once("\n## ").map_or(rest, |(section, _)| section))
 }
 
-fn parse_blocks(section: &str) -> Result<Vec<Block>> {
+fn parse_blocks(section: &str) -> Result<Vec<ConsoleBlock>> {
     let mut blocks = Vec::new();
     let mut lines = section.lines();
     while let Some(line) = lines.next() {
@@ -121,21 +121,21 @@ fn parse_blocks(section: &str) -> Result<Vec<Block>> {
     Ok(blocks)
 }
 
-fn parse_block_header(words: &str) -> Result<Block> {
-    let mut block = Block { user: "ana".to_owned(), ..Block::default() };
+fn parse_block_header(words: &str) -> Result<ConsoleBlock> {
+    let mut block = ConsoleBlock { user: "ana".to_owned(), ..ConsoleBlock::default() };
     let mut words = words.split_whitespace();
     while let Some(word) = words.next() {
         let next = words.next().or_fail(format!("'{word}' needs an argument"))?;
         match (word, next) {
             ("as", user) => block.user = user.to_owned(),
             ("on", "each") => match words.next() {
-                Some("node") => block.place = Place::EachNode,
-                Some("process") => block.place = Place::EachProcess,
-                Some("person") => block.place = Place::EachUser,
+                Some("node") => block.place = CommandLocation::EachNode,
+                Some("process") => block.place = CommandLocation::EachProcess,
+                Some("person") => block.place = CommandLocation::EachUser,
                 other => return fail(format!("unknown target after 'on each': {other:?}")),
             },
             ("on", region) if REGIONS.contains(&region) => {
-                block.place = Place::Region(region.to_owned());
+                block.place = CommandLocation::Region(region.to_owned());
             }
             _ => return fail(format!("'{word} {next}' is not a valid user or place")),
         }
@@ -164,23 +164,23 @@ struct Shell<'a> {
 
 fn shells_for<'a>(
     world: &'a World,
-    block: &Block,
+    block: &ConsoleBlock,
     variables: &BTreeMap<&str, String>,
 ) -> Result<Vec<Shell<'a>>> {
     let workstation = Shell::new(world, &block.user, variables);
     Ok(match &block.place {
-        Place::Workstation => vec![workstation],
-        Place::Region(region) => vec![workstation.on_host(world.site(region)?)],
-        Place::EachNode => {
+        CommandLocation::Workstation => vec![workstation],
+        CommandLocation::Region(region) => vec![workstation.on_host(world.site(region)?)],
+        CommandLocation::EachNode => {
             world.lab.sites.iter().map(|site| workstation.clone().on_host(site)).collect()
         }
-        Place::EachUser => USERS
+        CommandLocation::EachUser => USERS
             .map(|user| {
                 let id = spiffe_id(&format!("person/us-east-1/{user}"));
                 workstation.clone().with_identity("", &world.lab.identity_folder(user), id)
             })
             .into(),
-        Place::EachProcess => world
+        CommandLocation::EachProcess => world
             .lab
             .sites
             .iter()
@@ -296,13 +296,17 @@ impl<'a> Shell<'a> {
         if self.world.process(process).is_some_and(|it| it.state == ProcessState::Down) {
             return Ok(());
         }
-        let stopped = timeout(UNIT_TIMEOUT, self.world.stop_process(process, KillSignal::Term));
-        stopped.await.ok().or_fail(format!("{process} is not down within {UNIT_TIMEOUT:?}"))?
+        let stopped =
+            timeout(SYSTEMCTL_TIMEOUT, self.world.stop_process(process, KillSignal::Term));
+        stopped.await.ok().or_fail(format!("{process} is not down within {SYSTEMCTL_TIMEOUT:?}"))?
     }
 
     async fn start(&self, process: &str) -> Result {
-        let started = timeout(UNIT_TIMEOUT, self.world.start_process(process));
-        started.await.ok().or_fail(format!("{process} is not running within {UNIT_TIMEOUT:?}"))?
+        let started = timeout(SYSTEMCTL_TIMEOUT, self.world.start_process(process));
+        started
+            .await
+            .ok()
+            .or_fail(format!("{process} is not running within {SYSTEMCTL_TIMEOUT:?}"))?
     }
 
     fn reload(&self, process: &str) -> Result {
@@ -347,8 +351,8 @@ mod tests {
             expected_output: output.iter().map(|line| (*line).to_owned()).collect(),
         };
         let commands = vec![command("a b", 6, &["R-1 … waits", "…"]), command("c", 0, &[])];
-        let place = Place::Region("us-west-2".to_owned());
-        assert_eq!(blocks, [Block { user: "ben".to_owned(), place, commands }]);
+        let place = CommandLocation::Region("us-west-2".to_owned());
+        assert_eq!(blocks, [ConsoleBlock { user: "ben".to_owned(), place, commands }]);
         assert!(parse_section(text, "Nothing").is_err());
         assert!(parse_blocks("```console in bed\n$ a\n```").is_err());
         assert!(parse_blocks("```console\nfirst\n```").is_err());

@@ -2,7 +2,7 @@
 //! handover must need no approval and lose no trade, and readers must find the symbols of both workers.
 
 use crate::Arguments;
-use crate::candle_check::{check_trades_counted_once, minute, wait_for_next_minute};
+use crate::candle_check::{check_trades_counted_once, unix_minute, wait_for_next_minute};
 use crate::judge::{check_regranted, run_case};
 use crate::runbook::{Runbook, spiffe_id};
 use crate::verdict::{check, note};
@@ -26,14 +26,14 @@ const MOVED_SYMBOL: &str = "ETH/USD";
 const KEPT_SYMBOL: &str = "BTC/USD";
 const TAKEOVER_TIMEOUT: Millis = Millis::secs(90);
 
-fn alts_scope() -> ScopeId {
+fn moved_symbol_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "alts")
 }
 
 pub async fn run(arguments: &Arguments) -> Result {
     let config = LabConfig {
-        feeds: true,
-        options: Some(|options| options.pairs = 2),
+        feed_failover: true,
+        adjust_options: Some(|options| options.pairs = 2),
         setup: Some(&split_scopes),
         ..LabConfig::default()
     };
@@ -49,15 +49,16 @@ async fn run_in_lab(world: &World) -> Result {
     }
     let taken = wait_for("the second worker holds warm/alts", TAKEOVER_TIMEOUT, async || {
         let sessions = sessions(world).await?;
-        let holder =
-            sessions.iter().find(|it| it.holds.iter().any(|held| held.scope == alts_scope()));
+        let holder = sessions
+            .iter()
+            .find(|it| it.holds.iter().any(|held| held.scope == moved_symbol_scope()));
         match holder {
             Some(holder) if &*holder.session.worker == SECOND_WORKER => Ok(holder.region.clone()),
             holder => fail(format!("held by {:?}", holder.map(|it| &it.session))),
         }
     });
     let region = taken.await?;
-    check_regranted(world, &before, &alts_scope()).await?;
+    check_regranted(world, &before, &moved_symbol_scope()).await?;
     let check_name = "the takeover does not affect warm/global";
     check_token_unchanged(world, &before, &warm_scope(), check_name).await?;
 
@@ -72,7 +73,7 @@ async fn run_in_lab(world: &World) -> Result {
     }
     wait_for("the first workers' restart without warm/alts", TAKEOVER_TIMEOUT, async || {
         let sessions = sessions(world).await?;
-        let keep = |it: &&SessionStatus| !it.barred && it.scopes.contains(&alts_scope());
+        let keep = |it: &&SessionStatus| !it.barred && it.scopes.contains(&moved_symbol_scope());
         let keep: BTreeSet<&str> =
             sessions.iter().filter(keep).map(|it| &*it.session.worker).collect();
         let held = sessions.iter().any(|it| it.holds.iter().any(|held| held.scope == warm_scope()));
@@ -81,9 +82,9 @@ async fn run_in_lab(world: &World) -> Result {
     })
     .await?;
     let check_name = "the first worker's restart does not affect warm/alts";
-    check_token_unchanged(world, &before, &alts_scope(), check_name).await?;
+    check_token_unchanged(world, &before, &moved_symbol_scope(), check_name).await?;
 
-    let last_minute = minute(SystemClock.wall()).max(first_minute);
+    let last_minute = unix_minute(SystemClock.wall()).max(first_minute);
     for (symbol, group) in [(MOVED_SYMBOL, "alts"), (KEPT_SYMBOL, "global")] {
         let read = async |region: &str, count: usize| -> Result<Vec<CandleRow>> {
             let count = count.to_string();

@@ -17,7 +17,7 @@ use cryptorun_lab::probe::Result;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use prometheus::Prometheus;
 use timeliness::Timeliness;
-use watch::Watch;
+use watch::SoakMonitor;
 
 const PAIRS: u16 = 100;
 
@@ -26,7 +26,7 @@ const PAIRS: u16 = 100;
 pub async fn run_without_faults(arguments: &Arguments) -> Result {
     let span = arguments.span.unwrap_or(Millis::mins(30));
     run_soak("soak", arguments, async |world, prometheus| {
-        let mut watch = Watch::begin(world, prometheus).await?;
+        let mut watch = SoakMonitor::begin(world, prometheus).await?;
         let ((), timeliness) =
             tokio::join!(watch.sample_for(span), Timeliness::measure(world, span));
         watch.check_no_alarms();
@@ -39,7 +39,7 @@ pub async fn run_without_faults(arguments: &Arguments) -> Result {
 /// Selects production timers, all tiers and venues, and mode `auto` for every scope that can move.
 pub fn use_production_options(options: &mut DemoOptions) {
     (options.fast, options.shipped_timers) = (false, true);
-    (options.tables, options.feeds, options.all_venues) = (true, true, true);
+    (options.cold_tables, options.feed_failover, options.all_venues) = (true, true, true);
     options.auto_tiers = vec![Tier::Warm, Tier::Cold];
 }
 
@@ -55,7 +55,7 @@ async fn run_soak(
         use_production_options(options);
         options.pairs = PAIRS;
     };
-    let config = LabConfig { options: Some(options), ..LabConfig::default() };
+    let config = LabConfig { adjust_options: Some(options), ..LabConfig::default() };
     launch(&config, name, arguments, async |world| {
         let prometheus =
             if arguments.no_prometheus { None } else { Some(Prometheus::start(world).await?) };

@@ -6,9 +6,9 @@
 
 use crate::Arguments;
 use crate::judge::{self, run_case};
-use crate::reader::Reader;
+use crate::reader::CandleClient;
 use crate::verdict::{check, check_empty, check_ok, note};
-use crate::world::{Baseline, LabConfig, World, cold, is_done};
+use crate::world::{Baseline, LabConfig, World, cold_scope, is_done};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::{Millis, Timing};
 use cryptorun_core::types::token::Token;
@@ -35,7 +35,7 @@ pub async fn run(arguments: &Arguments) -> Result {
     // The primary is frozen repeatedly, so relax the limits that protect against a flapping primary.
     let config = LabConfig {
         limits: &[("regrant_max", "1000"), ("cooldown", "1s"), ("daily_budget", "1000")],
-        tables: true,
+        cold_tables: true,
         ..LabConfig::default()
     };
     let rounds = if arguments.quick { 2 } else { 6 };
@@ -66,12 +66,13 @@ struct Freeze {
 async fn run_round(world: &World, promoted: bool) -> Result {
     let before = world.baseline().await?;
     let holder = before.holder(&warm_scope()).or_fail("warm/global has no holder")?;
-    let held = [warm_scope(), cold()].into_iter().filter(|it| before.holder(it) == Some(holder));
+    let held =
+        [warm_scope(), cold_scope()].into_iter().filter(|it| before.holder(it) == Some(holder));
     let held: Vec<_> = held.map(|scope| (scope.clone(), before.token(&scope))).collect();
     let worker = format!("worker-{holder}");
-    let reader = Reader::new(world, holder)?;
+    let reader = CandleClient::new(world, holder)?;
     // Freeze at a random point in the batch interval.
-    let sealing = world.options.seal_every().0;
+    let sealing = world.options.batch_interval().0;
     sleep(Millis(OsRandom.below(sealing)).to_duration()).await;
     world.freeze(&worker)?;
     let frozen_at = now();
@@ -95,7 +96,7 @@ async fn run_round(world: &World, promoted: bool) -> Result {
     let claims = read_after_resume(&reader, &freeze, response.ok()).await;
     let (responses, summary) = (claims.responses, claims.summary());
     let text = format!("{responses} responses in {READ_FOR} after resuming: {summary}");
-    let holds = claims.stale_claims.is_empty();
+    let holds = claims.stale_primary_claims.is_empty();
     check("no response claims to be primary under the old token", holds, text);
     let again = Baseline { at: resumed_at, ..world.baseline().await? };
     check_ok(
@@ -185,39 +186,48 @@ fn check_journals(
 }
 
 #[derive(Default)]
-struct AuthorityClaims {
+struct ResponsesAfterResume {
     responses: u32,
-    stale_claims: Vec<String>,
-    authorities: BTreeMap<String, u32>,
+    stale_primary_claims: Vec<String>,
+    counts_by_authority: BTreeMap<String, u32>,
 }
 
-impl AuthorityClaims {
+impl ResponsesAfterResume {
     fn summary(&self) -> String {
-        let seen: Vec<String> =
-            self.authorities.iter().map(|(label, count)| format!("{count} {label}")).collect();
-        match self.stale_claims.is_empty() {
+        let seen: Vec<String> = self
+            .counts_by_authority
+            .iter()
+            .map(|(label, count)| format!("{count} {label}"))
+            .collect();
+        match self.stale_primary_claims.is_empty() {
             true => seen.join(", "),
-            false => format!("{}; STALE CLAIMS: {}", seen.join(", "), self.stale_claims.join("; ")),
+            false => format!(
+                "{}; STALE CLAIMS: {}",
+                seen.join(", "),
+                self.stale_primary_claims.join("; ")
+            ),
         }
     }
 }
 
 /// Reads from the resumed worker for a while, and records each response that claims to be primary under the old token.
 async fn read_after_resume(
-    reader: &Reader,
+    reader: &CandleClient,
     freeze: &Freeze,
     first: Option<Candles>,
-) -> AuthorityClaims {
-    let mut claims = AuthorityClaims::default();
+) -> ResponsesAfterResume {
+    let mut claims = ResponsesAfterResume::default();
     let old = freeze.held.iter().find(|(scope, _)| *scope == warm_scope()).map(|(_, token)| *token);
     let mut next = first;
     loop {
         if let Some(candles) = next.take() {
             claims.responses += 1;
-            *claims.authorities.entry(candles.authority.clone()).or_default() += 1;
+            *claims.counts_by_authority.entry(candles.authority.clone()).or_default() += 1;
             if candles.authority == "primary" && Some(candles.token) <= old {
                 let after = SystemClock.boot() - freeze.resumed_at;
-                claims.stale_claims.push(format!("{} {after:?} after the wake", candles.token));
+                claims
+                    .stale_primary_claims
+                    .push(format!("{} {after:?} after the wake", candles.token));
             }
         }
         if since(freeze.resumed_at) > READ_FOR {

@@ -20,7 +20,7 @@ const REPAIRED_WITHIN: Millis = Millis::mins(2);
 const COMMITTED_WITHIN: Millis = Millis::mins(8);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The divisor that converts the tables' unit of 10^-18 to the 10^-8 of [`parse_units`].
-const TABLE_UNIT: u128 = 10_000_000_000;
+const TABLE_UNIT_DIVISOR: u128 = 10_000_000_000;
 
 /// A trade's id, price and quantity.
 type Row = (u64, u128, u128);
@@ -142,7 +142,7 @@ async fn read_table(world: &World, site: &Site) -> Result<Trades> {
     let mut all = Trades::new();
     for trade in tiers::read_trades(Path::new(&table.folder))? {
         let [price, quantity] =
-            [trade.price, trade.quantity].map(|it| it.unsigned_abs() / TABLE_UNIT);
+            [trade.price, trade.quantity].map(|it| it.unsigned_abs() / TABLE_UNIT_DIVISOR);
         let source = (trade.venue.into_owned(), trade.symbol.to_string());
         all.entry(source).or_default().push((trade.id, price, quantity));
     }

@@ -4,11 +4,11 @@
 //! full minute. This comparison does not rely on the promotions' own reports.
 
 use crate::Arguments;
-use crate::candle_check::{check_served_candles, minute, wait_for_next_minute};
+use crate::candle_check::{check_served_candles, unix_minute, wait_for_next_minute};
 use crate::judge::run_case;
 use crate::verdict::check;
 use crate::world::{LabConfig, World, is_done};
-use crate::writes::{Pace, under_load};
+use crate::writes::{WritePace, under_load};
 use cryptorun_core::model::promotion::Promotion;
 use cryptorun_lab::demo::REGIONS;
 use cryptorun_lab::probe::{OrFail, Result, ensure};
@@ -34,7 +34,8 @@ async fn run_in_lab(world: &World, rounds: usize) -> Result {
     // Skip the minute in which the feeds started, because it is incomplete.
     let first_minute = wait_for_next_minute().await;
     let moves = run_switchovers(world, rounds);
-    let (mut pauses, written) = under_load(world, NAME, Pace::Every(WRITES_EVERY), moves).await?;
+    let (mut pauses, written) =
+        under_load(world, NAME, WritePace::Every(WRITES_EVERY), moves).await?;
     pauses.sort_unstable();
     let target =
         if world.options.fast { MEDIAN_PAUSE_TARGET_MS.0 } else { MEDIAN_PAUSE_TARGET_MS.1 };
@@ -51,7 +52,7 @@ async fn run_in_lab(world: &World, rounds: usize) -> Result {
             written.len()
         ),
     );
-    let last_minute = minute(SystemClock.wall()).max(first_minute);
+    let last_minute = unix_minute(SystemClock.wall()).max(first_minute);
     for symbol in SYMBOLS {
         check_served_candles(world, symbol, first_minute..=last_minute).await?;
     }

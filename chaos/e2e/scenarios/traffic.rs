@@ -19,7 +19,7 @@ use tokio::process::{Child, Command};
 const NAME: &str = "traffic";
 const RUNBOOK: &str = include_str!("../../../docs/runbooks/traffic.md");
 const REQUIRED_PROGRAMS: [&str; 6] = ["haproxy", "socat", "knotd", "keymgr", "nsupdate", "dig"];
-const ALIAS: &str = "warm.trading.test";
+const DNS_ALIAS: &str = "warm.trading.test";
 /// How long clients may take to be routed to a new holder. It allows for one call of the script that updates the load
 /// balancer or DNS, and for the polling delay.
 const REDIRECT_TIMEOUT: Millis = Millis::secs(5);
@@ -125,7 +125,7 @@ impl ExternalServers {
         };
         wait_for("HAProxy routes to the holder", within, is_routed).await?;
         let balancer = since(begun);
-        let wanted = format!("{region}.{ALIAS}.");
+        let wanted = format!("{region}.{DNS_ALIAS}.");
         wait_for("the DNS alias points to the holder", within, async || {
             let output = self.resolve_alias().await?;
             ensure(output == wanted, &output)
@@ -156,7 +156,7 @@ impl ExternalServers {
 
     async fn resolve_alias(&self) -> std::io::Result<String> {
         let (server, port) = (format!("@{}", self.dns.ip()), self.dns.port().to_string());
-        let args = ["+short", "+time=1", "+tries=1", &server, "-p", &port, ALIAS, "CNAME"];
+        let args = ["+short", "+time=1", "+tries=1", &server, "-p", &port, DNS_ALIAS, "CNAME"];
         let output = Command::new("dig").args(args).output().await?;
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }

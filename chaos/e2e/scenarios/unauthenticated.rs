@@ -32,8 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const HTTP: &[u8] = b"http/1.1";
-const FRAMED: &[u8] = b"cryptorun-framed/1";
+const HTTP_ALPN: &[u8] = b"http/1.1";
+const FRAMED_ALPN: &[u8] = b"cryptorun-framed/1";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a rejection to appear in the metrics or the audit log. The server counts a rejection shortly
 /// after the client sees the failure.
@@ -60,10 +60,10 @@ fn ports(site: &Site) -> Vec<Port> {
     };
     let (node, worker) = (site.node_process_name(), site.worker_process_name());
     vec![
-        port("node api", site.node_api, HTTP, site.node_health, node.clone()),
-        port("raft port", site.node_raft, FRAMED, site.node_health, node),
-        port("worker api", site.worker_api, HTTP, site.worker_health, worker.clone()),
-        port("data port", site.worker_data, FRAMED, site.worker_health, worker),
+        port("node api", site.node_api, HTTP_ALPN, site.node_health, node.clone()),
+        port("raft port", site.node_raft, FRAMED_ALPN, site.node_health, node),
+        port("worker api", site.worker_api, HTTP_ALPN, site.worker_health, worker.clone()),
+        port("data port", site.worker_data, FRAMED_ALPN, site.worker_health, worker),
     ]
 }
 
@@ -101,7 +101,7 @@ async fn check_invalid_clients(world: &World) -> Result {
             ("another CA", &credentials.other_ca, "unknown_ca"),
             ("another cluster's name", &credentials.other_cluster, "other_cluster"),
         ];
-        if port.protocol == FRAMED && port.name.starts_with("raft") {
+        if port.protocol == FRAMED_ALPN && port.name.starts_with("raft") {
             clients.push(("a worker's certificate", &credentials.worker, "wrong_class"));
             clients.push(("a user's certificate", &credentials.user, "wrong_class"));
         }
@@ -213,7 +213,7 @@ impl InvalidCredentials {
 /// Connects with the certificate in `store`. Returns `Ok` with the cause if the server rejects the connection.
 async fn connect_with(port: &Port, store: &Arc<TlsStore>) -> Result<String> {
     let expect = Expect::any_of(CLUSTER, &Class::ALL);
-    if port.protocol == HTTP {
+    if port.protocol == HTTP_ALPN {
         let client = HttpsClient::new(store, expect);
         let request = Request::get("/v1/status");
         return match client.send(&port.address.to_string(), request, REQUEST_TIMEOUT).await {

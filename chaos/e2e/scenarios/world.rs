@@ -58,14 +58,14 @@ pub struct World {
     shim: Option<Rc<TimeShim>>,
     disks: Option<Disks>,
     /// The actions that heal the injected faults, in the order of injection.
-    undo: RefCell<Vec<Undo>>,
+    undo_actions: RefCell<Vec<Undo>>,
 }
 
-pub fn warm_eu() -> ScopeId {
+pub fn warm_eu_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "eu")
 }
 
-pub fn cold() -> ScopeId {
+pub fn cold_scope() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
@@ -104,7 +104,8 @@ impl World {
     /// Returns the journals of a scope's sinks, by region.
     pub async fn journals(&self, scope: &ScopeId) -> Result<BTreeMap<String, Journal>> {
         let (path, mut journals) = (format!("/v1/journal?scope={scope}"), BTreeMap::new());
-        for site in self.lab.sites.iter().filter(|it| *scope != warm_eu() || it.name == "eu-west-1")
+        for site in
+            self.lab.sites.iter().filter(|it| *scope != warm_eu_scope() || it.name == "eu-west-1")
         {
             let journal = wait_for("a journal", READ_TIMEOUT, async || self.get(site, &path).await);
             journals.insert(site.name.to_owned(), journal.await?);

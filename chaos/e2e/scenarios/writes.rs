@@ -2,7 +2,7 @@
 //! verified on every node.
 
 use crate::verdict::check_empty;
-use crate::world::{World, warm_eu};
+use crate::world::{World, warm_eu_scope};
 use cryptorun_core::model::record::Request as RecordedRequest;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, PauseRequest};
@@ -23,14 +23,14 @@ const WRITE_TIMEOUT: Millis = Millis::secs(30);
 const PAUSE_DURATION: Millis = Millis::secs(60);
 
 #[derive(Clone, Copy, Debug)]
-pub enum Pace {
+pub enum WritePace {
     /// Eight concurrent clients that write without pausing.
     Flood,
     /// One client that pauses for this long between writes.
     Every(Duration),
 }
 
-impl Pace {
+impl WritePace {
     fn clients(self) -> usize {
         match self {
             Self::Flood => 8,
@@ -61,7 +61,7 @@ pub struct WriteOutcome {
 pub async fn under_load<T>(
     world: &World,
     name: &str,
-    pace: Pace,
+    pace: WritePace,
     act: impl Future<Output = Result<T>>,
 ) -> Result<(T, AcknowledgedWrites)> {
     let finished = Cell::new(false);
@@ -83,7 +83,7 @@ pub async fn write(
     pause: Millis,
     timeout: Millis,
 ) -> Result<WriteOutcome> {
-    let (tier, group) = (warm_eu().tier, warm_eu().group.to_string());
+    let (tier, group) = (warm_eu_scope().tier, warm_eu_scope().group.to_string());
     let request = PauseRequest { tier, group, reason: key.to_owned(), for_ms: pause.0 };
     let (body, begun, mut retries) = (serde_json::to_vec(&request)?, now(), 0);
     loop {
@@ -145,7 +145,7 @@ async fn run_client(
     world: &World,
     name: &str,
     client: usize,
-    pace: Pace,
+    pace: WritePace,
     finished: &Cell<bool>,
 ) -> Result<AcknowledgedWrites> {
     let mut acknowledged = AcknowledgedWrites::new();
@@ -154,7 +154,7 @@ async fn run_client(
         let ack = write(world, &key, client, PAUSE_DURATION, WRITE_TIMEOUT).await?.ack;
         let ack = ack.or_fail(format!("{key} got no response in {WRITE_TIMEOUT}"))?;
         acknowledged.insert(key, ack);
-        if let Pace::Every(pause) = pace {
+        if let WritePace::Every(pause) = pace {
             sleep(pause).await;
         }
     }

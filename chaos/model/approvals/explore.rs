@@ -9,7 +9,7 @@ use stateright::{Model, Property};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The workers act on their directives and report their state, then the controller's proposals are applied.
-    Work,
+    RunWorkersAndController,
     /// A user requests a switchover.
     RequestSwitchover { identity: usize, to: usize },
     /// A user approves a promotion.
@@ -43,7 +43,7 @@ impl Model for ApprovalModel {
             budget: self.bounds.clone(),
         };
         for at in 0..3 {
-            self.open(&mut state, at);
+            self.open_session(&mut state, at);
             self.renew(&mut state, at);
         }
         for _ in 0..6 {
@@ -53,7 +53,7 @@ impl Model for ApprovalModel {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        actions.push(Action::Work);
+        actions.push(Action::RunWorkersAndController);
         let twice = self.mutant == Some(Mutant::OneUserCountsTwice);
         for identity in 0..IDENTITIES.len() - usize::from(!twice) {
             // Users are interchangeable, so it is enough that only the first two make requests.
@@ -71,11 +71,11 @@ impl Model for ApprovalModel {
                 }
             }
         }
-        if state.budget.waits > 0 {
+        if state.budget.time_jumps > 0 {
             let clocks = [(true, true), (true, false), (false, true)];
             actions.extend(clocks.map(|(log, wall)| Action::Wait { log, wall }));
         }
-        if state.budget.leaves > 0 {
+        if state.budget.worker_departures > 0 {
             actions.extend((0..3).map(Action::Leave));
         }
     }
@@ -83,7 +83,7 @@ impl Model for ApprovalModel {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         match action {
-            Action::Work => self.run_workers_and_controller(&mut state),
+            Action::RunWorkersAndController => self.run_workers_and_controller(&mut state),
             Action::RequestSwitchover { identity, to } => {
                 state.budget.requests -= 1;
                 self.request_switchover(&mut state, identity, to)?;
@@ -94,9 +94,9 @@ impl Model for ApprovalModel {
                 let approve = Approve { promotion: id, reason: None, certificate: None };
                 let step =
                     self.apply_now(&mut state, &Self::person(identity), &Command::Approve(approve));
-                match &*step.answer {
+                match &*step.outcome {
                     Ok(_) => self.record_approval(&mut state, id, identity),
-                    Err(_) => self.facts.reached(Fact::ApprovalRefused),
+                    Err(_) => self.coverage.record_reached(Fact::ApprovalRefused),
                 }
             }
             Action::Deny { identity, id } => {
@@ -109,12 +109,12 @@ impl Model for ApprovalModel {
                 self.deny_or_cancel(&mut state, identity, id, &cancel)?;
             }
             Action::Wait { log, wall } => {
-                state.budget.waits -= 1;
+                state.budget.time_jumps -= 1;
                 self.wait(&mut state, log, wall);
             }
             Action::Leave(at) => {
-                state.budget.leaves -= 1;
-                self.leave(&mut state, at);
+                state.budget.worker_departures -= 1;
+                self.end_session(&mut state, at);
             }
         }
         (state != *last).then_some(state)
@@ -126,7 +126,7 @@ impl Model for ApprovalModel {
                 state.violation != Some(ApprovalViolation::TooFewApprovers)
             }),
             Property::always("no_approval_counts_on_other_facts", |_: &Self, state: &State| {
-                state.violation != Some(ApprovalViolation::FactsChanged)
+                state.violation != Some(ApprovalViolation::AssignmentChangedSinceApproval)
             }),
             Property::always("no_approval_after_its_time", |_: &Self, state: &State| {
                 state.violation != Some(ApprovalViolation::ApprovedAfterExpiry)
@@ -138,20 +138,33 @@ impl Model for ApprovalModel {
                 state.violation != Some(ApprovalViolation::GrantedAfterDenial)
             }),
             Property::always("tokens_grow", |model: &Self, state: &State| {
-                setup::tokens_grow(state.cluster.machine(), &model.scope)
+                setup::tokens_strictly_increase(state.cluster.machine(), &model.scope)
             }),
         ]
     }
 }
 
 impl ApprovalModel {
-    fn request_switchover(&self, state: &mut State, identity: usize, to: usize) -> Option<()> {
-        let request = setup::request_promotion(Kind::Switchover, setup::regions()[to].clone());
+    fn request_switchover(
+        &self,
+        state: &mut State,
+        identity: usize,
+        target_region: usize,
+    ) -> Option<()> {
+        let request =
+            setup::request_promotion(Kind::Switchover, setup::regions()[target_region].clone());
         let step = self.apply_now(state, &Self::person(identity), &request);
-        let Ok(Outcome::Promotion { id, .. }) = &*step.answer else { return None };
+        let Ok(Outcome::Promotion { id, .. }) = &*step.outcome else { return None };
         let approvers = BTreeSet::new();
         let (denied, granted) = (false, false);
-        state.requests.push(Request { id: id.0, to, approvers, age: (0, 0), denied, granted });
+        state.requests.push(Request {
+            id: id.0,
+            target_region,
+            approvers,
+            age_in_time_jumps: (0, 0),
+            denied,
+            granted,
+        });
         self.record_approval(state, *id, identity);
         Some(())
     }
@@ -168,7 +181,7 @@ impl ApprovalModel {
         state.budget.denials -= 1;
         let open = state.cluster.machine().promotions().get(&PromotionId(id)).is_some_and(is_open);
         let step = self.apply_now(state, &Self::person(identity), command);
-        step.answer.as_ref().as_ref().ok()?;
+        step.outcome.as_ref().as_ref().ok()?;
         let request = state.requests.iter_mut().find(|request| request.id == id)?;
         request.denied |= open;
         Some(())
@@ -178,13 +191,13 @@ impl ApprovalModel {
         let ms = |passes: bool| if passes { WAIT_STEP.0.cast_signed() } else { 1 };
         let ahead = TimeOffset { log: ms(log), wall: ms(wall) };
         for request in &mut state.requests {
-            request.age.0 = (request.age.0 + u8::from(log)).min(2);
-            request.age.1 = (request.age.1 + u8::from(wall)).min(2);
+            request.age_in_time_jumps.0 = (request.age_in_time_jumps.0 + u8::from(log)).min(2);
+            request.age_in_time_jumps.1 = (request.age_in_time_jumps.1 + u8::from(wall)).min(2);
         }
         self.apply(state, ahead, &Actor::Node(1), &Command::Tick);
         let expired = |p: &Promotion| p.state == Stage::Ended(PromotionOutcome::Expired);
         if state.cluster.machine().promotions().values().any(expired) {
-            self.facts.reached(Fact::ApprovalExpired);
+            self.coverage.record_reached(Fact::ApprovalExpired);
         }
     }
 }

@@ -10,17 +10,17 @@ impl CheckedModel for ApprovalModel {
         format!(
             "3 regions, 3 users of whom 2 must approve, {} requests, {} approvals, {} denials, {} spans of \
              {WAIT_STEP} in the log, on the wall or both, {} workers that leave",
-            b.requests, b.approvals, b.denials, b.waits, b.leaves,
+            b.requests, b.approvals, b.denials, b.time_jumps, b.worker_departures,
         )
     }
 
-    fn counters(&self) -> (&Facts, &Applier) {
-        (&self.facts, &self.applier)
+    fn counters(&self) -> (&CoverageCounts, &Applier) {
+        (&self.coverage, &self.applier)
     }
 
-    fn required_facts(&self) -> Vec<Fact> {
+    fn required_situations(&self) -> Vec<Fact> {
         let mut facts = vec![Fact::SwitchoverGranted, Fact::SwitchoverDone, Fact::ApprovalRefused];
-        facts.extend((self.bounds.waits > 1).then_some(Fact::ApprovalExpired));
+        facts.extend((self.bounds.time_jumps > 1).then_some(Fact::ApprovalExpired));
         facts
     }
 
@@ -28,7 +28,9 @@ impl CheckedModel for ApprovalModel {
         let user = |identity: &usize| IDENTITIES[*identity].0;
         let region = |at: &usize| setup::regions()[*at].0.clone();
         let description = match action {
-            Action::Work => "workers obey and report, the controller proposes".to_owned(),
+            Action::RunWorkersAndController => {
+                "workers obey and report, the controller proposes".to_owned()
+            }
             Action::RequestSwitchover { identity, to } => {
                 format!("{} asks for a switchover to {}", user(identity), region(to))
             }

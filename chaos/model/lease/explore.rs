@@ -9,25 +9,31 @@ impl Model for LeaseModel {
 
     /// Starts with the lease granted to the holder, and the response to its latest renewal in flight.
     fn init_states(&self) -> Vec<State> {
-        let rate = if self.has_mutant(Mutant::RateBeyondRho) { Rate::TooSlow } else { Rate::Slow };
-        let process =
-            Process { rate, opening: false, leases: None, before_attempt: None, outstanding: None };
+        let clock_rate =
+            if self.has_mutant(Mutant::RateBeyondRho) { Rate::TooSlow } else { Rate::Slow };
+        let process = Process {
+            clock_rate,
+            is_opening_session: false,
+            leases: None,
+            leases_before_renewal: None,
+            outstanding_renewal: None,
+        };
         let mut state = State {
             tick: 0,
             cluster: self.snapshot.clone(),
             leader: Some(Leader::new(Rate::Fast)),
-            old_anchor: None,
-            pending: Vec::new(),
+            first_leader_offset_ms: None,
+            uncommitted_entries: Vec::new(),
             requests: BTreeSet::new(),
             responses: Vec::new(),
             processes: [process.clone(), process.clone(), process],
             grants: Vec::new(),
-            ended: None,
-            quarantine_ms: 0,
+            previous_lease_end: None,
+            wait_after_restore_ms: 0,
             budget: ActionBudget {
                 renewals: self.bounds.renewals,
                 leader_changes: self.bounds.leader_changes,
-                repeats: self.bounds.repeats,
+                repeated_requests: self.bounds.repeated_requests,
                 releases: self.bounds.releases,
                 restores: self.bounds.restores,
             },
@@ -41,7 +47,8 @@ impl Model for LeaseModel {
             self.open_immediately(&mut state, 2);
         }
         self.renew_immediately(&mut state, 0, false);
-        let led_at = |rate: &Rate| State { leader: Some(Leader::new(*rate)), ..state.clone() };
+        let led_at =
+            |clock_rate: &Rate| State { leader: Some(Leader::new(*clock_rate)), ..state.clone() };
         self.bounds.leader_rates.iter().map(led_at).collect()
     }
 
@@ -63,7 +70,7 @@ impl Model for LeaseModel {
             None => {
                 for rate in self.bounds.leader_rates.iter().copied() {
                     actions.push(Action::ElectLeader { rate, again: false });
-                    if state.old_anchor.is_some() {
+                    if state.first_leader_offset_ms.is_some() {
                         actions.push(Action::ElectLeader { rate, again: true });
                     }
                 }
@@ -81,14 +88,14 @@ impl Model for LeaseModel {
                 state.tick += 1;
                 if let Some(leader) = &mut state.leader {
                     leader.offset_ms += leader.rate.ms_per_tick().cast_signed();
-                    leader.ticks_since_anchor = (leader.ticks_since_anchor + 1).min(1);
+                    leader.ticks_since_clock_start = (leader.ticks_since_clock_start + 1).min(1);
                 }
-                if let Some(old) = &mut state.old_anchor {
+                if let Some(old) = &mut state.first_leader_offset_ms {
                     *old += Rate::Fast.ms_per_tick().cast_signed();
                 }
             }
             Action::Open(from) => {
-                state.processes[from].opening = true;
+                state.processes[from].is_opening_session = true;
                 state.requests.insert(Request::Open(from));
             }
             Action::Renew(from) => {
@@ -96,7 +103,7 @@ impl Model for LeaseModel {
                 self.renew(&mut state, from);
             }
             Action::Retry(from) => {
-                state.budget.repeats -= 1;
+                state.budget.repeated_requests -= 1;
                 self.renew(&mut state, from);
             }
             Action::Release(from) if self.has_mutant(Mutant::NonHolderReleases) => {
@@ -114,12 +121,12 @@ impl Model for LeaseModel {
                 state.budget.releases -= 1;
                 let process = &mut state.processes[from];
                 process.leases = None;
-                process.outstanding = None;
+                process.outstanding_renewal = None;
                 state.requests.insert(Request::End(from));
             }
             Action::Receive { request, again } => {
                 if again {
-                    state.budget.repeats -= 1;
+                    state.budget.repeated_requests -= 1;
                 } else {
                     state.requests.remove(&request);
                 }
@@ -134,13 +141,14 @@ impl Model for LeaseModel {
             }
             Action::LoseLeader { keep } => {
                 state.budget.leader_changes -= 1;
-                if keep < state.pending.len() {
-                    self.facts.reached(Fact::StampedEntryLost);
+                if keep < state.uncommitted_entries.len() {
+                    self.coverage.record_reached(Fact::StampedEntryLost);
                 }
-                state.pending.truncate(keep);
+                state.uncommitted_entries.truncate(keep);
                 let old = state.leader.take()?;
-                if self.has_mutant(Mutant::OldAnchorKept) && state.old_anchor.is_none() {
-                    state.old_anchor = Some(old.offset_ms);
+                if self.has_mutant(Mutant::OldAnchorKept) && state.first_leader_offset_ms.is_none()
+                {
+                    state.first_leader_offset_ms = Some(old.offset_ms);
                 }
             }
             Action::ElectLeader { rate, again } => self.elect_leader(&mut state, rate, again),
@@ -162,7 +170,7 @@ impl Model for LeaseModel {
             Property::always("holder_stops_g_before_the_next_grant", Self::guard_interval_holds),
             Property::always("one_session_a_token", Self::one_session_per_token),
             Property::always("tokens_grow", |model: &Self, state: &State| {
-                setup::tokens_grow(state.cluster.machine(), &model.scope)
+                setup::tokens_strictly_increase(state.cluster.machine(), &model.scope)
             }),
         ]
     }
@@ -171,18 +179,18 @@ impl Model for LeaseModel {
 impl LeaseModel {
     fn process_actions(&self, state: &State, at: usize, process: &Process, to: &mut Vec<Action>) {
         let Some(leases) = &process.leases else {
-            let allowed = at != 1 || self.bounds.reopens;
+            let allowed = at != 1 || self.bounds.allows_duplicate_process;
             let new = self.session(at);
             let exists = state.cluster.machine().sessions().contains_key(&new);
-            if allowed && !process.opening && !exists && at != 0 {
+            if allowed && !process.is_opening_session && !exists && at != 0 {
                 to.push(Action::Open(at));
             }
             return;
         };
-        if process.outstanding.is_none() && state.budget.renewals[at] > 0 {
+        if process.outstanding_renewal.is_none() && state.budget.renewals[at] > 0 {
             to.push(Action::Renew(at));
         }
-        if process.outstanding.is_some() && state.budget.repeats > 0 {
+        if process.outstanding_renewal.is_some() && state.budget.repeated_requests > 0 {
             to.push(Action::Retry(at));
         }
         if state.budget.releases > 0 {
@@ -194,33 +202,35 @@ impl LeaseModel {
     }
 
     fn leader_actions(&self, state: &State, actions: &mut Vec<Action>) {
-        let room = state.pending.len() < self.bounds.uncommitted;
-        if !state.pending.is_empty() {
+        let room = state.uncommitted_entries.len() < self.bounds.max_uncommitted;
+        if !state.uncommitted_entries.is_empty() {
             actions.push(Action::Commit);
         }
         if room {
             for request in &state.requests {
                 let received = |again| Action::Receive { request: request.clone(), again };
                 actions.push(received(false));
-                if state.budget.repeats > 0 {
+                if state.budget.repeated_requests > 0 {
                     actions.push(received(true));
                 }
             }
-            if state.pending.is_empty() && state.leader.is_some_and(|leader| leader.offset_ms > 0) {
+            if state.uncommitted_entries.is_empty()
+                && state.leader.is_some_and(|leader| leader.offset_ms > 0)
+            {
                 actions.push(Action::ProposeTick);
             }
-            if state.quarantine_ms == 0 {
+            if state.wait_after_restore_ms == 0 {
                 let proposed = |command: &Digested<Command>| {
                     let proposal = Proposal::Controller(command.clone());
-                    state.pending.iter().any(|entry| entry.proposal == proposal)
+                    state.uncommitted_entries.iter().any(|entry| entry.proposal == proposal)
                 };
-                let commands = state.cluster.advance();
+                let commands = state.cluster.controller_proposals();
                 let new = commands.iter().filter(|command| !proposed(command));
                 actions.extend(new.cloned().map(Action::Propose));
             }
         }
         if state.budget.leader_changes > 0 {
-            let keeps = 0..=state.pending.len();
+            let keeps = 0..=state.uncommitted_entries.len();
             actions.extend(keeps.map(|keep| Action::LoseLeader { keep }));
         }
     }
@@ -233,7 +243,9 @@ impl LeaseModel {
             let held = process.leases.as_ref().and_then(|leases| leases.held(&self.scope));
             let Some(held) = held else { return true };
             let next = state.grants.iter().find(|(token, _)| *token > held.token);
-            next.is_none_or(|(_, tick)| clock::stops_before(&held, process.rate, *tick, guard))
+            next.is_none_or(|(_, tick)| {
+                clock::stops_before(&held, process.clock_rate, *tick, guard)
+            })
         })
     }
 
@@ -246,7 +258,7 @@ impl LeaseModel {
     }
 
     fn open_immediately(&self, state: &mut State, process: usize) {
-        state.processes[process].opening = true;
+        state.processes[process].is_opening_session = true;
         self.apply(state, 0, &self.actor(process), &self.command(&Request::Open(process)), 0);
         self.deliver_immediately(state, process);
     }
@@ -267,7 +279,7 @@ impl LeaseModel {
     }
 
     fn regrant_immediately(&self, state: &mut State) {
-        for command in state.cluster.clone().advance() {
+        for command in state.cluster.clone().controller_proposals() {
             self.apply(state, 0, &Actor::Controller, command, 0);
         }
     }

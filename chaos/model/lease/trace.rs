@@ -3,7 +3,7 @@
 use super::{Action, LeaseModel, PROCESSES, Proposal, Request, State};
 use crate::clock::boot_ns;
 use crate::cluster::Applier;
-use crate::facts::{Fact, Facts};
+use crate::facts::{CoverageCounts, Fact};
 use crate::report::CheckedModel;
 use cryptorun_core::model::command::{Command, Renewed};
 
@@ -18,21 +18,21 @@ impl CheckedModel for LeaseModel {
              {} restores; holders' clocks slow, rho 1/4",
             bounds.ticks,
             bounds.renewals,
-            if bounds.reopens { "" } else { " (none)" },
+            if bounds.allows_duplicate_process { "" } else { " (none)" },
             bounds.leader_changes,
             rates.join(" or "),
-            bounds.uncommitted,
-            bounds.repeats,
+            bounds.max_uncommitted,
+            bounds.repeated_requests,
             bounds.releases,
             bounds.restores,
         )
     }
 
-    fn counters(&self) -> (&Facts, &Applier) {
-        (&self.facts, &self.applier)
+    fn counters(&self) -> (&CoverageCounts, &Applier) {
+        (&self.coverage, &self.applier)
     }
 
-    fn required_facts(&self) -> Vec<Fact> {
+    fn required_situations(&self) -> Vec<Fact> {
         let bounds = &self.bounds;
         let mut facts = vec![Fact::GrantAfterExpiry];
         facts.extend((bounds.releases > 0).then_some(Fact::GrantAfterRelease));
@@ -49,7 +49,7 @@ impl CheckedModel for LeaseModel {
             .filter_map(|at| {
                 let process = &after.processes[at];
                 let held = process.leases.as_ref()?.held(&self.scope)?;
-                let now = boot_ns(process.rate, after.tick);
+                let now = boot_ns(process.clock_rate, after.tick);
                 let left = held.deadline.saturating_sub(now) / 1_000_000;
                 let (name, token) = (process_name(at), held.token);
                 Some(format!("{name} holds {token} for {left} ms of its clock"))
@@ -78,7 +78,7 @@ impl LeaseModel {
             Action::Propose(command) => {
                 format!("the controller proposes {}", describe_command(command))
             }
-            Action::Commit => match before.pending.first() {
+            Action::Commit => match before.uncommitted_entries.first() {
                 Some(entry) => format!("committed: {}", describe_proposal(&entry.proposal)),
                 None => "nothing to commit".to_owned(),
             },
@@ -87,7 +87,7 @@ impl LeaseModel {
                 format!("{} receives the response to {response}", process_name(*to))
             }
             Action::LoseLeader { keep } => {
-                let pending = before.pending.len();
+                let pending = before.uncommitted_entries.len();
                 format!("the leader is gone, {keep} of {pending} uncommitted entries survive")
             }
             Action::ElectLeader { rate, again } => format!(

@@ -9,7 +9,7 @@ use stateright::{Model, Property};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// LogTime advances by half the lease expiry time.
-    Turn,
+    AdvanceOneTurn,
     /// A worker renews and receives the response.
     Renew(usize),
     /// A worker renews, and the response is delayed.
@@ -21,13 +21,13 @@ pub enum Action {
     /// A worker acts on its current directive.
     ApplyDirective(usize),
     /// A primary starts writing a new record.
-    Admit(usize),
+    StartWrite(usize),
     /// A replica receives the next record from its upstream.
-    Stream(usize),
+    ReplicateRecord(usize),
     /// The sink checks the token of the write in flight.
-    Check(usize),
+    CheckToken(usize),
     /// A checked write is appended to the sink.
-    Put(usize),
+    AppendWrite(usize),
     /// A worker's messages stop reaching the cluster.
     Silence(usize),
     /// A silent worker's messages reach the cluster again.
@@ -60,7 +60,7 @@ impl Model for SinkModel {
             cluster: setup::init_cluster(config),
             sites: Default::default(),
             next_record_id: 0,
-            handed_over: Vec::new(),
+            handed_over_tokens: Vec::new(),
             lost_sealed_records: false,
             budget: ActionBudget {
                 writes: bounds.writes,
@@ -74,11 +74,11 @@ impl Model for SinkModel {
             },
         };
         for at in 0..3 {
-            self.open(&mut state, at);
+            self.open_session(&mut state, at);
             self.renew(&mut state, at, 0, false);
         }
         for _ in 0..3 {
-            for command in state.cluster.clone().advance() {
+            for command in state.cluster.clone().controller_proposals() {
                 self.apply(&mut state, 0, &Actor::Controller, command);
             }
             self.renew(&mut state, 0, 0, false);
@@ -87,21 +87,21 @@ impl Model for SinkModel {
         }
         for at in [1, 2] {
             self.apply_directive(&mut state, at);
-            self.stream(&mut state, at);
-            self.check(&mut state, at);
+            self.start_replicating_record(&mut state, at);
+            self.check_write_token(&mut state, at);
             self.append_write(&mut state, at);
             self.renew(&mut state, at, 0, false);
         }
-        self.turn(&mut state);
+        self.advance_one_turn(&mut state);
         vec![state]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.budget.turns > 0 {
-            actions.push(Action::Turn);
+            actions.push(Action::AdvanceOneTurn);
         }
-        if !self.bounds.immediate {
-            let commands = state.cluster.advance().iter().cloned();
+        if !self.bounds.reacts_immediately {
+            let commands = state.cluster.controller_proposals().iter().cloned();
             actions.extend(commands.map(Action::Propose));
         }
         if state.budget.switchovers > 0 {
@@ -116,9 +116,9 @@ impl Model for SinkModel {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         match action {
-            Action::Turn => {
+            Action::AdvanceOneTurn => {
                 state.budget.turns -= 1;
-                self.turn(&mut state);
+                self.advance_one_turn(&mut state);
             }
             Action::Renew(at) => self.renew(&mut state, at, 0, false),
             Action::RenewLate(at) => {
@@ -129,15 +129,15 @@ impl Model for SinkModel {
                 let renewed = state.sites[at].delayed_response.take()?;
                 self.handle_response(&mut state.sites[at], &renewed);
             }
-            Action::Open(at) => self.open(&mut state, at),
+            Action::Open(at) => self.open_session(&mut state, at),
             Action::ApplyDirective(at) => self.apply_directive(&mut state, at),
-            Action::Admit(at) => {
+            Action::StartWrite(at) => {
                 state.budget.writes -= 1;
-                self.admit(&mut state, at);
+                self.start_write(&mut state, at);
             }
-            Action::Stream(at) => self.stream(&mut state, at),
-            Action::Check(at) => self.check(&mut state, at),
-            Action::Put(at) => self.append_write(&mut state, at),
+            Action::ReplicateRecord(at) => self.start_replicating_record(&mut state, at),
+            Action::CheckToken(at) => self.check_write_token(&mut state, at),
+            Action::AppendWrite(at) => self.append_write(&mut state, at),
             Action::Silence(at) => {
                 state.budget.silences -= 1;
                 state.sites[at].silent = true;
@@ -172,8 +172,8 @@ impl Model for SinkModel {
                 self.hand_over(&mut state, at);
             }
         }
-        if self.bounds.immediate && state != *last {
-            self.settle(&mut state);
+        if self.bounds.reacts_immediately && state != *last {
+            self.run_until_stable(&mut state);
         }
         (state != *last).then_some(state)
     }
@@ -184,7 +184,7 @@ impl Model for SinkModel {
                 state.sites.iter().all(|site| !site.sink.fence_violated)
             }),
             Property::always("accepted_ranges_never_overlap", |model: &Self, state: &State| {
-                model.ranges_agree(state)
+                model.sinks_agree_on_valid_records(state)
             }),
             Property::always("nothing_sealed_is_left_behind", |_: &Self, state: &State| {
                 !state.lost_sealed_records
@@ -204,17 +204,19 @@ impl Model for SinkModel {
                 state.sites.iter().all(|site| site.sink.chain.windows(2).all(ends))
             }),
             Property::always("handed_over_is_over", |model: &Self, state: &State| {
-                let over =
-                    |token: Option<Token>| token.is_some_and(|t| state.handed_over.contains(&t));
-                let acts = |site: &Site| over(model.believed_token(site)) || over(site.epoch);
+                let over = |token: Option<Token>| {
+                    token.is_some_and(|t| state.handed_over_tokens.contains(&t))
+                };
+                let acts =
+                    |site: &Site| over(model.believed_token(site)) || over(site.primary_token);
                 !state.sites.iter().any(acts)
             }),
             Property::always("a_write_keeps_its_token", |_: &Self, state: &State| {
                 let mut records = state.sites.iter().flat_map(|site| &site.sink.chain);
-                records.all(|record| record.admitted == record.token)
+                records.all(|record| record.writer_token == record.token)
             }),
             Property::always("tokens_grow", |model: &Self, state: &State| {
-                setup::tokens_grow(state.cluster.machine(), &model.scope)
+                setup::tokens_strictly_increase(state.cluster.machine(), &model.scope)
             }),
         ]
     }
@@ -261,18 +263,18 @@ impl SinkModel {
     }
 
     fn write_actions(&self, state: &State, at: usize, site: &Site, to: &mut Vec<Action>) {
-        match site.write {
-            Some(write) if write.checked => to.push(Action::Put(at)),
-            Some(_) => to.push(Action::Check(at)),
+        match site.write_in_flight {
+            Some(write) if write.checked => to.push(Action::AppendWrite(at)),
+            Some(_) => to.push(Action::CheckToken(at)),
             None => {
-                let admits = site.epoch.is_some()
+                let admits = site.primary_token.is_some()
                     && site.drained.is_none()
-                    && self.believed_token(site) == site.epoch;
+                    && self.believed_token(site) == site.primary_token;
                 if admits && state.budget.writes > 0 {
-                    to.push(Action::Admit(at));
+                    to.push(Action::StartWrite(at));
                 }
                 if self.next_record_to_replicate(state, at).is_some() {
-                    to.push(Action::Stream(at));
+                    to.push(Action::ReplicateRecord(at));
                 }
             }
         }
@@ -290,8 +292,8 @@ impl SinkModel {
             .map(|lease| lease.token);
         let knows = leases.held(&self.scope).map(|held| held.token);
         let news = listed.is_some() && listed != knows && site.handover.is_none();
-        session.report != self.report(site)
-            || (news && !state.handed_over.contains(&listed.unwrap_or_default()))
+        session.report != self.worker_report(site)
+            || (news && !state.handed_over_tokens.contains(&listed.unwrap_or_default()))
     }
 
     fn may_resume(&self, site: &Site) -> bool {
@@ -306,16 +308,17 @@ impl SinkModel {
             && let (Some((_, token, _)), Some(leases)) = (site.handover, &mut site.leases)
         {
             leases.update(|it| it.undo_relinquish(&self.scope, token));
-            site.epoch = Some(token);
+            site.primary_token = Some(token);
         }
-        let Some(token) = site.epoch else { return };
+        let Some(token) = site.primary_token else { return };
         let believed =
             self.believed_token(site) == Some(token) || self.has_mutant(Mutant::AbortAfterHandover);
-        let open = token >= site.sink.highest && site.write.is_none_or(|write| !write.checked);
+        let open = token >= site.sink.highest_token
+            && site.write_in_flight.is_none_or(|write| !write.checked);
         if believed && open {
             site.abandoned_drain = site.drained.take().map(|(promotion, _)| promotion);
             worker::append(site, token, RecordKind::Reopen);
-            self.facts.reached(Fact::DrainedHolderResumed);
+            self.coverage.record_reached(Fact::DrainedHolderResumed);
         }
     }
 
@@ -323,7 +326,7 @@ impl SinkModel {
         let ana = Actor::Person("ana".into());
         let request = setup::request_promotion(Kind::Switchover, setup::regions()[1].clone());
         let step = self.apply(state, 0, &ana, &request);
-        if let Ok(Outcome::Promotion { id, people_missing: 1.. }) = &*step.answer {
+        if let Ok(Outcome::Promotion { id, people_missing: 1.. }) = &*step.outcome {
             let approve = Approve { promotion: *id, reason: None, certificate: None };
             self.apply(state, 0, &Actor::Person("ben".into()), &Command::Approve(approve));
         }
@@ -331,9 +334,10 @@ impl SinkModel {
 
     /// Returns whether all sinks hold the same record at each sequence number. Records that lie beyond the end of their
     /// epoch are ignored.
-    fn ranges_agree(&self, state: &State) -> bool {
+    fn sinks_agree_on_valid_records(&self, state: &State) -> bool {
         let history = &self.scope(&state.cluster).history;
-        let accepted = |record: &Record, seq: usize| seq as u64 <= range_end(history, record.token);
+        let accepted =
+            |record: &Record, seq: usize| seq as u64 <= last_valid_seq(history, record.token);
         let longest = state.sites.iter().map(|site| site.sink.chain.len()).max().unwrap_or(0);
         (0..longest).all(|at| {
             let mut there = state
@@ -349,12 +353,12 @@ impl SinkModel {
     /// Returns whether a replica holds no record that lies beyond the end of its epoch. Only the epochs that the
     /// replica knows of count, which are those up to its token.
     fn serves_no_fork(&self, state: &State, site: &Site) -> bool {
-        let Some((_, token)) = site.follows else { return true };
+        let Some((_, token)) = site.upstream else { return true };
         let history = &self.scope(&state.cluster).history;
         let known = history.iter().filter(|epoch| epoch.token <= token).cloned();
         let known: Vec<Epoch> = known.collect();
         let mut records = site.sink.chain.iter().enumerate();
-        records.all(|(at, record)| (at as u64) < range_end(&known, record.token))
+        records.all(|(at, record)| (at as u64) < last_valid_seq(&known, record.token))
     }
 
     /// Returns whether no sink holds a record beyond the end of an epoch that a switchover ended. The switchover would

@@ -28,11 +28,11 @@ impl CheckedModel for SinkModel {
         )
     }
 
-    fn counters(&self) -> (&Facts, &Applier) {
-        (&self.facts, &self.applier)
+    fn counters(&self) -> (&CoverageCounts, &Applier) {
+        (&self.coverage, &self.applier)
     }
 
-    fn required_facts(&self) -> Vec<Fact> {
+    fn required_situations(&self) -> Vec<Fact> {
         let b = &self.bounds;
         let mut facts = Vec::new();
         if b.switchovers > 0 {
@@ -77,7 +77,7 @@ impl SinkModel {
     fn describe_action(&self, before: &State, action: &Action) -> String {
         let name = |at: &usize| setup::regions()[*at].to_string();
         match action {
-            Action::Turn => {
+            Action::AdvanceOneTurn => {
                 "half the lease expiry time passes, workers renew, nodes report".to_owned()
             }
             Action::Renew(at) => format!("{} renews", name(at)),
@@ -88,10 +88,12 @@ impl SinkModel {
                 Some(want) => format!("{} obeys {}", name(at), describe_want(&want)),
                 None => format!("{} has nothing to obey", name(at)),
             },
-            Action::Admit(at) => format!("{} admits a record", name(at)),
-            Action::Stream(at) => format!("{} gets the next record of its stream", name(at)),
-            Action::Check(at) => format!("the sink of {} checks", name(at)),
-            Action::Put(at) => format!("the write in {} lands", name(at)),
+            Action::StartWrite(at) => format!("{} admits a record", name(at)),
+            Action::ReplicateRecord(at) => {
+                format!("{} gets the next record of its stream", name(at))
+            }
+            Action::CheckToken(at) => format!("the sink of {} checks", name(at)),
+            Action::AppendWrite(at) => format!("the write in {} lands", name(at)),
             Action::Silence(at) => format!("{} falls silent", name(at)),
             Action::Reconnect(at) => format!("{} reconnects", name(at)),
             Action::Crash(at) => format!("the worker of {} dies", name(at)),

@@ -1,6 +1,6 @@
 //! Checks that a finished promotion leaves no partial state in the scope or its sinks.
 
-use crate::cluster::{Cluster, region, warm};
+use crate::cluster::{Cluster, region, warm_scope};
 use crate::invariants::Violation;
 use crate::network::WORKER;
 use crate::world::World;
@@ -18,7 +18,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Checks that the warm scope is either held under the newest token, or vacant because its assigned region has no
 /// worker.
 pub(super) fn check_scope(machine: &Machine) -> Result<(), Violation> {
-    let Some(scope) = machine.scopes().get(&warm()) else { return Err("no scope".to_owned()) };
+    let Some(scope) = machine.scopes().get(&warm_scope()) else {
+        return Err("no scope".to_owned());
+    };
     if let Some(reservation) = &scope.reservation {
         return Err(format!("{} is still reserved: {reservation:?}", reservation.token));
     }
@@ -30,9 +32,9 @@ pub(super) fn check_scope(machine: &Machine) -> Result<(), Violation> {
         return Err(format!("{} still runs", promotion.id));
     }
     check_lossless_switchovers(machine)?;
-    match (&scope.phase, machine.live_lease(&warm())) {
+    match (&scope.phase, machine.live_lease(&warm_scope())) {
         (Phase::Active, Some(lease)) if lease.token == scope.highest => check_epoch(scope),
-        (Phase::Vacant, None) if machine.sink_of(&scope.assigned, &warm()).is_none() => {
+        (Phase::Vacant, None) if machine.sink_of(&scope.assigned, &warm_scope()).is_none() => {
             check_vacancy_reason(machine)
         }
         (phase, lease) => Err(format!("it is {phase} with {lease:?}, highest {}", scope.highest)),
@@ -62,7 +64,7 @@ fn check_epoch(scope: &Scope) -> Result<(), Violation> {
 /// Checks that the audit log says why the scope has no holder: a `vacant` entry with a reason must follow the scope's
 /// last `grant` entry.
 fn check_vacancy_reason(machine: &Machine) -> Result<(), Violation> {
-    let name = warm().to_string();
+    let name = warm_scope().to_string();
     let about = machine.audit().values().rev();
     let last = about
         .filter(|entry| entry.has_subject(&name))
@@ -80,7 +82,7 @@ pub(super) async fn check_sinks(world: &World, cluster: &Cluster) {
     while let Err(reason) = verify_sinks(world, cluster) {
         tokio::time::sleep(POLL_INTERVAL).await;
         if world.now() >= deadline {
-            return world.violation(format!("nothing_half: {reason}"));
+            return world.record_violation(format!("nothing_half: {reason}"));
         }
     }
 }
@@ -89,7 +91,7 @@ fn verify_sinks(world: &World, cluster: &Cluster) -> Result<(), Violation> {
     let leader = cluster.leader().ok_or("there is no leader")?;
     let (assigned, token) = leader.node.with_machine(|machine| {
         check_scope(machine)?;
-        let scope = machine.scopes().get(&warm()).ok_or("no scope")?;
+        let scope = machine.scopes().get(&warm_scope()).ok_or("no scope")?;
         Ok::<(RegionName, Token), Violation>((scope.assigned.clone(), scope.highest))
     })?;
     for worker in world.state().workers.values() {
@@ -104,8 +106,11 @@ fn verify_sinks(world: &World, cluster: &Cluster) -> Result<(), Violation> {
         if status.role != wanted || status.barrier.is_some() {
             return Err(format!("{end} should be {wanted} and is {status:?}"));
         }
-        if own != worker.state.holds(&warm()).is_some() {
-            return Err(format!("{end} holds {:?}", worker.state.holds(&warm()).map(|l| l.token)));
+        if own != worker.state.holds(&warm_scope()).is_some() {
+            return Err(format!(
+                "{end} holds {:?}",
+                worker.state.holds(&warm_scope()).map(|l| l.token)
+            ));
         }
     }
     Ok(())

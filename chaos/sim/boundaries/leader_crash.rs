@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 pub(super) enum Trigger {
     At(CrashPoint),
     /// The promotion's next entry, of any kind.
-    Next,
+    NextEntry,
 }
 
 /// How far the entry must have progressed when the leader dies.
@@ -45,7 +45,7 @@ struct State {
     trigger: Option<(Trigger, EntryStage)>,
     /// The lifetime id of the leader process whose controller commands are held back until the chosen entry is applied.
     held_lifetime: Option<u64>,
-    caught: Option<u64>,
+    caught_node: Option<u64>,
 }
 
 /// Proposes a command to the log. Never returns if the trap kills the proposer.
@@ -81,9 +81,9 @@ impl Trap {
     }
 
     /// Waits until a leader has been cut off at the chosen entry, and returns its node id.
-    pub(super) async fn next_caught(&self) -> u64 {
+    pub(super) async fn wait_for_caught_leader(&self) -> u64 {
         loop {
-            if let Some(node) = self.state().caught.take() {
+            if let Some(node) = self.state().caught_node.take() {
                 return node;
             }
             self.caught.notified().await;
@@ -103,7 +103,7 @@ impl Trap {
         let mut point = None;
         log.with_machine(&mut |machine, _| point = CrashPoint::of(command, machine, self.kind));
         let point = point?;
-        (trigger == Trigger::Next || trigger == Trigger::At(point)).then_some((point, stage))
+        (trigger == Trigger::NextEntry || trigger == Trigger::At(point)).then_some((point, stage))
     }
 }
 
@@ -178,10 +178,10 @@ impl TrappedProposal<'_> {
         self.world.trace(format_args!("n{node} DIES as {point} is {stage:?}"));
         {
             let mut state = self.world.state();
-            state.alive.remove(&node);
+            state.lifetime_ids.remove(&node);
             state.services.remove(&node);
         }
-        self.trap.state().caught = Some(node);
+        self.trap.state().caught_node = Some(node);
         self.trap.caught.notify_one();
         true
     }

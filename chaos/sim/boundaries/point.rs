@@ -1,6 +1,6 @@
 //! Enumerates the boundaries of each kind of promotion: the log entries at which its steps start and end.
 
-use crate::cluster::{REGIONS, warm};
+use crate::cluster::{REGIONS, warm_scope};
 use crate::directed::{UnknownName, find_by_name};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
@@ -15,14 +15,14 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrashPoint {
     /// The last required approval, which starts the promotion.
-    Agreed,
+    FinalApproval,
     Start(Step),
     /// A step is completed or skipped.
     End(Step),
     /// The holder of a switchover gives up its lease, at any time during the seal step.
     Handover,
     /// A step fails, or the promotion is rolled back.
-    Undo,
+    Rollback,
 }
 
 impl CrashPoint {
@@ -30,17 +30,17 @@ impl CrashPoint {
     pub(super) fn of(command: &Command, machine: &Machine, kind: Kind) -> Option<Self> {
         let is_of_it = |id: PromotionId| {
             let found = machine.promotions().get(&id);
-            found.filter(|p| p.kind == kind && p.scope == warm())
+            found.filter(|p| p.kind == kind && p.scope == warm_scope())
         };
         let (id, point) = match command {
             Command::Approve(approve) => {
                 let last = is_of_it(approve.promotion)?.approvals_missing() == 1;
-                return last.then_some(Self::Agreed);
+                return last.then_some(Self::FinalApproval);
             }
             Command::StepStarted(it) => (it.promotion, Self::Start(it.step)),
             Command::StepDone(it) => (it.promotion, Self::End(it.step)),
-            Command::StepFailed(it) => (it.promotion, Self::Undo),
-            Command::Rollback(it) => (it.promotion?, Self::Undo),
+            Command::StepFailed(it) => (it.promotion, Self::Rollback),
+            Command::Rollback(it) => (it.promotion?, Self::Rollback),
             Command::Reserve(it) => (it.promotion?, Self::End(Step::Reserve)),
             Command::Handover(it) => (it.promotion, Self::Handover),
             Command::Grant(it) => {
@@ -56,11 +56,11 @@ impl CrashPoint {
 impl fmt::Display for CrashPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Agreed => f.pad("agreed"),
+            Self::FinalApproval => f.pad("agreed"),
             Self::Start(step) => f.pad(&format!("{step}.start")),
             Self::End(step) => f.pad(&format!("{step}.end")),
             Self::Handover => f.pad("handover"),
-            Self::Undo => f.pad("undo"),
+            Self::Rollback => f.pad("undo"),
         }
     }
 }
@@ -74,33 +74,34 @@ pub enum CrashMode {
     Applied,
     /// The leader dies once it has applied the entry, and the next leader dies once it has appended the promotion's
     /// next entry.
-    Twice,
+    TwoLeaders,
     /// The leader dies once it has applied the entry, and the target region's worker dies too. If that causes a
     /// rollback, the leader that rolls back also dies.
-    WithCandidate,
+    WithTargetWorker,
 }
 
 impl CrashMode {
-    pub const ALL: [Self; 4] = [Self::Appended, Self::Applied, Self::Twice, Self::WithCandidate];
+    pub const ALL: [Self; 4] =
+        [Self::Appended, Self::Applied, Self::TwoLeaders, Self::WithTargetWorker];
 
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Appended => "appended",
             Self::Applied => "applied",
-            Self::Twice => "twice",
-            Self::WithCandidate => "with_candidate",
+            Self::TwoLeaders => "twice",
+            Self::WithTargetWorker => "with_candidate",
         }
     }
 
     /// Returns the number of leaders that must die for the boundary to count as reached.
     pub fn required_kills(self) -> u32 {
-        if self == Self::Twice { 2 } else { 1 }
+        if self == Self::TwoLeaders { 2 } else { 1 }
     }
 
     pub(super) fn first_stage(self) -> super::EntryStage {
         match self {
             Self::Appended => super::EntryStage::Appended,
-            Self::Applied | Self::Twice | Self::WithCandidate => super::EntryStage::Applied,
+            Self::Applied | Self::TwoLeaders | Self::WithTargetWorker => super::EntryStage::Applied,
         }
     }
 }
@@ -120,7 +121,7 @@ pub fn all() -> Vec<Boundary> {
 }
 
 fn of_kind(kind: Kind) -> impl Iterator<Item = Boundary> {
-    let mut points = vec![CrashPoint::Agreed];
+    let mut points = vec![CrashPoint::FinalApproval];
     for step in steps(kind) {
         points.extend([CrashPoint::Start(step), CrashPoint::End(step)]);
         if kind == Kind::Switchover && step == Step::Seal {
@@ -148,7 +149,7 @@ fn steps(kind: Kind) -> Vec<Step> {
         residency: None,
         on_silence: None,
     };
-    Plan::new(&warm(), kind, (&members[0], &members[1]), &policy, 1).steps
+    Plan::new(&warm_scope(), kind, (&members[0], &members[1]), &policy, 1).steps
 }
 
 impl fmt::Display for Boundary {

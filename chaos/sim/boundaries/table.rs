@@ -10,14 +10,14 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default)]
 pub struct BoundarySummary {
     /// The promotion outcomes of the runs that reached their boundary, with their counts.
-    ends: BTreeMap<Boundary, BTreeMap<&'static str, u64>>,
+    outcome_counts: BTreeMap<Boundary, BTreeMap<&'static str, u64>>,
     /// The reasons for which promotions did not complete, with their counts.
     reasons: BTreeMap<(Kind, &'static str, String), u64>,
     slowest: Duration,
     /// The number of leaders that died while rolling back a promotion.
     rollback_crashes: u64,
     /// The number of runs that failed to kill the leader at the intended step boundary.
-    pub missed: u64,
+    pub missed_runs: u64,
 }
 
 impl crate::RunSummary for BoundarySummary {
@@ -29,16 +29,17 @@ impl crate::RunSummary for BoundarySummary {
 impl BoundarySummary {
     pub(super) fn add(&mut self, reached: &BoundaryResult) {
         if !reached.was_reached() {
-            self.missed += 1;
+            self.missed_runs += 1;
             return;
         }
         let outcome = reached.ended.as_ref().map_or("open", |ended| ended.outcome);
-        *self.ends.entry(reached.boundary).or_default().entry(outcome).or_default() += 1;
+        *self.outcome_counts.entry(reached.boundary).or_default().entry(outcome).or_default() += 1;
         let Some(PromotionEnd { outcome, reason: reason_text, elapsed }) = &reached.ended else {
             return;
         };
         self.slowest = self.slowest.max(*elapsed);
-        let undoer_too = reached.boundary.mode == CrashMode::WithCandidate && reached.killed > 1;
+        let undoer_too =
+            reached.boundary.mode == CrashMode::WithTargetWorker && reached.leaders_killed > 1;
         self.rollback_crashes += u64::from(undoer_too);
         if !reason_text.is_empty() {
             let reason = (reached.boundary.kind, *outcome, without_numbers(reason_text));
@@ -48,14 +49,14 @@ impl BoundarySummary {
 
     /// Returns the wanted boundaries that no run reached.
     pub fn missing<'a>(&'a self, wanted: &'a [Boundary]) -> impl Iterator<Item = Boundary> + 'a {
-        wanted.iter().copied().filter(|boundary| !self.ends.contains_key(boundary))
+        wanted.iter().copied().filter(|boundary| !self.outcome_counts.contains_key(boundary))
     }
 
     fn cell(&self, boundary: Boundary) -> String {
         if !all().contains(&boundary) {
             return "–".to_owned();
         }
-        let Some(ends) = self.ends.get(&boundary) else { return "never".to_owned() };
+        let Some(ends) = self.outcome_counts.get(&boundary) else { return "never".to_owned() };
         let parts: Vec<String> = ends.iter().map(|(how, n)| format!("{how} {n}")).collect();
         parts.join(", ")
     }
@@ -77,7 +78,7 @@ fn without_numbers(reason_text: &str) -> String {
 impl fmt::Display for BoundarySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows: BTreeSet<(Kind, CrashPoint)> =
-            self.ends.keys().map(|b| (b.kind, b.point)).collect();
+            self.outcome_counts.keys().map(|b| (b.kind, b.point)).collect();
         let modes = CrashMode::ALL.map(CrashMode::as_str).join(" | ");
         writeln!(f, "| kind | boundary | {modes} |\n| --- | --- | --- | --- | --- | --- |")?;
         let mut printed = BTreeSet::new();

@@ -50,9 +50,9 @@ fn boundary_is_missing_if_too_few_leaders_died() {
     let boundary: Boundary = "switchover/drain.start/twice".parse().expect("the boundary exists");
     let ended = PromotionEnd { outcome: "done", reason: String::new(), elapsed: Duration::ZERO };
     let mut table = BoundarySummary::default();
-    table.add(&BoundaryResult { boundary, killed: 1, ended: Some(ended.clone()) });
-    assert_eq!((table.missing(&[boundary]).count(), table.missed), (1, 1));
-    table.add(&BoundaryResult { boundary, killed: 2, ended: Some(ended) });
+    table.add(&BoundaryResult { boundary, leaders_killed: 1, ended: Some(ended.clone()) });
+    assert_eq!((table.missing(&[boundary]).count(), table.missed_runs), (1, 1));
+    table.add(&BoundaryResult { boundary, leaders_killed: 2, ended: Some(ended) });
     assert_eq!(table.missing(&[boundary]).count(), 0);
     assert!(table.to_string().contains("| switchover | `drain.start` | never | never | done 1 |"));
 }

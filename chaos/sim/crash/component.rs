@@ -26,7 +26,7 @@ pub enum RecoveryError {
     Refused(String),
     /// The component started, but its state differs from the acknowledged one.
     #[error("{0}")]
-    Lost(String),
+    DataLost(String),
 }
 
 impl RecoveryError {
@@ -35,7 +35,7 @@ impl RecoveryError {
     }
 
     pub fn lost(error: impl std::error::Error) -> Self {
-        Self::Lost(error_chain(&error))
+        Self::DataLost(error_chain(&error))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::component::Component;
 use super::{CrashOptions, Report, catch_panics, run_cases};
-use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, DiskFault, SimDisk};
 
 /// The number of random crash states in which each sector and each directory entry survives or is lost independently.
 const SECTOR_SEEDS: u64 = 12;
@@ -18,7 +18,7 @@ pub fn test_crashes<P: Component>(component: &P, options: CrashOptions) -> Repor
             .failed(format!("{}: the workload failed without a fault: {reason}", component.name()));
         return report;
     }
-    run_cases(whole.changes() + 1, options, |after, report| {
+    run_cases(whole.change_count() + 1, options, |after, report| {
         let disk = SimDisk::new();
         disk.fail_after(after, DiskFault::Io);
         let expected = match catch_panics(|| component.run(&disk)) {
@@ -46,7 +46,7 @@ pub fn test_crashes<P: Component>(component: &P, options: CrashOptions) -> Repor
 
 /// Returns the label under which a crash is counted: the component's name and the directory of the last unsynced write.
 fn crash_label(component: &str, disk: &SimDisk) -> String {
-    let path = disk.last_pending().map(|(path, _)| path).unwrap_or_default();
+    let path = disk.last_unsynced_write().map(|(path, _)| path).unwrap_or_default();
     let folder = path.parent().and_then(|dir| dir.file_name()).and_then(|name| name.to_str());
     match folder {
         Some(folder) if folder != component => format!("{component}/{folder}"),
@@ -54,18 +54,18 @@ fn crash_label(component: &str, disk: &SimDisk) -> String {
     }
 }
 
-fn crash_states(disk: &SimDisk, step: usize) -> Vec<Keep> {
-    let mut keeps = vec![Keep::Nothing, Keep::Everything];
-    if disk.pending() == 0 {
+fn crash_states(disk: &SimDisk, step: usize) -> Vec<CrashSurvival> {
+    let mut keeps = vec![CrashSurvival::Nothing, CrashSurvival::Everything];
+    if disk.unsynced_change_count() == 0 {
         return keeps;
     }
-    keeps.extend((0..SECTOR_SEEDS).map(|seed| Keep::Sectors { seed }));
-    if let Some((_, bytes)) = disk.last_pending() {
+    keeps.extend((0..SECTOR_SEEDS).map(|seed| CrashSurvival::Sectors { seed }));
+    if let Some((_, bytes)) = disk.last_unsynced_write() {
         // A direct I/O write is padded with zeros, so find where its content ends.
         let content = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
-        keeps.extend((0..=content).step_by(step.max(1)).map(|bytes| Keep::Torn { bytes }));
+        keeps.extend((0..=content).step_by(step.max(1)).map(|bytes| CrashSurvival::Torn { bytes }));
         let zeros = (content..bytes.len()).step_by(PADDING_TEAR_STEP).skip(1);
-        keeps.extend(zeros.take(4).map(|bytes| Keep::Torn { bytes }));
+        keeps.extend(zeros.take(4).map(|bytes| CrashSurvival::Torn { bytes }));
     }
     keeps
 }

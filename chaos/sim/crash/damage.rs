@@ -2,7 +2,7 @@
 
 use super::component::{Component, RecoveryError};
 use super::{CrashOptions, Report, catch_panics, run_cases};
-use cryptorun_platform::disk::{Disk as _, Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, Disk as _, SimDisk};
 use std::path::{Path, PathBuf};
 
 /// Each of this many bytes at the start of a file is flipped. They cover the header and the first records.
@@ -16,7 +16,7 @@ pub fn test_damage<P: Component>(component: &P, options: CrashOptions) -> Report
     let disk = SimDisk::new();
     // A workload that panics is skipped here, because `test_crashes` already reports the panic.
     let Ok(expected) = catch_panics(|| component.run(&disk)) else { return Report::default() };
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
     let disk = disk.restarted();
     let damage_cases = damage_cases(&disk);
     run_cases(damage_cases.len() as u64, options, |n, report| {
@@ -33,12 +33,12 @@ pub fn test_damage<P: Component>(component: &P, options: CrashOptions) -> Report
             Ok(Ok(())) => {}
             // The error must name the damaged file or its directory.
             Ok(Err(RecoveryError::Refused(reason))) if mentions_path(&reason, path) => {
-                report.refused += 1
+                report.refused_cases += 1
             }
             Ok(Err(RecoveryError::Refused(reason))) => {
                 report.failed(format!("{shown}: refused, but: {reason}"))
             }
-            Ok(Err(RecoveryError::Lost(reason))) | Err(reason) => {
+            Ok(Err(RecoveryError::DataLost(reason))) | Err(reason) => {
                 report.failed(format!("{shown}: {reason}"))
             }
         }

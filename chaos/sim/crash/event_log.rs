@@ -6,7 +6,7 @@ use crate::market::busiest_source;
 use crate::spawn::task_writer;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_platform::segments::Owner;
 use cryptorun_worker::ingest::feed::{FeedEvent, FeedGap, Via};
 use cryptorun_worker::ingest::model::{IdRange, Side, Trade, VenueId};
@@ -48,7 +48,7 @@ impl Component for WorkerEventLog {
         if !expected.appended.is_multiple_of(3) {
             return Ok(());
         }
-        disk.crash(Keep::Nothing);
+        disk.crash(CrashSurvival::Nothing);
         let expected =
             EventLogProgress { sent, appended: sent, acknowledged: expected.acknowledged };
         block_on_paused(check(&disk.restarted(), &expected)).map(drop)
@@ -73,7 +73,7 @@ async fn run(disk: &SimDisk, expected: &mut EventLogProgress) -> Result<(), Even
         if round % 2 == 1 {
             let logged = consumer.poll(POLL_LIMIT)?;
             if let Some(half) = logged.get(logged.len() / 2) {
-                consumer.acknowledge(half.next);
+                consumer.acknowledge(half.next_offset);
                 let read = trade_ids(&logged[..=logged.len() / 2]);
                 expected.acknowledged = read.last().map_or(expected.acknowledged, |last| last + 1);
                 consumer.rewind();
@@ -89,7 +89,7 @@ async fn run(disk: &SimDisk, expected: &mut EventLogProgress) -> Result<(), Even
 
 /// Reopens the event log, checks its content and appends one trade. Returns the resulting number of trades.
 async fn check(disk: &SimDisk, expected: &EventLogProgress) -> Result<u64, RecoveryError> {
-    let lost = |what: String| Err(RecoveryError::Lost(what));
+    let lost = |what: String| Err(RecoveryError::DataLost(what));
     let event_log = open(disk).map_err(RecoveryError::refused)?;
     let mut consumer = event_log.consumer(CONSUMER).map_err(RecoveryError::lost)?;
     let found = read(&mut consumer).map_err(RecoveryError::lost)?;

@@ -11,7 +11,7 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Profile, Timing, WallTime};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::TokioClock;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_platform::net::NoPeers;
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// The number of sessions to open: enough to cause several snapshots, log purges and log segments.
 const SESSIONS: u64 = 40;
-const ID: u64 = 1;
+const NODE_ID: u64 = 1;
 /// How long to wait for leadership, in simulated time. It is long enough for any election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -40,7 +40,7 @@ pub struct NodeProgress {
     /// The index of the last acknowledged entry.
     pub index: u64,
     /// The end of the audit log's hash chain after the last acknowledged entry.
-    pub audit: Position,
+    pub audit_end: Position,
 }
 
 impl Component for ControlNode {
@@ -66,24 +66,24 @@ impl Component for ControlNode {
             return Ok(());
         }
         // Entries written after the restart must survive another crash, too.
-        disk.crash(Keep::Nothing);
+        disk.crash(CrashSurvival::Nothing);
         block_on_paused(check(&disk.restarted(), Arc::new(MemoryStore::default()), expected))
     }
 }
 
 /// Initializes a single-node cluster, opens sessions and shuts down. Returns early if the disk fails.
 pub async fn run_workload(node: &Node, expected: &mut NodeProgress) {
-    let alone = BTreeMap::from([(ID, Member { disk: Some(node.disk()), ..member() })]);
+    let alone = BTreeMap::from([(NODE_ID, Member { disk: Some(node.disk_id()), ..member() })]);
     if node.initialize(alone).await.is_err() || !wait_for_leadership(node).await {
         return;
     }
     for number in 0..=SESSIONS {
         let Ok(done) = open_session(node, number).await else { return };
         // Record the disk id only after a commit: openraft acknowledges `initialize` before it is durable.
-        expected.disk = Some(node.disk());
+        expected.disk = Some(node.disk_id());
         expected.index = done.index;
         expected.term = node.metrics().term;
-        expected.audit = node.with_machine(|machine| machine.audit_head().end);
+        expected.audit_end = node.with_machine(|machine| machine.audit_head().end);
     }
     node.shutdown().await;
 }
@@ -91,7 +91,7 @@ pub async fn run_workload(node: &Node, expected: &mut NodeProgress) {
 /// Opens a session with `number` as its boot id. If `number` is 0, initializes the cluster instead.
 async fn open_session(node: &Node, number: u64) -> Result<Committed, ProposeError> {
     let (actor, command) = match number {
-        0 => (Actor::Node(ID), Command::Found(Found { id: ClusterId(7), config: config() })),
+        0 => (Actor::Node(NODE_ID), Command::Found(Found { id: ClusterId(7), config: config() })),
         boot => {
             let session = SessionKey { worker: "w".into(), boot };
             let addresses = WorkerAddresses::default();
@@ -108,9 +108,9 @@ pub async fn check(
     expected: &NodeProgress,
 ) -> Result<(), RecoveryError> {
     let node = start(disk, store).await.map_err(RecoveryError::refused)?;
-    let lost = |what: String| Err(RecoveryError::Lost(what));
+    let lost = |what: String| Err(RecoveryError::DataLost(what));
     let Some(known) = expected.disk else { return Ok(()) };
-    if node.disk() != known {
+    if node.disk_id() != known {
         return lost("the disk has another id".to_owned());
     }
     if !wait_for_leadership(&node).await {
@@ -127,12 +127,13 @@ pub async fn check(
         return lost(format!("audit entry {seq} does not fit the chain"));
     }
     let bodies = first.last().map_or(0, |entry| entry.seq);
-    let same = first.iter().find(|entry| entry.seq == expected.audit.seq);
-    let same = same.map_or(expected.audit.seq == 0, |entry| entry.hash == expected.audit.hash);
-    if head.seq < expected.audit.seq || !same || bodies < head.seq {
+    let same = first.iter().find(|entry| entry.seq == expected.audit_end.seq);
+    let same =
+        same.map_or(expected.audit_end.seq == 0, |entry| entry.hash == expected.audit_end.hash);
+    if head.seq < expected.audit_end.seq || !same || bodies < head.seq {
         return lost(format!(
             "audit: {bodies} bodies, head at {}, {} were answered for",
-            head.seq, expected.audit.seq
+            head.seq, expected.audit_end.seq
         ));
     }
     let number = 1000 + term; // Pick a boot id that the workload never used.
@@ -153,15 +154,15 @@ async fn wait_for_leadership(node: &Node) -> bool {
 }
 
 pub async fn start(disk: &SimDisk, store: Arc<dyn StateStore>) -> Result<Node, RaftStartError> {
-    let known = BTreeMap::from([(ID, member())]);
+    let known = BTreeMap::from([(NODE_ID, member())]);
     let timing = Timing::of(Profile::Local);
-    let mut settings = RaftSettings::new(ID, "crash", PathBuf::from("node"), timing, known);
+    let mut settings = RaftSettings::new(NODE_ID, "crash", PathBuf::from("node"), timing, known);
     settings.io = IoMode::Tasks(Arc::new(|| Duration::from_millis(1)));
     settings.segment_bytes = Some(64 << 10);
     (settings.snapshot_every, settings.keep_entries) = (12, 4);
     let platform = Platform {
         clock: Arc::new(TokioClock::new(WallTime(1_735_689_600_000))),
-        random: Arc::new(SeededRandom::new(disk.changes())),
+        random: Arc::new(SeededRandom::new(disk.change_count())),
         spawn: Arc::new(TokioSpawn),
         disk: Arc::new(disk.clone()),
     };

@@ -44,7 +44,7 @@ pub fn run(cuts: u64, seed: u64, program: &Path, scratch: &Path) -> io::Result<O
     for cut in 0..cuts {
         let mode = if cut % 2 == 0 { SyncMode::Direct } else { SyncMode::FdataSync };
         let disk = LoopMount::create(scratch, &format!("cut-{cut}"))?;
-        let acked = work_until_cut(&disk, mode, program, 1 + random.below(ACKED_MAX))?;
+        let acked = write_until_power_cut(&disk, mode, program, 1 + random.below(ACKED_MAX))?;
         let found = disk.remount(|dir| read_back(dir, mode))?;
         all += acked.records;
         match found {
@@ -66,7 +66,7 @@ struct WriteProgress {
     file_round: u64,
 }
 
-fn work_until_cut(
+fn write_until_power_cut(
     disk: &LoopMount,
     mode: SyncMode,
     program: &Path,
@@ -100,7 +100,7 @@ fn work_until_cut(
 }
 
 /// Runs the child process: writes and prints acknowledgements until the disk fails.
-pub fn child(dir: &Path, direct: bool) -> io::Result<()> {
+pub fn run_child_writer(dir: &Path, direct: bool) -> io::Result<()> {
     let mode = if direct { SyncMode::Direct } else { SyncMode::FdataSync };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

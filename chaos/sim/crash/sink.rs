@@ -11,7 +11,7 @@ use cryptorun_core::types::time::{Stamp, WallTime};
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::Owner;
 use cryptorun_platform::spawn::TokioSpawn;
@@ -37,11 +37,11 @@ pub struct ScopeSink;
 #[derive(Clone, Default)]
 pub struct SinkProgress {
     /// The positions of the records that became visible. They must survive a restart.
-    visible: Vec<Position>,
+    visible_positions: Vec<Position>,
     /// The highest token whose seal was acknowledged.
-    highest: Token,
+    highest_token: Token,
     /// The number of rejected rows that the sink must have kept in forks.
-    forked: u64,
+    forked_rows: u64,
     epochs: Vec<Epoch>,
 }
 
@@ -65,7 +65,7 @@ impl Component for ScopeSink {
 
     fn check(&self, disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryError> {
         block_on_paused(check(disk, expected))?;
-        disk.crash(Keep::Nothing);
+        disk.crash(CrashSurvival::Nothing);
         block_on_paused(check(&disk.restarted(), expected))
     }
 }
@@ -76,24 +76,26 @@ async fn run(sink: &Sink, expected: &mut SinkProgress) -> Result<(), SinkError> 
     for epoch in 1..=EPOCHS {
         let token = token(epoch);
         sink.seal(token).await?;
-        expected.highest = token;
+        expected.highest_token = token;
         if epoch > 1 {
             // The previous holder writes once more, unaware of the seal.
             let refused =
                 write(sink, epoch - 1, BatchKind::Data, 900 + epoch, always_valid()).await;
             if matches!(refused, Err(SinkError::Fenced { .. })) {
-                expected.forked += 1;
+                expected.forked_rows += 1;
             }
         }
         expected.epochs.push(epoch_of(epoch, sink.view().end));
-        sink.acknowledge(expected.epochs.clone()).await?;
-        expected.visible.push(write(sink, epoch, BatchKind::EpochStart, 0, always_valid()).await?);
+        sink.apply_epochs(expected.epochs.clone()).await?;
+        expected
+            .visible_positions
+            .push(write(sink, epoch, BatchKind::EpochStart, 0, always_valid()).await?);
         for minute in 0..4 {
             let written = write(sink, epoch, BatchKind::Data, epoch * 10 + minute, always_valid());
-            expected.visible.push(written.await?);
+            expected.visible_positions.push(written.await?);
         }
         match write(sink, epoch, BatchKind::Data, 800 + epoch, valid_for_checks(1)).await {
-            Err(SinkError::Late { .. }) => expected.forked += 1,
+            Err(SinkError::Late { .. }) => expected.forked_rows += 1,
             Err(error) => return Err(error),
             Ok(_) => {}
         }
@@ -102,12 +104,12 @@ async fn run(sink: &Sink, expected: &mut SinkProgress) -> Result<(), SinkError> 
 }
 
 async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryError> {
-    let lost = |what: String| Err(RecoveryError::Lost(what));
+    let lost = |what: String| Err(RecoveryError::DataLost(what));
     let (sink, candles) = open(disk).map_err(RecoveryError::refused)?;
     super::component::ensure_undamaged(sink.findings())?;
     let view = sink.view();
-    if view.highest_token < expected.highest {
-        let (highest, sealed) = (view.highest_token, expected.highest);
+    if view.highest_token < expected.highest_token {
+        let (highest, sealed) = (view.highest_token, expected.highest_token);
         return lost(format!("highest token {highest}, {sealed} was sealed"));
     }
     let records = sink.read(Position::START, usize::MAX).await.map_err(RecoveryError::lost)?;
@@ -117,16 +119,16 @@ async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryEr
         end = position_after(end, &record);
         chain.push(end);
     }
-    if !chain.starts_with(&expected.visible) {
-        let (has, had) = (chain.len(), expected.visible.len());
+    if !chain.starts_with(&expected.visible_positions) {
+        let (has, had) = (chain.len(), expected.visible_positions.len());
         return lost(format!("{has} records are in the chain, {had} were visible"));
     }
     let rows: u64 = view.forks.iter().map(|fork| fork.rows).sum();
-    if rows < expected.forked {
-        return lost(format!("{rows} rows are in forks, {} were kept", expected.forked));
+    if rows < expected.forked_rows {
+        return lost(format!("{rows} rows are in forks, {} were kept", expected.forked_rows));
     }
     let stored = candles.query(|store| Ok(store.position())).await;
-    let stored = stored.map_err(|error| RecoveryError::Lost(error.to_string()))?;
+    let stored = stored.map_err(|error| RecoveryError::DataLost(error.to_string()))?;
     if stored != view.end {
         return lost(format!("the store is at {}, the chain at {}", stored.seq, view.end.seq));
     }
@@ -142,7 +144,7 @@ async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryEr
     let mut epochs = expected.epochs.clone();
     let start = sink.view().end;
     epochs.push(epoch_of(next.epoch, start));
-    sink.acknowledge(epochs).await.map_err(RecoveryError::lost)?;
+    sink.apply_epochs(epochs).await.map_err(RecoveryError::lost)?;
     write(&sink, next.epoch, BatchKind::EpochStart, 0, always_valid())
         .await
         .map_err(RecoveryError::lost)?;
@@ -182,7 +184,7 @@ fn open(disk: &SimDisk) -> Result<(Sink, CandleStoreHandle), SinkOpenError> {
     let place = SinkConfig {
         dir: Path::new("sink"),
         store: candles.store(),
-        validate_record: batch::check,
+        validate_record: batch::validate_record,
         owner: Owner([7; 16]),
         segment_bytes: SEGMENT_BYTES,
     };

@@ -6,7 +6,7 @@
 use super::component::block_on_paused;
 use super::node::{NodeProgress, check, run_workload, start};
 use super::{Report, catch_panics};
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_raft::{MemoryStore, SledStore};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ fn try_store_damage(report: &mut Report) -> io::Result<()> {
         run_workload(&node, &mut expected).await;
         io::Result::Ok(())
     })?;
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
     let disk = disk.restarted();
     for (n, damage) in damage_cases(&good)?.into_iter().enumerate() {
         let dir = root.path().join(format!("damaged-{n}"));

@@ -73,22 +73,24 @@ impl Component for Store {
         };
         match found >= *expected {
             true => Ok(()),
-            false => Err(RecoveryError::Lost(format!("{found:?} is there, {expected:?} was kept"))),
+            false => {
+                Err(RecoveryError::DataLost(format!("{found:?} is there, {expected:?} was kept")))
+            }
         }
     }
 }
 
-fn report(store: Store) -> Report {
+fn run_crash_tests_on(store: Store) -> Report {
     count_panics();
     test_component(&store, CrashOptions { jobs: 1, tear_step: 1, stride: 1 })
 }
 
 #[test]
 fn correct_store_loses_nothing_and_names_damaged_files() {
-    let report = report(Store::Correct);
-    assert_eq!((report.failed, report.messages), (0, vec![]));
-    assert!(report.refused > 0);
-    assert!(report.points.values().sum::<u64>() > 100);
+    let report = run_crash_tests_on(Store::Correct);
+    assert_eq!((report.failed, report.failure_messages), (0, vec![]));
+    assert!(report.refused_cases > 0);
+    assert!(report.case_counts.values().sum::<u64>() > 100);
 }
 
 #[test]
@@ -99,8 +101,12 @@ fn buggy_stores_are_caught() {
         (Store::RejectsTornWrite, "start refused"),
         (Store::Panics, "panic"),
     ] {
-        let report = report(store);
+        let report = run_crash_tests_on(store);
         assert!(report.failed > 0, "{what} was not seen");
-        assert!(report.messages.iter().any(|shown| shown.contains(what)), "{:?}", report.messages);
+        assert!(
+            report.failure_messages.iter().any(|shown| shown.contains(what)),
+            "{:?}",
+            report.failure_messages
+        );
     }
 }

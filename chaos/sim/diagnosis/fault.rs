@@ -1,13 +1,13 @@
 //! Injects the fault for each fault class ([`Label`]), and defines the correct diagnosis of that fault.
 
 use super::Label;
-use crate::cluster::{Cluster, NODES, region, warm};
+use crate::cluster::{Cluster, NODES, region, warm_scope};
 use crate::directed::other_regions;
 use crate::network::WORKER;
 use crate::world::World;
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::disk::Keep;
+use cryptorun_platform::disk::CrashSurvival;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,25 +31,25 @@ enum FaultKind {
     /// The region's node and worker are frozen.
     Freeze,
     /// The region is partitioned from both other regions.
-    Cut,
+    PartitionRegion,
     /// The worker crashes while its node keeps running.
     WorkerDies,
     /// The worker is partitioned from all nodes, so its lease expires while its region's node still sends health
     /// reports.
-    WorkerCut,
+    PartitionWorker,
     /// The worker's task that writes batches is frozen.
-    Stall,
+    StallWriter,
     /// Each sync of the worker's disk takes this much longer.
     SlowSyncs(Duration),
     /// This share of the node's API responses are server errors.
-    Errors {
+    ApiErrors {
         permille: u64,
     },
     StepClock {
         by_ms: i64,
     },
     /// The node is frozen repeatedly, as if starved of CPU time.
-    Starve {
+    StarveCpu {
         frozen: Duration,
         running: Duration,
     },
@@ -78,25 +78,28 @@ pub(super) fn add_noise(world: &Arc<World>) {
 
 impl Fault {
     pub fn random(world: &World, cluster: &Cluster, label: Label) -> Self {
-        let assigned = cluster.query_leader(|it| Some(it.scopes().get(&warm())?.assigned.clone()));
+        let assigned =
+            cluster.query_leader(|it| Some(it.scopes().get(&warm_scope())?.assigned.clone()));
         let is_assigned = |id: &u64| assigned == Some(Some(region(*id).into()));
         let holder = NODES.into_iter().find(is_assigned).unwrap_or(1);
         let anywhere = 1 + world.random_below(3);
         let random = |from, to| from + world.random_below(to - from);
         let kind = match label {
-            Label::Calm => FaultKind::Nothing,
-            Label::RegionLost => {
-                *world.pick(&[FaultKind::CrashRegion, FaultKind::Freeze, FaultKind::Cut])
-            }
-            Label::IsolatedSelf => FaultKind::Cut,
-            Label::HolderLost => *world.pick(&[FaultKind::WorkerDies, FaultKind::WorkerCut]),
-            Label::StalledWorker => FaultKind::Stall,
+            Label::NoFault => FaultKind::Nothing,
+            Label::RegionLost => *world.pick(&[
+                FaultKind::CrashRegion,
+                FaultKind::Freeze,
+                FaultKind::PartitionRegion,
+            ]),
+            Label::IsolatedSelf => FaultKind::PartitionRegion,
+            Label::HolderLost => *world.pick(&[FaultKind::WorkerDies, FaultKind::PartitionWorker]),
+            Label::StalledWorker => FaultKind::StallWriter,
             Label::SlowDisk => FaultKind::SlowSyncs(world.random_ms(1200, 3200)),
-            Label::ErrorsHigh => FaultKind::Errors { permille: random(80, 980) },
+            Label::ErrorsHigh => FaultKind::ApiErrors { permille: random(80, 980) },
             Label::ClockBad => FaultKind::StepClock {
                 by_ms: random(700, 8700).cast_signed() * world.pick(&[1, -1]),
             },
-            Label::Overloaded => FaultKind::Starve {
+            Label::Overloaded => FaultKind::StarveCpu {
                 frozen: world.random_ms(350, 650),
                 running: world.random_ms(150, 250),
             },
@@ -116,7 +119,7 @@ impl Fault {
 
     /// Returns whether the fault takes out a whole region.
     pub fn loses_a_region(&self) -> bool {
-        matches!(self.kind, FaultKind::CrashRegion | FaultKind::Freeze | FaultKind::Cut)
+        matches!(self.kind, FaultKind::CrashRegion | FaultKind::Freeze | FaultKind::PartitionRegion)
     }
 
     /// Returns the node whose diagnoses are sampled, or `None` for the leader.
@@ -128,7 +131,7 @@ impl Fault {
     pub fn matches_diagnosis(&self, class: Option<&Class>) -> bool {
         let [own, other] = [self.region_id, self.other_region_id].map(region).map(RegionName::from);
         match (self.label, class) {
-            (Label::Calm, None) | (Label::IsolatedSelf, Some(Class::IsolatedSelf)) => true,
+            (Label::NoFault, None) | (Label::IsolatedSelf, Some(Class::IsolatedSelf)) => true,
             (Label::RegionLost, Some(Class::RegionLost { region }))
             | (Label::SlowDisk, Some(Class::SlowDisk { region }))
             | (Label::ErrorsHigh, Some(Class::ErrorsHigh { region }))
@@ -156,18 +159,18 @@ impl Fault {
         let (node, worker, other) = (self.region_id, WORKER + self.region_id, self.other_region_id);
         match self.kind {
             FaultKind::Nothing
-            | FaultKind::Errors { .. }
-            | FaultKind::Starve { .. }
+            | FaultKind::ApiErrors { .. }
+            | FaultKind::StarveCpu { .. }
             | FaultKind::Flap { .. } => {}
             FaultKind::CrashRegion => cluster.kill_region(node),
             FaultKind::Freeze => {
                 world.freeze(node, FREEZE_DURATION);
                 world.freeze(worker, FREEZE_DURATION);
             }
-            FaultKind::Cut => world.cut_region(node, CUT_LABEL),
-            FaultKind::WorkerDies => cluster.crash_worker(node, Keep::Everything),
-            FaultKind::WorkerCut => world.cut(&[worker], &NODES, CUT_LABEL),
-            FaultKind::Stall => {
+            FaultKind::PartitionRegion => world.cut_region(node, CUT_LABEL),
+            FaultKind::WorkerDies => cluster.crash_worker(node, CrashSurvival::Everything),
+            FaultKind::PartitionWorker => world.cut(&[worker], &NODES, CUT_LABEL),
+            FaultKind::StallWriter => {
                 world.worker(node).iter().for_each(|it| it.tasks.freeze_one("scope"))
             }
             FaultKind::SlowSyncs(delay) => {
@@ -190,7 +193,7 @@ impl Fault {
     pub async fn sustain(&self, world: &World, span: Duration) {
         let (node, end) = (self.region_id, world.now() + span);
         match self.kind {
-            FaultKind::Starve { frozen, running } => {
+            FaultKind::StarveCpu { frozen, running } => {
                 while world.now() < end {
                     world.freeze(node, frozen);
                     tokio::time::sleep(frozen).await;
@@ -206,7 +209,7 @@ impl Fault {
                 }
             }
             // Add twenty API responses, one second's worth, to the node's metrics, with the given share of errors.
-            FaultKind::Errors { permille } => {
+            FaultKind::ApiErrors { permille } => {
                 if let Some(handle) = world.node(node) {
                     for n in 0..20 {
                         let class = if n * 50 < permille { "5xx" } else { "2xx" };
@@ -224,7 +227,9 @@ impl Fault {
         if self.kind == FaultKind::Freeze {
             world.thaw(self.region_id);
             world.thaw(WORKER + self.region_id);
-        } else if let (FaultKind::Stall, Some(worker)) = (self.kind, world.worker(self.region_id)) {
+        } else if let (FaultKind::StallWriter, Some(worker)) =
+            (self.kind, world.worker(self.region_id))
+        {
             worker.tasks.thaw();
         }
     }

@@ -21,7 +21,7 @@ fn injected_faults_are_diagnosed_correctly() {
 fn held_out_list_has_fifty_seeds_per_label() {
     let mut counts: BTreeMap<Label, u64> = BTreeMap::new();
     let mut seeds = std::collections::BTreeSet::new();
-    for (seed, label) in held_out() {
+    for (seed, label) in held_out_runs() {
         *counts.entry(label).or_default() += 1;
         assert!(seeds.insert(seed), "{seed} is listed twice");
     }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct AcknowledgedCommandsKept {
-    applied: BTreeMap<u64, Option<Entry>>,
+    entries_by_index: BTreeMap<u64, Option<Entry>>,
     /// The highest acknowledged index.
-    acknowledged: u64,
+    highest_acknowledged_index: u64,
     /// The index that each node last applied or installed.
     last_applied: BTreeMap<u64, u64>,
 }
@@ -21,23 +21,24 @@ impl Invariant for AcknowledgedCommandsKept {
                 let entry = entry_of(seen).cloned();
                 let index = seen.log_id.index;
                 self.last_applied.insert(*node, index);
-                let known = self.applied.entry(index).or_insert_with(|| entry.clone());
+                let known = self.entries_by_index.entry(index).or_insert_with(|| entry.clone());
                 if *known != entry {
                     return Err(format!("index {index} was {known:?} and is {entry:?}"));
                 }
                 Ok(())
             }
-            Event::Installed { node, index, .. } => {
+            Event::SnapshotInstalled { node, index, .. } => {
                 self.last_applied.insert(*node, *index);
                 Ok(())
             }
-            Event::Acknowledged { command, keyed, committed } => {
-                self.acknowledged = self.acknowledged.max(committed.index);
-                match self.applied.get(&committed.index) {
+            Event::Acknowledged { command, has_idempotency_key, committed } => {
+                self.highest_acknowledged_index =
+                    self.highest_acknowledged_index.max(committed.index);
+                match self.entries_by_index.get(&committed.index) {
                     Some(Some(entry))
                         if entry.command == **command
-                            && entry.request.is_some() == *keyed
-                            && (*keyed || entry.stamp == committed.stamp) =>
+                            && entry.request.is_some() == *has_idempotency_key
+                            && (*has_idempotency_key || entry.stamp == committed.stamp) =>
                     {
                         Ok(())
                     }
@@ -47,10 +48,13 @@ impl Invariant for AcknowledgedCommandsKept {
             // Renewals continue during the final checks, so use the node that is furthest ahead.
             Event::End { .. } => {
                 let reached = self.last_applied.values().max().copied().unwrap_or(0);
-                if reached >= self.acknowledged {
+                if reached >= self.highest_acknowledged_index {
                     return Ok(());
                 }
-                Err(format!("{} was acknowledged, nodes ended at {reached}", self.acknowledged))
+                Err(format!(
+                    "{} was acknowledged, nodes ended at {reached}",
+                    self.highest_acknowledged_index
+                ))
             }
             _ => Ok(()),
         }

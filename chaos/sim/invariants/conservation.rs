@@ -1,7 +1,7 @@
 //! Invariant: a fork merge accounts for every row of its forks, and merging the same forks again finds no missing
 //! trade.
 
-use super::{Context, Event, FirstApply, Invariant, Violation, entry_of};
+use super::{AppliedIndexTracker, Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::model::scope::ScopeId;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct ForkRowsConserved {
-    first_entry: FirstApply,
+    first_entry: AppliedIndexTracker,
     /// The number of rows in the forks that each merge request covers, by the request's id.
     rows_by_order: BTreeMap<u64, u64>,
     /// The request id, fork digest and fencing token of each scope's last merge. The token matters because a later

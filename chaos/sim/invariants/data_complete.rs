@@ -6,11 +6,11 @@
 //! Unlike the other invariants, this one polls: [`watch`] samples each worker during the faults, and
 //! [`wait_for_complete_data`] waits for all workers to catch up.
 
-use crate::cluster::{cold, warm};
+use crate::cluster::{cold_scope, warm_scope};
 use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US};
 use crate::reader::served::ServedCompleteness;
-use crate::reader::{Reader, SourceIds, Tables, minute};
+use crate::reader::{Reader, Tables, TradeIdsBySource, trade_ids_in_minute};
 use crate::worker::WorkerHandle;
 use crate::world::World;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -28,7 +28,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const TABLE_SAMPLES_BEHIND_MAX: u32 = 8;
 /// The time allowed for repairing missing trades. It covers a repair's longest backoff, plus the responses that the
 /// repair needs before it declares a trade lost.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(240);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Samples a worker until it dies, and records a violation if the worker claims to have trades that it does not have.
 pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
@@ -40,7 +40,7 @@ pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
             Ok(sample) => sample,
             Err(reason) => break reason,
         };
-        match sample.overstated() {
+        match sample.find_overstated_coverage() {
             None => samples_behind = 0,
             Some((Tier::Cold, _)) if samples_behind < TABLE_SAMPLES_BEHIND_MAX => {
                 samples_behind += 1
@@ -48,12 +48,12 @@ pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
             Some((_, reason)) => break reason,
         }
     };
-    world.violation(format!("data_complete: {}: {reason}", reader.worker.address));
+    world.record_violation(format!("data_complete: {}: {reason}", reader.worker.address));
 }
 
 /// Waits until every region has all trades up to the present that are still available anywhere.
-pub(crate) async fn after_healing(world: &Arc<World>) {
-    let (until_us, deadline) = (market::now_us(world), world.now() + REPAIRED_WITHIN);
+pub(crate) async fn wait_for_complete_data(world: &Arc<World>) {
+    let (until_us, deadline) = (market::now_us(world), world.now() + REPAIR_TIMEOUT);
     let workers: Vec<WorkerHandle> = world.state().workers.values().cloned().collect();
     let mut readers: Vec<Reader> =
         workers.into_iter().map(|it| Reader::new(world.clone(), it)).collect();
@@ -62,9 +62,10 @@ pub(crate) async fn after_healing(world: &Arc<World>) {
         match find_missing_data(world, &mut readers, until_us).await {
             Ok(None) => return,
             Ok(Some(_)) if world.now() < deadline => {}
-            Ok(Some(reason)) => world
-                .violation(format!("data_repaired: {REPAIRED_WITHIN:?} after healing, {reason}")),
-            Err(reason) => world.violation(format!("data_complete: {reason}")),
+            Ok(Some(reason)) => world.record_violation(format!(
+                "data_repaired: {REPAIR_TIMEOUT:?} after healing, {reason}"
+            )),
+            Err(reason) => world.record_violation(format!("data_complete: {reason}")),
         }
     }
 }
@@ -82,13 +83,13 @@ async fn find_missing_data(
     }
     for source in market::sources() {
         let mut available = IdSet::new();
-        for ids in samples.values().filter_map(|it| it.logged.get(&source)) {
+        for ids in samples.values().filter_map(|it| it.event_log_trades.get(&source)) {
             available.insert_all(ids);
         }
         let Some(first) = available.first() else {
             return Ok(Some(format!("no region has a trade of {source}")));
         };
-        available.insert_all(&world.state().venue.listed(&source, until_us));
+        available.insert_all(&world.state().venue.listed_ids(&source, until_us));
         let expected =
             available.within(&IdSet::span(first, market::last_id(&source, until_us).max(first)));
         for (end, sample) in &samples {
@@ -106,11 +107,11 @@ async fn find_missing_data(
 /// A snapshot of the trades that one worker stores, and of the trades that it claims to have.
 struct Sample {
     coverage: Vec<(Source, SourceCoverage)>,
-    logged: SourceIds,
-    counted: SourceIds,
+    event_log_trades: TradeIdsBySource,
+    candle_trades: TradeIdsBySource,
     tables: Tables,
-    unreplicated: SourceIds,
-    served: BTreeMap<Source, ServedCompleteness>,
+    unreplicated_trades: TradeIdsBySource,
+    served_completeness: BTreeMap<Source, ServedCompleteness>,
 }
 
 impl Sample {
@@ -118,22 +119,25 @@ impl Sample {
     /// reads.
     async fn take(reader: &mut Reader) -> Result<Self, Violation> {
         let coverage = reader.worker.shared.coverage.report().await;
-        let (logged, counted) = (reader.event_log()?, reader.candles().await?);
+        let (event_log_trades, candle_trades) =
+            (reader.event_log_trades()?, reader.candle_trades().await?);
         Ok(Self {
-            served: reader.served(&counted, &logged).await?,
+            served_completeness: reader
+                .check_served_completeness(&candle_trades, &event_log_trades)
+                .await?,
             coverage: coverage.map_err(|error| format!("cannot report coverage: {error}"))?,
-            logged,
-            counted,
+            event_log_trades,
+            candle_trades,
             tables: reader.tables()?,
-            unreplicated: reader.unreplicated_trades().await?,
+            unreplicated_trades: reader.unreplicated_trades().await?,
         })
     }
 
     /// Returns those trade ids in `ids` that the worker does not store for `scope`.
-    fn absent(&self, scope: &ScopeId, source: &Source, ids: &IdSet) -> IdSet {
+    fn missing_ids(&self, scope: &ScopeId, source: &Source, ids: &IdSet) -> IdSet {
         let held = match scope.tier {
-            Tier::Hot => &self.logged,
-            Tier::Warm => &self.counted,
+            Tier::Hot => &self.event_log_trades,
+            Tier::Warm => &self.candle_trades,
             Tier::Cold => &self.tables.trades,
             Tier::App => return IdSet::new(),
         };
@@ -141,7 +145,7 @@ impl Sample {
     }
 
     /// Describes the first row of the worker's coverage report that claims trades which a reader cannot find.
-    fn overstated(&self) -> Option<(Tier, String)> {
+    fn find_overstated_coverage(&self) -> Option<(Tier, String)> {
         let span = |ids: IdSpan| IdSet::span(ids.first, ids.last);
         let overstates = |(source, row): &(Source, SourceCoverage)| {
             let mut claimed = span(row.expected?);
@@ -149,13 +153,15 @@ impl Sample {
                 let declared = row.holes.iter().chain(&row.lost);
                 declared.for_each(|missing| claimed = claimed.without(&span(missing.ids)));
             }
-            if let (Tier::Cold, Some(stored)) = (row.scope.tier, self.unreplicated.get(source)) {
+            if let (Tier::Cold, Some(stored)) =
+                (row.scope.tier, self.unreplicated_trades.get(source))
+            {
                 claimed = claimed.without(stored);
             }
-            let absent = self.absent(&row.scope, source, &claimed);
+            let absent = self.missing_ids(&row.scope, source, &claimed);
             // Tolerate missing table rows while files are damaged: the worker does not know of a flipped bit until its
             // background scrub reads the file.
-            let is_partial = self.tables.has_gap || !self.tables.damaged.is_empty();
+            let is_partial = self.tables.has_gap || !self.tables.damaged_files.is_empty();
             let is_excused = row.scope.tier == Tier::Cold && is_partial;
             (!absent.is_empty() && !is_excused)
                 .then(|| (row.scope.tier, format!("a reader does not find {absent:?} of {row:?}")))
@@ -165,11 +171,11 @@ impl Sample {
 
     /// Describes the first way in which the worker still lacks a source's `expected` trades.
     fn describe_missing(&self, source: &Source, expected: &IdSet, until_us: u64) -> Option<String> {
-        if let Some(path) = self.tables.damaged.first() {
+        if let Some(path) = self.tables.damaged_files.first() {
             return Some(format!("{} is not repaired", path.display()));
         }
-        for scope in [ScopeId::new(Tier::Hot, "log"), warm(), cold()] {
-            let absent = self.absent(&scope, source, expected);
+        for scope in [ScopeId::new(Tier::Hot, "log"), warm_scope(), cold_scope()] {
+            let absent = self.missing_ids(&scope, source, expected);
             if !absent.is_empty() {
                 return Some(format!("the {} tier lacks {absent:?}", scope.tier));
             }
@@ -177,7 +183,7 @@ impl Sample {
         let first_us = market::trade(source, expected.first()?).at_us;
         for open_us in (first_us / MINUTE_US..until_us / MINUTE_US).map(|minute| minute * MINUTE_US)
         {
-            let wanted = expected.within(&minute(source, open_us)).count();
+            let wanted = expected.within(&trade_ids_in_minute(source, open_us)).count();
             let (_, stored) =
                 self.tables.candles.get(&(source.clone(), open_us)).copied().unwrap_or_default();
             if stored < wanted {
@@ -186,19 +192,20 @@ impl Sample {
                 ));
             }
         }
-        let ServedCompleteness { proven_to, incomplete_us } = self.served.get(source)?;
-        if proven_to.is_none_or(|at| at.0 * 1000 < until_us) {
-            return Some(format!("its candles are proven only to {proven_to:?}"));
+        let ServedCompleteness { complete_up_to, incomplete_minutes_us } =
+            self.served_completeness.get(source)?;
+        if complete_up_to.is_none_or(|at| at.0 * 1000 < until_us) {
+            return Some(format!("its candles are proven only to {complete_up_to:?}"));
         }
         let is_provable = |open_us: u64| {
-            let ids = minute(source, open_us);
+            let ids = trade_ids_in_minute(source, open_us);
             let around = IdRange {
                 first: ids.first().unwrap_or(0).saturating_sub(1),
                 last: ids.last().unwrap_or(0) + 1,
             };
             expected.contains_all(around)
         };
-        if let Some(open_us) = incomplete_us.iter().find(|open_us| is_provable(**open_us)) {
+        if let Some(open_us) = incomplete_minutes_us.iter().find(|open_us| is_provable(**open_us)) {
             return Some(format!("the candle at {open_us} has every trade and is not complete"));
         }
         let is_open = |row: &SourceCoverage| {

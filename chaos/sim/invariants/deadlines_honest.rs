@@ -10,7 +10,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct DeadlinesCountFromSend {
     /// The session, sequence number and first send time of each worker's newest renewal.
-    sent: BTreeMap<u64, (String, u64, Duration)>,
+    newest_renewals: BTreeMap<u64, (String, u64, Duration)>,
     /// How long a holder may act after sending a renewal, under the cluster's initial timing.
     holder_span: Option<Duration>,
 }
@@ -24,14 +24,15 @@ impl Invariant for DeadlinesCountFromSend {
                 Ok(())
             }
             Event::RenewalSent { worker, session, seq } => {
-                let known = self.sent.get(worker);
+                let known = self.newest_renewals.get(worker);
                 if known.is_none_or(|(of, n, _)| of != session || n < seq) {
-                    self.sent.insert(*worker, ((*session).to_owned(), *seq, context.now));
+                    self.newest_renewals
+                        .insert(*worker, ((*session).to_owned(), *seq, context.now));
                 }
                 Ok(())
             }
-            Event::Holds { worker, token, until } => {
-                let Some((_, seq, sent)) = self.sent.get(worker) else { return Ok(()) };
+            Event::HoldsLease { worker, token, until } => {
+                let Some((_, seq, sent)) = self.newest_renewals.get(worker) else { return Ok(()) };
                 let Some(span) = self.holder_span else { return Ok(()) };
                 // Allow for a holder's clock that is slow within the tolerance, and for changes of its rate.
                 let latest = *sent + span + span / 100 + Duration::from_millis(30);

@@ -2,7 +2,7 @@
 //! session.
 
 use super::{Context, Event, Invariant, Violation, entry_of};
-use crate::cluster::warm;
+use crate::cluster::warm_scope;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::session::SessionKey;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ impl Invariant for DirectivesNeverRegress {
         let Some(Command::Renew(renew)) = entry_of(seen).map(|entry| &entry.command) else {
             return Ok(());
         };
-        let Some(report) = renew.report.scopes.get(&warm()) else { return Ok(()) };
+        let Some(report) = renew.report.scopes.get(&warm_scope()) else { return Ok(()) };
         let known = self.last_reported.entry(renew.session.clone()).or_default();
         if renew.seq <= known.0 {
             return Ok(()); // Ignore a retried or older renewal.

@@ -15,11 +15,12 @@ pub(crate) async fn check(world: &World, node: u64, promise: DurabilityClaim) {
         (Arc::new(after_power_cut(&handle.disk)), crate::node::settings(node).owner());
     match probe::is_claim_durable(promise, image, Path::new("n"), owner, task_writer()).await {
         Ok(true) => world.tally("promises_checked"),
-        Ok(false) => world.violation(format!(
+        Ok(false) => world.record_violation(format!(
             "durable_at_send: node {node} promised {promise:?} before its disk had it"
         )),
         Err(error) => {
-            world.violation(format!("durable_at_send: node {node} could not start: {error}"));
+            world
+                .record_violation(format!("durable_at_send: node {node} could not start: {error}"));
         }
     }
 }

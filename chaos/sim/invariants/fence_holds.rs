@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct FenceHolds {
-    highest: BTreeMap<u64, Token>,
+    highest_tokens: BTreeMap<u64, Token>,
     /// The token and end position of each sink's latest seal.
     sealed: BTreeMap<u64, (Token, Position)>,
-    granted: Token,
+    granted_token: Token,
     /// The position up to which each region may fetch its missing records under each token. Entries are never removed,
     /// because a fetch may complete after its promotion was rolled back.
-    fetches: BTreeMap<(Token, RegionName), Position>,
+    fetch_limits: BTreeMap<(Token, RegionName), Position>,
 }
 
 impl Invariant for FenceHolds {
@@ -25,20 +25,20 @@ impl Invariant for FenceHolds {
         match event {
             Event::Applied { seen, is_first: true, .. } => {
                 let Some(scope) = seen.machine.scopes().get(context.scope) else { return Ok(()) };
-                self.granted = scope.epoch().map_or(Token::NONE, |epoch| epoch.token);
+                self.granted_token = scope.epoch().map_or(Token::NONE, |epoch| epoch.token);
                 if let Some(r) = &scope.reservation {
-                    self.fetches.insert((r.token, r.region.clone()), r.tail());
+                    self.fetch_limits.insert((r.token, r.region.clone()), r.highest_sealed_end());
                 }
                 Ok(())
             }
             // The sink's highest token was lost with the disk, so only tokens that the new disk has seen count.
-            Event::Wiped { worker } => {
-                self.highest.remove(worker);
+            Event::DiskWiped { worker } => {
+                self.highest_tokens.remove(worker);
                 self.sealed.remove(worker);
                 Ok(())
             }
-            Event::Sink { worker, view, .. } => {
-                let known = self.highest.entry(*worker).or_insert(Token::NONE);
+            Event::SinkChanged { worker, view, .. } => {
+                let known = self.highest_tokens.entry(*worker).or_insert(Token::NONE);
                 if view.highest_token < *known {
                     let highest = view.highest_token;
                     return Err(format!(
@@ -53,12 +53,12 @@ impl Invariant for FenceHolds {
                     }
                 }
                 let Some((token, end)) = self.sealed.get(worker).copied() else { return Ok(()) };
-                if token <= self.granted || view.end.seq <= end.seq {
+                if token <= self.granted_token || view.end.seq <= end.seq {
                     return Ok(());
                 }
                 let own = RegionName::from(crate::cluster::region(region_id_of(*worker)));
                 let fetched =
-                    self.fetches.get(&(token, own)).is_some_and(|to| view.end.seq <= to.seq);
+                    self.fetch_limits.get(&(token, own)).is_some_and(|to| view.end.seq <= to.seq);
                 if fetched {
                     return Ok(());
                 }

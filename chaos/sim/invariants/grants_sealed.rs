@@ -12,46 +12,47 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub struct GrantsSealed {
     /// Each sink's end position at the time it was sealed, by token and worker.
-    sealed: BTreeMap<(Token, u64), Position>,
+    sealed_ends: BTreeMap<(Token, u64), Position>,
     /// The seals, by token and worker, whose disk has since been wiped. Such a seal still counts until the new disk is
     /// sealed under the same token.
-    wiped: BTreeSet<(Token, u64)>,
-    granted: Token,
+    wiped_seals: BTreeSet<(Token, u64)>,
+    granted_token: Token,
     /// The reserved token and the regions whose seals the state machine had recorded, as of the previous entry.
-    counted: (Token, BTreeSet<String>),
+    counted_seals: (Token, BTreeSet<String>),
 }
 
 impl Invariant for GrantsSealed {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         match event {
-            Event::Sink { worker, view, .. } => {
+            Event::SinkChanged { worker, view, .. } => {
                 if let Some(sealed) = view.sealed
                     && view.highest_token >= sealed.token
                 {
                     let key = (sealed.token, *worker);
-                    if self.wiped.remove(&key) {
-                        self.sealed.remove(&key);
+                    if self.wiped_seals.remove(&key) {
+                        self.sealed_ends.remove(&key);
                     }
-                    self.sealed.entry(key).or_insert(view.end);
+                    self.sealed_ends.entry(key).or_insert(view.end);
                 }
                 Ok(())
             }
-            Event::Wiped { worker } => {
-                self.wiped.extend(self.sealed.keys().filter(|(_, of)| of == worker));
+            Event::DiskWiped { worker } => {
+                self.wiped_seals.extend(self.sealed_ends.keys().filter(|(_, of)| of == worker));
                 Ok(())
             }
             Event::Applied { seen, is_first: true, .. } => {
                 let Some(scope) = seen.machine.scopes().get(context.scope) else { return Ok(()) };
-                let counted = std::mem::take(&mut self.counted);
+                let counted = std::mem::take(&mut self.counted_seals);
                 if let Some(r) = &scope.reservation {
-                    self.counted = (r.token, r.sealed.keys().map(ToString::to_string).collect());
+                    self.counted_seals =
+                        (r.token, r.sealed.keys().map(ToString::to_string).collect());
                 }
-                let Some(epoch) = scope.epoch().filter(|r| r.token > self.granted) else {
+                let Some(epoch) = scope.epoch().filter(|r| r.token > self.granted_token) else {
                     return Ok(());
                 };
-                self.granted = epoch.token;
+                self.granted_token = epoch.token;
                 let ends: Vec<(u64, Position)> = self
-                    .sealed
+                    .sealed_ends
                     .range((epoch.token, 0)..=(epoch.token, u64::MAX))
                     .map(|((_, worker), end)| (*worker, *end))
                     .collect();

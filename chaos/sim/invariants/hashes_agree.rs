@@ -14,7 +14,7 @@ impl Invariant for HashesAgree {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let (node, index, hash) = match event {
             Event::Applied { node, seen, .. } => (*node, seen.log_id.index, seen.hash),
-            Event::Installed { node, index, hash } => (*node, *index, *hash),
+            Event::SnapshotInstalled { node, index, hash } => (*node, *index, *hash),
             _ => return Ok(()),
         };
         let (first, known) = *self.by_index.entry(index).or_insert((node, hash));

@@ -19,7 +19,7 @@ pub struct Linearizable {
     /// The value of every write entry, including retries, by index.
     writes: BTreeMap<u64, String>,
     /// The values of the writes that clients saw rejected.
-    denied: BTreeSet<String>,
+    rejected_values: BTreeSet<String>,
     history: [Vec<Operation>; 3],
 }
 
@@ -60,12 +60,14 @@ impl Invariant for Linearizable {
                     self.writes.insert(seen.log_id.index, pause.reason.clone());
                 }
                 for (n, group) in REGISTERS.iter().enumerate() {
-                    let scope = seen.machine.scopes().get(&crate::nemesis::register(group));
+                    let scope = seen.machine.scopes().get(&crate::nemesis::register_scope(group));
                     let pause = scope.and_then(|scope| scope.pause.as_ref());
                     let known = self.values[n].last_key_value().and_then(|(_, v)| v.as_deref());
                     if pause.map(|pause| pause.reason.as_str()) != known {
                         let value = pause.map(|pause| pause.reason.clone());
-                        if let Some(value) = value.as_ref().filter(|v| self.denied.contains(*v)) {
+                        if let Some(value) =
+                            value.as_ref().filter(|v| self.rejected_values.contains(*v))
+                        {
                             return Err(format!("{value} stands after it was denied"));
                         }
                         self.values[n].insert(seen.log_id.index, value);
@@ -77,8 +79,8 @@ impl Invariant for Linearizable {
                 self.history[operation.register].push((*operation).clone());
                 self.check_at_index(operation)
             }
-            Event::Denied { value } => {
-                self.denied.insert((*value).to_owned());
+            Event::WriteRejected { value } => {
+                self.rejected_values.insert((*value).to_owned());
                 let in_effect = |values: &BTreeMap<u64, Option<String>>| {
                     values.values().any(|in_effect| in_effect.as_deref() == Some(*value))
                 };

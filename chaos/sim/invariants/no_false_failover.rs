@@ -19,46 +19,46 @@ const WRITE_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct NoFalseFailover {
-    promotions: usize,
+    promotion_count: usize,
     /// The write deadline of each worker that holds the lease.
     deadlines: BTreeMap<u64, Duration>,
-    ends: BTreeMap<u64, SinkEnd>,
+    sink_ends: BTreeMap<u64, SinkEnd>,
     /// The disks that have failed, each with the time of its recovery, if any.
-    disks: BTreeMap<u64, Option<Duration>>,
+    failed_disks: BTreeMap<u64, Option<Duration>>,
 }
 
 /// A sink's end position and the times at which it changed, oldest first.
 struct SinkEnd {
     at: Position,
-    changes: Vec<Duration>,
+    change_times: Vec<Duration>,
 }
 
 impl Invariant for NoFalseFailover {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let now = context.now;
         match event {
-            Event::Holds { worker, until, .. } => {
+            Event::HoldsLease { worker, until, .. } => {
                 self.deadlines.insert(*worker, *until);
             }
-            Event::Stopped { worker } | Event::Died { worker } => {
+            Event::StoppedHolding { worker } | Event::Died { worker } => {
                 self.deadlines.remove(worker);
             }
             Event::DiskFails { address } => {
-                self.disks.insert(*address, None);
+                self.failed_disks.insert(*address, None);
             }
             Event::DiskWorks { address } => {
-                self.disks.entry(*address).and_modify(|since| *since = since.or(Some(now)));
+                self.failed_disks.entry(*address).and_modify(|since| *since = since.or(Some(now)));
             }
-            Event::Sink { worker, view, .. } => {
-                let first = || SinkEnd { at: view.end, changes: vec![now] };
-                let end = self.ends.entry(*worker).or_insert_with(first);
+            Event::SinkChanged { worker, view, .. } => {
+                let first = || SinkEnd { at: view.end, change_times: vec![now] };
+                let end = self.sink_ends.entry(*worker).or_insert_with(first);
                 if std::mem::replace(&mut end.at, view.end) != view.end {
-                    end.changes.push(now);
+                    end.change_times.push(now);
                 }
             }
             Event::Applied { seen, is_first: true, .. } => {
                 let count = seen.machine.promotions().len();
-                let grew = std::mem::replace(&mut self.promotions, count) < count;
+                let grew = std::mem::replace(&mut self.promotion_count, count) < count;
                 let Some(entry) = entry_of(seen) else { return Ok(()) };
                 if entry.actor != Actor::Controller {
                     return Ok(());
@@ -109,15 +109,15 @@ impl NoFalseFailover {
     /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to report it.
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let is_recent = |since| now < since + WRITE_RETRY + max_report_delay(seen);
-        self.disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
+        self.failed_disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
     }
 
     /// Returns whether a holder has written nothing for the detection time, or resumed after such a pause too recently
     /// for its last renewal to report it.
     fn is_idle(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let detection = seen.machine.limits().detection.to_duration();
-        let Some(SinkEnd { changes, .. }) = self.ends.get(&worker) else { return true };
-        let mut pauses = changes.iter().zip(changes.iter().skip(1).chain([&now]));
+        let Some(SinkEnd { change_times, .. }) = self.sink_ends.get(&worker) else { return true };
+        let mut pauses = change_times.iter().zip(change_times.iter().skip(1).chain([&now]));
         pauses.any(|(from, to)| {
             *to - *from + SLACK > detection && now - *to <= max_report_delay(seen)
         })

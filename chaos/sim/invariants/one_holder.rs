@@ -22,7 +22,7 @@ const SLACK: Duration = Duration::from_millis(45);
 pub struct OneHolder {
     deadlines: BTreeMap<u64, (Token, Duration)>,
     /// The token of the newest grant.
-    granted: Token,
+    granted_token: Token,
     /// The token, holder and expiry of the lease, as of the previous entry.
     lease: Option<(Token, SessionKey, LogTime)>,
     /// Whether the last holder stopped and released its lease, in which case the next grant needs no safety margin
@@ -60,7 +60,11 @@ impl OneHolder {
     }
 
     /// Checks that every earlier holder's deadline passed at least the guard interval before `token` is granted.
-    fn check_guard(&self, context: &mut Context<'_>, token: Token) -> Result<(), Violation> {
+    fn check_guard_interval(
+        &self,
+        context: &mut Context<'_>,
+        token: Token,
+    ) -> Result<(), Violation> {
         let now = context.now;
         let guard = timing().guard.to_duration();
         for (worker, (theirs, until)) in &self.deadlines {
@@ -86,7 +90,7 @@ impl Invariant for OneHolder {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let now = context.now;
         match event {
-            Event::Holds { worker, token, until } => {
+            Event::HoldsLease { worker, token, until } => {
                 self.deadlines.insert(*worker, (*token, *until));
                 if !context.drift_bounded {
                     return Ok(());
@@ -106,7 +110,7 @@ impl Invariant for OneHolder {
                     None => Ok(()),
                 }
             }
-            Event::Stopped { worker } | Event::Died { worker } => {
+            Event::StoppedHolding { worker } | Event::Died { worker } => {
                 // Keep a deadline that has passed: the gap to the next grant is measured from it.
                 self.deadlines.retain(|who, (_, until)| who != worker || *until < now);
                 Ok(())
@@ -127,10 +131,12 @@ impl Invariant for OneHolder {
                     }
                 }
                 let epoch = seen.machine.scopes().get(context.scope).and_then(|s| s.epoch());
-                if let Some(token) = epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted) {
-                    self.granted = token;
+                if let Some(token) =
+                    epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted_token)
+                {
+                    self.granted_token = token;
                     if context.drift_bounded {
-                        wrong = wrong.and(self.check_guard(context, token));
+                        wrong = wrong.and(self.check_guard_interval(context, token));
                     }
                 }
                 wrong

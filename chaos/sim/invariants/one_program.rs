@@ -8,19 +8,20 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct OneProgram {
-    granted: Token,
+    granted_token: Token,
     /// Each running program's token, and when it is killed.
     running: BTreeMap<u64, (Token, Duration)>,
-    owners: BTreeMap<Token, u64>,
+    address_by_token: BTreeMap<Token, u64>,
 }
 
 impl OneProgram {
     fn check_no_stale_program(&self, context: &Context<'_>) -> Result<(), Violation> {
-        let is_stale =
-            |(token, until): &(Token, Duration)| *token < self.granted && *until > context.now;
+        let is_stale = |(token, until): &(Token, Duration)| {
+            *token < self.granted_token && *until > context.now
+        };
         match self.running.iter().find(|(_, it)| context.drift_bounded && is_stale(it)) {
             Some((end, (token, _))) => {
-                Err(format!("{end} runs under {token}, but {} is granted", self.granted))
+                Err(format!("{end} runs under {token}, but {} is granted", self.granted_token))
             }
             None => Ok(()),
         }
@@ -32,11 +33,11 @@ impl Invariant for OneProgram {
         match event {
             Event::ProgramRuns { worker, token, until } => {
                 self.running.insert(*worker, (*token, *until));
-                let last = self.owners.last_key_value();
+                let last = self.address_by_token.last_key_value();
                 if last.is_some_and(|(known, end)| known < token && end != worker) {
                     context.tally.add("application_moved", 1);
                 }
-                match *self.owners.entry(*token).or_insert(*worker) {
+                match *self.address_by_token.entry(*token).or_insert(*worker) {
                     owner if owner == *worker => self.check_no_stale_program(context),
                     owner => Err(format!("{worker} and {owner} both ran under {token}")),
                 }
@@ -48,7 +49,7 @@ impl Invariant for OneProgram {
             Event::Applied { seen, is_first: true, .. } => {
                 let epoch =
                     seen.machine.scopes().get(context.scope).and_then(|scope| scope.epoch());
-                self.granted = epoch.map_or(Token::NONE, |epoch| epoch.token);
+                self.granted_token = epoch.map_or(Token::NONE, |epoch| epoch.token);
                 self.check_no_stale_program(context)
             }
             _ => Ok(()),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct PausesRespected {
-    promotions: usize,
+    promotion_count: usize,
     /// Each scope's pause and mode, as of the previous entry.
     pauses: BTreeMap<ScopeId, (Option<Pause>, Mode)>,
 }
@@ -20,7 +20,7 @@ impl Invariant for PausesRespected {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let count = seen.machine.promotions().len();
-        let grew = std::mem::replace(&mut self.promotions, count) < count;
+        let grew = std::mem::replace(&mut self.promotion_count, count) < count;
         let mut wrong = Ok(());
         if let Some(entry) = entry_of(seen)
             && let Command::RequestPromotion(request) = &entry.command

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The assignment version and target region that a user approved.
 struct ObservedApproval {
     version: u64,
-    to: String,
+    target_region: String,
 }
 
 #[derive(Default)]
@@ -31,11 +31,11 @@ pub struct RequiredApprovals {
     /// The approvers of each rule change.
     rule_approvers: BTreeMap<RuleId, BTreeSet<OperatorId>>,
     /// When the first notification of each promotion request was delivered.
-    notified: BTreeMap<PromotionId, LogTime>,
+    first_notified_at: BTreeMap<PromotionId, LogTime>,
     /// Each scope's assignment version, as of the previous entry.
-    versions: BTreeMap<ScopeId, u64>,
-    granted: BTreeMap<ScopeId, Token>,
-    reserved: BTreeMap<ScopeId, Token>,
+    assignment_versions: BTreeMap<ScopeId, u64>,
+    granted_token_by_scope: BTreeMap<ScopeId, Token>,
+    reserved_token_by_scope: BTreeMap<ScopeId, Token>,
 }
 
 impl RequiredApprovals {
@@ -44,8 +44,8 @@ impl RequiredApprovals {
         if !promotion.approvals.contains_key(user) {
             return; // The approval was rejected.
         }
-        let version = self.versions.get(&promotion.scope).copied().unwrap_or(0);
-        let name = ObservedApproval { version, to: promotion.to.to_string() };
+        let version = self.assignment_versions.get(&promotion.scope).copied().unwrap_or(0);
+        let name = ObservedApproval { version, target_region: promotion.to.to_string() };
         self.approvals.entry(id).or_default().entry(user.clone()).or_insert(name);
     }
 
@@ -82,7 +82,7 @@ impl RequiredApprovals {
         id: PromotionId,
         machine: &Machine,
     ) -> Result<(), Violation> {
-        let version = self.versions.get(&scope.id).copied().unwrap_or(0);
+        let version = self.assignment_versions.get(&scope.id).copied().unwrap_or(0);
         let requester = self.requests.get(&id).map(|(actor, _)| actor);
         if requester == Some(&Actor::Controller) && scope.mode == Mode::Auto {
             return Ok(());
@@ -113,7 +113,8 @@ impl RequiredApprovals {
         machine: &Machine,
         count: usize,
     ) -> bool {
-        let Some((policy, notified)) = scope.policy.on_silence.as_ref().zip(self.notified.get(&id))
+        let Some((policy, notified)) =
+            scope.policy.on_silence.as_ref().zip(self.first_notified_at.get(&id))
         else {
             return false;
         };
@@ -178,14 +179,14 @@ impl Invariant for RequiredApprovals {
             (Command::NotificationResult(it), Actor::Controller) if it.failed.is_none() => {
                 let notice = &it.call.notice;
                 if let (NoticeEvent::Asked, Ok(id)) = (notice.event, notice.subject.parse()) {
-                    self.notified.entry(id).or_insert(entry.stamp.log);
+                    self.first_notified_at.entry(id).or_insert(entry.stamp.log);
                 }
             }
             _ => {}
         }
         for scope in machine.scopes().values() {
             let reserved = scope.reservation.as_ref().map_or(Token::NONE, |r| r.token);
-            let last = self.reserved.insert(scope.id.clone(), reserved);
+            let last = self.reserved_token_by_scope.insert(scope.id.clone(), reserved);
             if let Some(r) = &scope.reservation
                 && last != Some(r.token)
                 && let Some(id) = r.promotion
@@ -193,21 +194,24 @@ impl Invariant for RequiredApprovals {
                 wrong = wrong.and(self.check_approvals(scope, id, machine));
             }
             let token = scope.epoch().map_or(Token::NONE, |epoch| epoch.token);
-            let before = self.granted.insert(scope.id.clone(), token);
+            let before = self.granted_token_by_scope.insert(scope.id.clone(), token);
             if before.is_some_and(|before| before != token)
                 && let Some(id) = scope.epoch().and_then(|epoch| epoch.promotion)
             {
                 wrong = wrong.and(self.check_approvals(scope, id, machine));
                 let to = scope.epoch().map(|epoch| epoch.region.to_string()).unwrap_or_default();
                 let names = self.approvals.get(&id).into_iter().flatten();
-                if let Some((user, name)) = names.into_iter().find(|(_, name)| name.to != to) {
-                    wrong = Err(format!("{id} went to {to}; {user} agreed to {}", name.to));
+                if let Some((user, name)) =
+                    names.into_iter().find(|(_, name)| name.target_region != to)
+                {
+                    wrong =
+                        Err(format!("{id} went to {to}; {user} agreed to {}", name.target_region));
                 }
                 if let Some(first) = self.granted_tokens.insert(id, token) {
                     wrong = Err(format!("{id} was used for {first} and for {token}"));
                 }
             }
-            let moved = self.versions.insert(scope.id.clone(), scope.assignment_version);
+            let moved = self.assignment_versions.insert(scope.id.clone(), scope.assignment_version);
             let by_promotion = scope.epoch().is_some_and(|epoch| epoch.promotion.is_some());
             if moved.is_some_and(|v| v != scope.assignment_version) && !by_promotion {
                 wrong = Err(format!("{} was assigned anew without a promotion", scope.id));

@@ -3,7 +3,7 @@
 //! The leader gets time to react. A violation is reported only after the same leader has written two later entries,
 //! timestamped seconds apart, because those must come after anything that it proposed about the overdue step.
 
-use super::{Context, Event, FirstApply, Invariant, Violation};
+use super::{AppliedIndexTracker, Context, Event, Invariant, Violation};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{PromotionId, State};
@@ -32,16 +32,16 @@ struct OverdueStep {
     step: (PromotionId, Step, u32),
     leader: (u64, u64),
     /// An upper bound on the leader's LogTime when the step was first seen overdue.
-    seen: LogTime,
+    first_seen_at: LogTime,
     /// The timestamp of the first entry that is more than [`REACTION_TIME`] after `first_seen_at`.
-    after: Option<LogTime>,
+    first_late_entry_at: Option<LogTime>,
 }
 
 #[derive(Default)]
 pub struct OverdueStepsEnd {
-    first_by_leader: FirstApply,
+    first_by_leader: AppliedIndexTracker,
     /// The LogTime of the last entry that each node applied.
-    applied: BTreeMap<u64, LogTime>,
+    last_applied_times: BTreeMap<u64, LogTime>,
     /// The current leader's node and term, the true time of its election, and its LogTime at that moment.
     current_leader: Option<((u64, u64), Duration, LogTime)>,
     overdue: Vec<OverdueStep>,
@@ -57,7 +57,7 @@ impl OverdueStepsEnd {
         let Some((leader, won, base)) = self.current_leader else { return Ok(()) };
         // Estimate the leader's current LogTime, allowing for a clock that is 1% fast.
         let elapsed = u64::try_from((now - won).as_millis()).unwrap_or(u64::MAX);
-        let seen = base + Millis(elapsed + elapsed / 100);
+        let first_seen_at = base + Millis(elapsed + elapsed / 100);
         let mut still = Vec::new();
         for promotion in machine.promotions().values().filter(|p| p.state == State::Running) {
             let Some(record) = promotion.current_step() else { continue };
@@ -69,10 +69,12 @@ impl OverdueStepsEnd {
             let known = self.overdue.iter().position(|o| o.step == step && o.leader == leader);
             let mut overdue = match known {
                 Some(at) => self.overdue.swap_remove(at),
-                None => OverdueStep { step, leader, seen, after: None },
+                None => OverdueStep { step, leader, first_seen_at, first_late_entry_at: None },
             };
-            match overdue.after {
-                None if stamp.since(overdue.seen) > REACTION_TIME => overdue.after = Some(stamp),
+            match overdue.first_late_entry_at {
+                None if stamp.since(overdue.first_seen_at) > REACTION_TIME => {
+                    overdue.first_late_entry_at = Some(stamp)
+                }
                 Some(first) if stamp.since(first) > REACTION_TIME => {
                     return Err(format!("{overdue:?} still goes on at {}", machine.now().log));
                 }
@@ -90,12 +92,12 @@ impl Invariant for OverdueStepsEnd {
         let now = context.now;
         match event {
             Event::BecameLeader { node, term } => {
-                let base = self.applied.get(node).copied().unwrap_or_default();
+                let base = self.last_applied_times.get(node).copied().unwrap_or_default();
                 self.current_leader = Some(((*node, *term), now, base));
                 Ok(())
             }
             Event::Applied { node, seen, .. } => {
-                self.applied.insert(*node, seen.machine.now().log);
+                self.last_applied_times.insert(*node, seen.machine.now().log);
                 let leads = self.current_leader.is_some_and(|((leader, term), ..)| {
                     leader == *node && term == seen.log_id.leader_id.term
                 });

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub struct TokensNeverDecrease {
     last_index: u64,
     now: LogTime,
-    highest: BTreeMap<ScopeId, Token>,
+    highest_tokens: BTreeMap<ScopeId, Token>,
 }
 
 impl Invariant for TokensNeverDecrease {
@@ -33,7 +33,7 @@ impl Invariant for TokensNeverDecrease {
             return Err(format!("LogTime {log} runs ahead of true time {true_ms} ms"));
         }
         for scope in seen.machine.scopes().values() {
-            let before = self.highest.insert(scope.id.clone(), scope.highest);
+            let before = self.highest_tokens.insert(scope.id.clone(), scope.highest);
             if before.is_some_and(|before| before > scope.highest) {
                 return Err(format!("{}: {before:?} then {:?}", scope.id, scope.highest));
             }

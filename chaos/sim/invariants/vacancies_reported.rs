@@ -20,7 +20,7 @@ const REACTION_TIME: Millis = Millis::secs(10);
 #[derive(Default)]
 pub struct VacanciesReported {
     /// The LogTime of the latest entry, and the true time at which it was first applied.
-    latest: Option<(LogTime, Duration)>,
+    latest_entry_times: Option<(LogTime, Duration)>,
     /// For each scope without a holder, how long a promotion request or a notification has been overdue.
     unreported: BTreeMap<ScopeId, Millis>,
 }
@@ -44,8 +44,8 @@ impl VacanciesReported {
         }
         let is_planned = scope.kept_until.is_some_and(|until| now < until)
             || machine.silencing_drain(&scope.assigned).is_some();
-        let is_overdue = vacant_for > machine.detection(&scope.id) && !is_planned;
-        let is_reported = has_request || has_notice(machine, scope);
+        let is_overdue = vacant_for > machine.detection_time(&scope.id) && !is_planned;
+        let is_reported = has_request || is_vacancy_notified(machine, scope);
         if !is_overdue || is_reported {
             tally.add("vacancy_reported", u64::from(is_overdue));
             self.unreported.remove(&scope.id);
@@ -63,7 +63,7 @@ impl VacanciesReported {
     }
 }
 
-fn has_notice(machine: &Machine, scope: &Scope) -> bool {
+fn is_vacancy_notified(machine: &Machine, scope: &Scope) -> bool {
     let region = machine.regions().get(&scope.assigned);
     region.is_some_and(|it| matches!(it.link, Link::Isolated { .. }))
         || machine
@@ -79,7 +79,8 @@ impl Invariant for VacanciesReported {
         if !machine.has_cluster_version(LIVENESS_SINCE) {
             return Ok(());
         }
-        let (log_before, at_before) = self.latest.replace((now, at)).unwrap_or((now, at));
+        let (log_before, at_before) =
+            self.latest_entry_times.replace((now, at)).unwrap_or((now, at));
         let passed = now.since(log_before).min(Millis::from(at - at_before));
         let mut scopes = machine.scopes().values();
         scopes.try_for_each(|scope| self.check_scope(machine, context.tally, scope, passed))

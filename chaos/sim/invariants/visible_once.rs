@@ -14,9 +14,9 @@ const SLACK: Duration = Duration::from_millis(45);
 
 #[derive(Default)]
 pub struct OneVisibleWriter {
-    granted: (Token, Duration),
+    latest_grant: (Token, Duration),
     /// The highest token that each sink has reported as durable.
-    highest: BTreeMap<u64, Token>,
+    highest_tokens: BTreeMap<u64, Token>,
     /// The write deadline of each worker under each token.
     deadlines: BTreeMap<(u64, Token), Duration>,
 }
@@ -28,35 +28,36 @@ impl Invariant for OneVisibleWriter {
             Event::Applied { seen, is_first: true, .. } => {
                 let epoch =
                     seen.machine.scopes().get(context.scope).and_then(|scope| scope.epoch());
-                if let Some(token) = epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted.0)
+                if let Some(token) =
+                    epoch.map(|epoch| epoch.token).filter(|t| *t > self.latest_grant.0)
                 {
-                    self.granted = (token, now);
+                    self.latest_grant = (token, now);
                 }
             }
-            Event::Wiped { worker } => {
-                self.highest.remove(worker);
+            Event::DiskWiped { worker } => {
+                self.highest_tokens.remove(worker);
             }
-            Event::Sink { worker, view, .. } => {
-                let highest = self.highest.entry(*worker).or_insert(Token::NONE);
+            Event::SinkChanged { worker, view, .. } => {
+                let highest = self.highest_tokens.entry(*worker).or_insert(Token::NONE);
                 *highest = (*highest).max(view.highest_token);
             }
-            Event::Holds { worker, token, until } => {
+            Event::HoldsLease { worker, token, until } => {
                 self.deadlines.insert((*worker, *token), *until);
             }
-            Event::Visible { worker, token, at } => {
+            Event::WriteVisible { worker, token, at } => {
                 let until = self.deadlines.get(&(*worker, *token)).copied().unwrap_or_default();
                 if context.drift_bounded && now > until + SLACK {
                     return Err(format!(
                         "{worker} shows {at} under {token}, whose lease it held until {until:?}"
                     ));
                 }
-                let (granted, since) = self.granted;
+                let (granted, since) = self.latest_grant;
                 if context.drift_bounded && *token < granted {
                     return Err(format!(
                         "{worker} shows {at} under {token}, {granted} is granted since {since:?}"
                     ));
                 }
-                let highest = self.highest.get(worker).copied().unwrap_or(Token::NONE);
+                let highest = self.highest_tokens.get(worker).copied().unwrap_or(Token::NONE);
                 if *token < highest {
                     return Err(format!("{worker} shows {at} under {token} below {highest}"));
                 }

@@ -24,7 +24,7 @@ pub enum Verdict {
 struct Node {
     operation: usize,
     /// For a call, the list index of its return. `None` for a return.
-    returns: Option<usize>,
+    return_index: Option<usize>,
     prev: usize,
     next: usize,
 }
@@ -57,7 +57,7 @@ struct Search {
     writes: Vec<Option<u32>>,
     reads: Vec<u32>,
     has_returned: Vec<bool>,
-    zobrist: Vec<u128>,
+    zobrist_keys: Vec<u128>,
 }
 
 impl Search {
@@ -83,7 +83,7 @@ impl Search {
             events.push((returned, 1, n));
         }
         events.sort_unstable();
-        let head = Node { operation: usize::MAX, returns: None, prev: 0, next: 1 };
+        let head = Node { operation: usize::MAX, return_index: None, prev: 0, next: 1 };
         let mut list = vec![head];
         let mut calls: BTreeMap<usize, usize> = BTreeMap::new();
         for (at, (_, kind, operation)) in events.iter().enumerate() {
@@ -92,9 +92,14 @@ impl Search {
                 calls.insert(*operation, at);
             } else if let Some(call) = calls.get(operation).copied() {
                 let node: &mut Node = &mut list[call];
-                node.returns = Some(at);
+                node.return_index = Some(at);
             }
-            list.push(Node { operation: *operation, returns: None, prev: at - 1, next: at + 1 });
+            list.push(Node {
+                operation: *operation,
+                return_index: None,
+                prev: at - 1,
+                next: at + 1,
+            });
         }
         if let Some(last) = list.last_mut() {
             last.next = 0;
@@ -107,8 +112,9 @@ impl Search {
             z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
             z ^ (z >> 31)
         };
-        let zobrist = kept.iter().map(|_| u128::from(draw()) << 64 | u128::from(draw())).collect();
-        Self { list, writes, reads, has_returned, zobrist }
+        let zobrist_keys =
+            kept.iter().map(|_| u128::from(draw()) << 64 | u128::from(draw())).collect();
+        Self { list, writes, reads, has_returned, zobrist_keys }
     }
 
     fn run(mut self) -> Verdict {
@@ -121,13 +127,13 @@ impl Search {
             if steps > STEPS_MAX {
                 return Verdict::GaveUp;
             }
-            let Node { operation, returns, next, .. } = self.list[at];
-            if returns.is_some() {
+            let Node { operation, return_index, next, .. } = self.list[at];
+            if return_index.is_some() {
                 let after = match self.writes[operation] {
                     Some(written) => Some(written),
                     None => (self.reads[operation] == value).then_some(value),
                 };
-                let with = hash ^ self.zobrist[operation];
+                let with = hash ^ self.zobrist_keys[operation];
                 if let Some(after) = after
                     && visited.insert((with, after))
                 {
@@ -144,7 +150,7 @@ impl Search {
                 return Verdict::Linearizable; // The remaining operations have unknown outcomes, so they need not have happened.
             }
             let Some((call, before)) = done.pop() else { return Verdict::NotLinearizable };
-            hash ^= self.zobrist[self.list[call].operation];
+            hash ^= self.zobrist_keys[self.list[call].operation];
             value = before;
             self.relink(call);
             at = self.list[call].next;
@@ -153,7 +159,7 @@ impl Search {
     }
 
     fn unlink(&mut self, call: usize) {
-        for at in [Some(call), self.list[call].returns].into_iter().flatten() {
+        for at in [Some(call), self.list[call].return_index].into_iter().flatten() {
             let Node { prev, next, .. } = self.list[at];
             self.list[prev].next = next;
             if next != 0 {
@@ -163,7 +169,7 @@ impl Search {
     }
 
     fn relink(&mut self, call: usize) {
-        for at in [self.list[call].returns, Some(call)].into_iter().flatten() {
+        for at in [self.list[call].return_index, Some(call)].into_iter().flatten() {
             let Node { prev, next, .. } = self.list[at];
             self.list[prev].next = at;
             if next != 0 {

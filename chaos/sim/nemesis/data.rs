@@ -1,7 +1,7 @@
 //! Faults that lose or corrupt data: wiped disks, omitted symbols, damaged table files, clock jumps and venue outages.
 
 use super::{Nemesis, Recovery};
-use crate::cluster::{Cluster, NODES, cold, warm};
+use crate::cluster::{Cluster, NODES, cold_scope, warm_scope};
 use crate::market;
 use crate::network::WORKER;
 use crate::reader::live_files;
@@ -10,13 +10,13 @@ use crate::world::Theme;
 use cryptorun_archive::{candles, trades};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
-use cryptorun_platform::disk::{Disk, Keep};
+use cryptorun_platform::disk::{CrashSurvival, Disk};
 
 const CLOCK_JUMP_MS: i64 = 2 * 24 * 60 * 60 * 1000;
 
 impl Nemesis {
     /// Picks a worker that first starts long after the others, in a quarter of the runs with all faults.
-    pub fn late_joiner(&mut self) -> Option<u64> {
+    pub fn pick_late_joiner(&mut self) -> Option<u64> {
         let world = self.world.clone();
         if !matches!(world.theme, Theme::All | Theme::Wild) || world.random_below(4) > 0 {
             return None;
@@ -34,8 +34,8 @@ impl Nemesis {
             1 | 2 => self.omit_symbol(cluster),
             3..6 => self.flip_bit(),
             6 | 7 => self.jump_clock(cluster),
-            8 | 9 => self.stop_history(),
-            10 => self.forget_trades(),
+            8 | 9 => self.take_venue_history_down(),
+            10 => self.drop_venue_history(),
             11 | 12 => self.silence_streams(),
             _ => self.disconnect_venue_everywhere(),
         }
@@ -53,7 +53,7 @@ impl Nemesis {
         if cluster.has_lost_a_disk() {
             return;
         }
-        let region_id = self.pick_target(self.world.pick(&[warm(), cold()]));
+        let region_id = self.pick_target(self.world.pick(&[warm_scope(), cold_scope()]));
         cluster.wipe_worker(region_id);
         self.schedule_in(200, 9000, Recovery::Start(WORKER + region_id));
     }
@@ -62,21 +62,21 @@ impl Nemesis {
     /// an operator would.
     fn omit_symbol(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
-        let choices = [vec![warm()], vec![cold()], vec![warm(), cold()]];
+        let choices = [vec![warm_scope()], vec![cold_scope()], vec![warm_scope(), cold_scope()]];
         let scopes = world.pick(&choices);
         let (region_id, source) =
             (self.pick_target(&scopes[0]), world.pick(&market::sources()).clone());
         let Some(host) = cluster.workers.get_mut(&region_id) else { return };
-        if !host.omitted.is_empty() {
+        if !host.omitted_sources.is_empty() {
             return;
         }
         let names: Vec<String> = scopes.iter().map(ToString::to_string).collect();
         world.trace(format_args!("w{region_id} is configured without {source} in {names:?}"));
         world.tally("symbol_omitted");
-        host.omitted = scopes.iter().map(|scope| (scope.clone(), source.clone())).collect();
-        cluster.crash_worker(region_id, Keep::Everything);
+        host.omitted_sources = scopes.iter().map(|scope| (scope.clone(), source.clone())).collect();
+        cluster.crash_worker(region_id, CrashSurvival::Everything);
         self.schedule_in(50, 1000, Recovery::Start(WORKER + region_id));
-        self.schedule_in(10_000, 40_000, Recovery::Symbols(region_id));
+        self.schedule_in(10_000, 40_000, Recovery::RestoreSymbols(region_id));
     }
 
     /// Flips one bit of a table file. Only a file of which both other regions have an intact copy is chosen, so that
@@ -111,19 +111,19 @@ impl Nemesis {
 
     fn jump_clock(&mut self, cluster: &Cluster) {
         let world = self.world.clone();
-        let region_id = self.pick_target(world.pick(&[warm(), cold()]));
+        let region_id = self.pick_target(world.pick(&[warm_scope(), cold_scope()]));
         let Some(host) = cluster.workers.get(&region_id) else { return };
         let by_ms = *world.pick(&[CLOCK_JUMP_MS, -CLOCK_JUMP_MS]);
         world.trace(format_args!("wall clock of {} by {by_ms} ms", WORKER + region_id));
         world.tally("clock_jump");
         host.clock.step_wall(by_ms);
-        self.schedule_in(4000, 20_000, Recovery::WallClock(WORKER + region_id));
+        self.schedule_in(4000, 20_000, Recovery::ResetWallClock(WORKER + region_id));
     }
 
-    fn stop_history(&mut self) {
+    fn take_venue_history_down(&mut self) {
         self.world.trace(format_args!("the venue's history is down"));
         self.world.state().venue.is_history_down = true;
-        self.schedule_in(5000, 40_000, Recovery::History);
+        self.schedule_in(5000, 40_000, Recovery::RestoreVenueHistory);
     }
 
     /// Stops the trades on every region's stream, while the connections stay up and their watermarks advance.
@@ -131,17 +131,17 @@ impl Nemesis {
         self.world.trace(format_args!("the venue's streams carry no trades"));
         self.world.tally("streams_silent");
         self.world.state().venue.are_streams_silent = true;
-        self.schedule_in(10_000, 50_000, Recovery::Streams);
+        self.schedule_in(10_000, 50_000, Recovery::ResumeVenueStreams);
     }
 
     /// Removes all but the latest trade of each symbol from the venue's history, permanently.
-    fn forget_trades(&mut self) {
+    fn drop_venue_history(&mut self) {
         self.world.trace(format_args!("the venue forgets its trades"));
         self.world.tally("history_forgotten");
         let now_us = market::now_us(&self.world);
         for source in market::sources() {
             let to = market::last_id(&source, now_us).saturating_sub(1);
-            self.world.state().venue.forgotten_to.insert(source, to);
+            self.world.state().venue.history_dropped_up_to.insert(source, to);
         }
     }
 

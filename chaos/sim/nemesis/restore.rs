@@ -4,7 +4,7 @@ use super::{Nemesis, Recovery};
 use crate::cluster::{Cluster, NODES};
 use crate::faults::after_power_cut;
 use crate::network::WORKER;
-use cryptorun_platform::disk::{Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_raft::MemoryStore;
 
 /// The disk images that a run has taken and not restored yet.
@@ -50,7 +50,7 @@ impl Nemesis {
             self.images.node = taken.map(|(handle, host)| NodeImage {
                 id,
                 disk: after_power_cut(&host.disk),
-                store: host.store.image(),
+                store: host.store.crash_copy(),
                 batches: handle.node.synced_batches(),
             });
             return;
@@ -67,7 +67,7 @@ impl Nemesis {
             return;
         }
         let Some(NodeImage { id, disk, store, .. }) = self.images.node.take() else { return };
-        cluster.crash_node(id, Keep::Nothing);
+        cluster.crash_node(id, CrashSurvival::Nothing);
         let Some(host) = cluster.nodes.get_mut(&id) else { return };
         (host.disk, host.store, self.images.is_node_restored) = (disk, store, true);
         world.trace(format_args!("disk of {id} is restored"));
@@ -90,7 +90,7 @@ impl Nemesis {
             self.images.worker = host.map(|host| (region_id, after_power_cut(&host.disk)));
             return;
         };
-        cluster.crash_worker(region_id, Keep::Nothing);
+        cluster.crash_worker(region_id, CrashSurvival::Nothing);
         cluster.replace_worker_disk(region_id, disk, "restored");
         world.tally("worker_disk_restored");
         self.schedule_in(200, 4000, Recovery::Start(WORKER + region_id));

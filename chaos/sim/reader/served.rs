@@ -1,7 +1,7 @@
 //! Compares the completeness and age that a worker reports to readers with the venue's own list of trades.
 
-use super::{CandleAggregates, Reader, SourceIds, minute, source_of};
-use crate::cluster::warm;
+use super::{CandleAggregates, Reader, TradeIdsBySource, source_of, trade_ids_in_minute};
+use crate::cluster::warm_scope;
 use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US, PRICE_SCALE};
 use cryptorun_archive::intervals::Interval;
@@ -16,28 +16,30 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The completeness that a worker reports to readers for one source.
 #[derive(Default)]
 pub(crate) struct ServedCompleteness {
-    pub proven_to: Option<WallTime>,
+    pub complete_up_to: Option<WallTime>,
     /// The start times of the minutes that have ended but that the worker does not report as complete.
-    pub incomplete_us: Vec<u64>,
+    pub incomplete_minutes_us: Vec<u64>,
 }
 
 impl Reader {
     /// Checks the completeness that the worker reports against the trades in its candles (`counted`) and in its event
     /// log (`logged`).
-    pub async fn served(
+    pub async fn check_served_completeness(
         &self,
-        counted: &SourceIds,
-        logged: &SourceIds,
+        counted: &TradeIdsBySource,
+        logged: &TradeIdsBySource,
     ) -> Result<BTreeMap<Source, ServedCompleteness>, Violation> {
         let (shared, mut all) = (&self.worker.shared, BTreeMap::new());
         for source in market::sources() {
             let (candles, limit) = (&self.worker.candles, usize::from(u16::MAX));
             let found = minutes::latest(shared, candles, &source, 0..u64::MAX, limit, false);
             let found = found.await.map_err(|error| format!("cannot read candles: {error}"))?;
-            let mut served =
-                ServedCompleteness { proven_to: found.proven_to, ..ServedCompleteness::default() };
+            let mut served = ServedCompleteness {
+                complete_up_to: found.proven_to,
+                ..ServedCompleteness::default()
+            };
             for (row, _) in &found.rows {
-                let issued = minute(&source, row.open_us);
+                let issued = trade_ids_in_minute(&source, row.open_us);
                 if row.complete {
                     self.world.tally("complete_candles");
                     if row.trades != issued.count() {
@@ -46,10 +48,10 @@ impl Reader {
                         ));
                     }
                 } else {
-                    served.incomplete_us.push(row.open_us);
+                    served.incomplete_minutes_us.push(row.open_us);
                 }
             }
-            let in_log = Some(shared.hot.proof(&source).proven_to);
+            let in_log = Some(shared.hot.completeness_proof(&source).proven_to);
             for (tier, held, proven_to) in
                 [("candles", counted, found.proven_to), ("event log", logged, in_log)]
             {
@@ -63,7 +65,7 @@ impl Reader {
             }
             all.insert(source, served);
         }
-        if shared.handles.contains_key(&warm()) {
+        if shared.handles.contains_key(&warm_scope()) {
             self.check_derived_values()?;
         }
         Ok(all)
@@ -78,7 +80,7 @@ impl Reader {
             return IdSet::new();
         };
         let listed =
-            self.world.state().venue.listed(source, (proven_to.0 * 1000).saturating_sub(1));
+            self.world.state().venue.listed_ids(source, (proven_to.0 * 1000).saturating_sub(1));
         // Trades older than the first one that the worker received may still be arriving, which leaves holes. Therefore
         // only the last consecutive range of ids is checked.
         listed.within(&IdSet::span(first, u64::MAX)).without(held)
@@ -104,15 +106,18 @@ impl Reader {
                 return Err(format!("{row:?} is served as complete; the venue has {issued:?}"));
             }
         }
-        let factors = factors::latest(&reader).map_err(unreadable)?;
-        for row in factors.iter().map(|it| it.at(now)).filter(|it| it.complete) {
+        let factors = factors::compute_latest(&reader).map_err(unreadable)?;
+        for row in factors.iter().map(|it| it.row_at(now)).filter(|it| it.complete) {
             self.world.tally("complete_factors");
             let source =
                 source_of(&row.symbol.parse().map_err(|_| format!("{row:?} has no symbol"))?);
             let last = market::trade(&source, market::last_id(&source, row.as_of.0 * 1000 - 1));
             if row.price != last.price as f64 / 10_f64.powi(PRICE_SCALE.into()) {
-                let timeline =
-                    reader.live.iter().find(|it| it.source == source).map(|it| &it.timeline);
+                let timeline = reader
+                    .live_sources
+                    .iter()
+                    .find(|it| it.source == source)
+                    .map(|it| &it.timeline);
                 return Err(format!(
                     "{row:?} is served as complete by {timeline:?}; the venue's last trade was {last:?}"
                 ));

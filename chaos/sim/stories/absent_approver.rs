@@ -6,7 +6,7 @@
 
 use super::{Run, awaiting_approval};
 use crate::api_client;
-use crate::cluster::{region, warm};
+use crate::cluster::{region, warm_scope};
 use crate::directed::other_regions;
 use crate::network::USER;
 use crate::pager::{PAGER, PHONE};
@@ -34,7 +34,7 @@ const SLACK: Duration = Duration::from_secs(4);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    let holder = run.holder;
+    let holder = run.initial_holder;
     run.cluster.kill_region(holder);
     for minute in 1..=MINUTES {
         approve_alone_for(run, MINUTE, minute > DETECTION_MINUTES).await;
@@ -50,7 +50,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let expired = |p: &&Promotion| p.state == State::Ended(Outcome::Expired);
     let expired: Vec<Promotion> = run.promotions().iter().filter(expired).cloned().collect();
     run.count("requests that expired", expired.len() as u64);
-    run.result.occurred = expired.len() >= 2;
+    run.result.incident_occurred = expired.len() >= 2;
     expired.iter().for_each(|promotion| check_escalation(run, promotion));
     approve_and_complete(run).await;
 }
@@ -73,7 +73,7 @@ async fn approve_alone_for(run: &mut Run<'_>, span: Duration, noticed: bool) {
         };
         idle = Duration::ZERO;
         if waits.approvals.is_empty() {
-            run.approve_as(other_regions(run.holder)[0], "ana", waits).await;
+            run.approve_as(other_regions(run.initial_holder)[0], "ana", waits).await;
             run.count("approvals of one person", 1);
         }
     }
@@ -86,7 +86,7 @@ async fn check_explanation(run: &mut Run<'_>, region_id: u64) {
     else {
         return;
     };
-    let scope = (Tier::Warm, warm().group);
+    let scope = (Tier::Warm, warm_scope().group);
     let response =
         leader.api.explain(&ana, (scope.0, &scope.1), region(region_id), ReadQuery::default());
     let explanation = match response.await {
@@ -130,7 +130,7 @@ async fn approve_and_complete(run: &mut Run<'_>) {
             return;
         }
         let Some(waits) = awaiting_approval(&promotions).next() else { continue };
-        run.approve_as_both(other_regions(run.holder)[0], waits).await;
+        run.approve_as_both(other_regions(run.initial_holder)[0], waits).await;
     }
     run.fail(format_args!("it is not done though two agreed: {:?}", run.promotions()));
 }

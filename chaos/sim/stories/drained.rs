@@ -4,7 +4,7 @@
 //! be the only promotions.
 
 use super::{Run, SETTLE_TIMEOUT, is_held_and_idle};
-use crate::cluster::{region, warm};
+use crate::cluster::{region, warm_scope};
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::promotion::{self, Promotion, State};
@@ -20,22 +20,26 @@ const DRAIN_DURATION_MS: u64 = 3_600_000;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    let home = region(run.holder);
+    let home = region(run.initial_holder);
     for round in 0..ROUNDS {
         // Sometimes drain a region that holds no scope, which must cause no pages either.
-        let region_id =
-            if run.world.random_below(4) == 0 { other_regions(run.holder)[0] } else { run.holder };
+        let region_id = if run.world.random_below(4) == 0 {
+            other_regions(run.initial_holder)[0]
+        } else {
+            run.initial_holder
+        };
         drain_and_restore(run, region_id).await;
         if run.world.has_violation() {
             return;
         }
-        let back = run.query_leader(|machine| machine.scopes()[&warm()].assigned.as_str() == home);
+        let back =
+            run.query_leader(|machine| machine.scopes()[&warm_scope()].assigned.as_str() == home);
         if back != Some(true) {
             return run.fail(format_args!("round {round}: the scope is not back in {home}"));
         }
         run.count("regions switched off", 1);
     }
-    run.result.occurred = true;
+    run.result.incident_occurred = true;
     let own =
         |p: &Promotion| p.is_preapproved() && p.state == State::Ended(promotion::Outcome::Done);
     if let Some(other) = run.promotions().iter().find(|p| !own(p)) {
@@ -45,7 +49,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     run.count("switchovers", moved);
     // A drain is requested as a rule change. The notifications about those rule changes must be the only ones.
     let calls: Vec<String> =
-        run.world.state().delivered.iter().map(|call| call.id.clone()).collect();
+        run.world.state().delivered_notices.iter().map(|call| call.id.clone()).collect();
     if let Some(call) = calls.iter().find(|id| !id.starts_with("R-")) {
         run.fail(format_args!("unexpected notification: {call}"));
     }
@@ -60,8 +64,9 @@ async fn drain_and_restore(run: &mut Run<'_>, region_id: u64) {
     if rule.await.is_none() {
         return;
     }
-    let empty =
-        |machine: &Machine| machine.scopes()[&warm()].assigned != name && is_held_and_idle(machine);
+    let empty = |machine: &Machine| {
+        machine.scopes()[&warm_scope()].assigned != name && is_held_and_idle(machine)
+    };
     if !run.wait_until("the region is empty", DRAIN_TIMEOUT, empty).await {
         return;
     }

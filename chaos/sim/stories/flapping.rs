@@ -4,7 +4,7 @@
 //! lease must then be granted to the same region again, never to another.
 
 use super::Run;
-use crate::cluster::{NODES, warm};
+use crate::cluster::{NODES, warm_scope};
 use crate::directed::other_regions;
 use crate::network::addresses_of;
 use cryptorun_core::machine::Machine;
@@ -18,12 +18,12 @@ const CUT_LABEL: &str = "story_flapping";
 pub(super) async fn run(run: &mut Run<'_>) {
     let world = run.world;
     let whole = world.random_below(2) == 0;
-    let a = if whole { run.holder } else { *world.pick(&NODES) };
+    let a = if whole { run.initial_holder } else { *world.pick(&NODES) };
     let far = if whole { other_regions(a).to_vec() } else { vec![*world.pick(&other_regions(a))] };
     world.trace(format_args!("{a} and {far:?} flap"));
     let far: Vec<u64> = far.into_iter().flat_map(addresses_of).collect();
     let epochs = |run: &Run<'_>| {
-        let scope = |m: &Machine| m.scopes().get(&warm()).map(|s| s.history.len());
+        let scope = |m: &Machine| m.scopes().get(&warm_scope()).map(|s| s.history.len());
         run.query_leader(scope).flatten().unwrap_or(0) as u64
     };
     let before = epochs(run);
@@ -38,7 +38,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     }
     run.check_unmoved();
     let (requested, granted) = (run.promotions().len() as u64, epochs(run).saturating_sub(before));
-    run.result.occurred = true;
+    run.result.incident_occurred = true;
     if whole {
         run.count("runs with a whole region", 1);
         run.count("asked for, whole region", requested);

@@ -10,7 +10,7 @@
 use super::link_cut::wait_for_catch_up;
 use super::tail::{check_all_trades_counted, wait_for_minute_close};
 use super::{Run, SETTLE_TIMEOUT};
-use crate::cluster::{NODES, partition_writes, warm};
+use crate::cluster::{NODES, partition_writes, warm_scope};
 use crate::directed::other_regions;
 use cryptorun_control::caller::Caller;
 use cryptorun_control::service::Service;
@@ -35,7 +35,7 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 const MERGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    let (world, old) = (run.world, run.holder);
+    let (world, old) = (run.world, run.initial_holder);
     let keeps_writing = partition_writes(world) == PartitionWrites::Fork;
     let (from, to) = if keeps_writing { LONG_DIVERGENCE_MS } else { SHORT_DIVERGENCE_MS };
     let alone_until = world.now() + world.random_ms(from, to);
@@ -78,7 +78,7 @@ async fn check_merge(run: &mut Run<'_>) {
     let has_history = run.world.random_below(4) > 0;
     run.world.state().venue.is_history_down = !has_history;
     let Some((fates, trades)) = merge_forks(run).await else { return };
-    run.result.occurred |= trades > 0;
+    run.result.incident_occurred |= trades > 0;
     run.count("trades taken in", trades);
     run.count("rows left to people", fates.quarantined);
     if !has_history {
@@ -116,24 +116,25 @@ async fn merge_forks(run: &Run<'_>) -> Option<(Fates, u64)> {
     let kept: usize =
         NODES.iter().filter_map(|p| run.worker(*p)).map(|w| w.sink.view().forks.len()).sum();
     let all_reported = |machine: &Machine| {
-        let reported = machine.forks(&machine.scopes()[&warm()]);
+        let reported = machine.forks(&machine.scopes()[&warm_scope()]);
         reported.values().flatten().count() == kept
     };
     if !run.wait_until("the nodes know of all forks", SETTLE_TIMEOUT, all_reported).await {
         return None;
     }
-    let forks = run.query_leader(|machine| digest(&machine.forks(&machine.scopes()[&warm()])))?;
+    let forks =
+        run.query_leader(|machine| digest(&machine.forks(&machine.scopes()[&warm_scope()])))?;
     let order = move |api: Service, ana: Caller, key: String| async move {
         let (group, reason) = ("global".to_owned(), "looked at them".to_owned());
         let request = ReconcileRequest { tier: Tier::Warm, group, forks, reason };
         api.reconcile(&ana, Some(&key), request).await
     };
-    run.call_as(other_regions(run.holder)[0], "ana", order).await?;
-    let over = |machine: &Machine| machine.pending_merge_order(&warm()).is_none();
+    run.call_as(other_regions(run.initial_holder)[0], "ana", order).await?;
+    let over = |machine: &Machine| machine.pending_merge_order(&warm_scope()).is_none();
     if !run.wait_until("the forks are merged", MERGE_TIMEOUT, over).await {
         return None;
     }
-    match run.query_leader(|m| m.reconciliations().get(&warm())?.ended.clone())?? {
+    match run.query_leader(|m| m.reconciliations().get(&warm_scope())?.ended.clone())?? {
         (End::Settled { fates, trades, .. }, _) => Some((fates, trades)),
         (failed, _) => {
             run.fail(failed);

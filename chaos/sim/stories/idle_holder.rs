@@ -7,7 +7,7 @@
 
 use super::Run;
 use crate::clock::MAX_DRIFT_PPM;
-use crate::cluster::{NODES, warm};
+use crate::cluster::{NODES, warm_scope};
 use crate::directed::other_regions;
 use crate::network::WORKER;
 use cryptorun_core::machine::Machine;
@@ -18,7 +18,7 @@ const CUT_LABEL: &str = "story_idle";
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    let (world, holder) = (run.world, run.holder);
+    let (world, holder) = (run.world, run.initial_holder);
     skew_clocks(run);
     let Some(old) = run.worker(holder) else { return run.fail("the holder's worker is gone") };
     old.tasks.freeze_one("scope");
@@ -34,8 +34,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
         machine.promotions().get(&id).is_some_and(|p| p.token.is_some() || !p.is_open())
     };
     if run.wait_until("a token is reserved", PROMOTION_TIMEOUT, reserved).await {
-        let lives = run.query_leader(|machine| machine.live_lease(&warm()).is_some());
-        run.result.occurred = lives == Some(true);
+        let lives = run.query_leader(|machine| machine.live_lease(&warm_scope()).is_some());
+        run.result.incident_occurred = lives == Some(true);
     }
     run.check_ends_done(id, PROMOTION_TIMEOUT).await;
     // The old holder resumes after the scope has moved to another region.
@@ -47,6 +47,6 @@ pub(super) async fn run(run: &mut Run<'_>) {
 /// Slows the holder's clock and speeds up the nodes' clocks, each by the largest tolerated rate error.
 fn skew_clocks(run: &Run<'_>) {
     let most = i64::try_from(MAX_DRIFT_PPM).unwrap_or(0);
-    run.cluster.clock(WORKER + run.holder).set_rate(-most);
+    run.cluster.clock(WORKER + run.initial_holder).set_rate(-most);
     run.cluster.nodes.values().for_each(|node| node.clock.set_rate(most));
 }

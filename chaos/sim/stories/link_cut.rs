@@ -8,7 +8,7 @@
 
 use super::tail::{Tail, check_all_trades_counted, is_on_chain, wait_for_minute_close};
 use super::{Run, SETTLE_TIMEOUT, awaiting_approval};
-use crate::cluster::{NODES, region, warm};
+use crate::cluster::{NODES, region, warm_scope};
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::applicable_kind;
@@ -32,7 +32,7 @@ pub(super) async fn run_without_approval(run: &mut Run<'_>) {
         return;
     }
     run.check_unmoved();
-    check_requests_lapsed(run);
+    check_requests_voided_or_expired(run);
     if wait_for_catch_up(run).await {
         wait_for_minute_close().await;
         for region_id in NODES {
@@ -43,7 +43,7 @@ pub(super) async fn run_without_approval(run: &mut Run<'_>) {
 
 pub(super) async fn run_with_approval(run: &mut Run<'_>) {
     start_partition(run).await;
-    let to = *run.world.pick(&other_regions(run.holder));
+    let to = *run.world.pick(&other_regions(run.initial_holder));
     // In half of the runs, the users wait for the controller's request instead of making their own.
     let users_request = run.world.random_below(2) == 0;
     let until = run.world.now() + PARTITION_DURATION;
@@ -69,7 +69,7 @@ pub(super) async fn run_with_approval(run: &mut Run<'_>) {
 
 /// Partitions the holder's region from the others.
 async fn start_partition(run: &mut Run<'_>) {
-    let (world, holder) = (run.world, run.holder);
+    let (world, holder) = (run.world, run.initial_holder);
     if world.random_below(2) == 0 {
         world.cut_data_path(holder, CUT_LABEL);
         world.trace(format_args!("{holder} loses its data path"));
@@ -85,12 +85,12 @@ async fn end_partition(run: &mut Run<'_>, start: Option<Position>) -> Option<Tai
     if run.world.has_violation() {
         return None;
     }
-    let Some(old) = run.worker(run.holder) else {
+    let Some(old) = run.worker(run.initial_holder) else {
         run.fail("the old holder's worker is gone");
         return None;
     };
-    let ends =
-        other_regions(run.holder).map(|region_id| run.worker(region_id).map(|w| w.sink.view().end));
+    let ends = other_regions(run.initial_holder)
+        .map(|region_id| run.worker(region_id).map(|w| w.sink.view().end));
     let after = start.or_else(|| ends.into_iter().flatten().max_by_key(|end| end.seq))?;
     let tail = match Tail::of(&old, after).await {
         Ok(tail) => tail,
@@ -99,17 +99,19 @@ async fn end_partition(run: &mut Run<'_>, start: Option<Position>) -> Option<Tai
             return None;
         }
     };
-    run.result.occurred = tail.count() > 0;
+    run.result.incident_occurred = tail.count() > 0;
     run.count("records only the old holder has", tail.count());
     run.count("rows in them", tail.rows);
     run.world.reconnect(CUT_LABEL);
-    run.world
-        .trace(format_args!("{} is back with {}..={}", run.holder, tail.from_seq, tail.to_seq));
+    run.world.trace(format_args!(
+        "{} is back with {}..={}",
+        run.initial_holder, tail.from_seq, tail.to_seq
+    ));
     Some(tail)
 }
 
 /// Checks that every promotion that the controller requested became void or expired.
-fn check_requests_lapsed(run: &mut Run<'_>) {
+fn check_requests_voided_or_expired(run: &mut Run<'_>) {
     for promotion in run.promotions() {
         run.count("asked for by the controller", 1);
         match promotion.state {
@@ -160,10 +162,10 @@ async fn request_or_approve(run: &mut Run<'_>, to: u64, users_request: bool) {
     if promotions.iter().any(|p| p.state == State::Running) {
         return;
     }
-    let region_id = other_regions(run.holder)[0];
+    let region_id = other_regions(run.initial_holder)[0];
     let Some(waiting) = awaiting_approval(&promotions).next() else {
         let target = RegionName::from(region(to));
-        let kind = run.query_leader(|machine| applicable_kind(machine, &warm(), &target));
+        let kind = run.query_leader(|machine| applicable_kind(machine, &warm_scope(), &target));
         if let Some(kind) = kind.filter(|kind| users_request && *kind != Kind::Switchover) {
             run.request_promotion(region_id, "ana", kind, to).await;
         }
@@ -176,7 +178,7 @@ async fn request_or_approve(run: &mut Run<'_>, to: u64, users_request: bool) {
 /// are on no region's chain. Then checks the loss that the promotion recorded.
 async fn check_fork_and_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     run.count(done.kind.as_str(), 1);
-    let Some(old) = run.worker(run.holder) else { return };
+    let Some(old) = run.worker(run.initial_holder) else { return };
     if let Err(reason) = tail.check_kept_in_fork(&old) {
         run.fail(reason);
     }
@@ -189,10 +191,10 @@ async fn check_fork_and_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
             run.fail(reason);
         }
     }
-    let region = RegionName::from(region(run.holder));
+    let region = RegionName::from(region(run.initial_holder));
     let forks = old.sink.view().forks;
     let reported = |machine: &Machine| {
-        machine.sink_of(&region, &warm()).is_some_and(|(_, report)| report.forks == forks)
+        machine.sink_of(&region, &warm_scope()).is_some_and(|(_, report)| report.forks == forks)
     };
     run.wait_until("the nodes know of the fork", SETTLE_TIMEOUT, reported).await;
     check_recorded_loss(run, done, tail).await;

@@ -5,7 +5,7 @@
 //! next request must follow the new rules.
 
 use super::Run;
-use crate::cluster::warm;
+use crate::cluster::warm_scope;
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::ClusterConfig;
@@ -28,7 +28,7 @@ enum PolicyChange {
 
 impl PolicyChange {
     fn apply(self, config: &mut ClusterConfig) {
-        let Some(policy) = config.scopes.get_mut(&warm()) else { return };
+        let Some(policy) = config.scopes.get_mut(&warm_scope()) else { return };
         match self {
             Self::AutoMode => policy.mode = Mode::Auto,
             Self::OneApprover => policy.people = 1,
@@ -47,7 +47,7 @@ impl PolicyChange {
 }
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    let (holder, user_region) = (run.holder, other_regions(run.holder)[0]);
+    let (holder, user_region) = (run.initial_holder, other_regions(run.initial_holder)[0]);
     run.cluster.kill_region(holder);
     let Some(first) = run.wait_for_request(None).await else { return };
     run.approve_as(user_region, "ana", &first).await;
@@ -116,7 +116,7 @@ async fn check_promotion(run: &mut Run<'_>, first: PromotionId, new: PolicyChang
     if names != wanted {
         run.fail(format_args!("{new:?}: {} went with {names:?}", moved.id));
     }
-    run.result.occurred = true;
+    run.result.incident_occurred = true;
     let what = match new {
         PolicyChange::AutoMode => "went by itself",
         PolicyChange::OneApprover => "went with one person",

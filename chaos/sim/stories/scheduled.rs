@@ -4,7 +4,7 @@
 //! all conditions hold, or be reported as missed.
 
 use super::{Run, is_held_and_idle};
-use crate::cluster::{region, warm};
+use crate::cluster::{region, warm_scope};
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::promotion::{Outcome, State};
@@ -14,11 +14,11 @@ use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{PauseRequest, PromotionRequest};
-use cryptorun_platform::disk::Keep;
+use cryptorun_platform::disk::CrashSurvival;
 use std::time::Duration;
 
 /// The maximum error of the leader's wall clock.
-const SLACK: Duration = Duration::from_secs(10);
+const MAX_WALL_CLOCK_ERROR: Duration = Duration::from_secs(10);
 /// The time allowed for the switchover once nothing blocks it.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE_DURATION_MS: u64 = 3_600_000;
@@ -53,7 +53,7 @@ impl Obstacle {
 }
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    let [mut to, mut user_region] = other_regions(run.holder);
+    let [mut to, mut user_region] = other_regions(run.initial_holder);
     if run.world.random_below(2) == 0 {
         (to, user_region) = (user_region, to);
     }
@@ -61,18 +61,18 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let ahead = run.world.random_ms(60_000, 600_000);
     run.world.trace(format_args!("{obstacle:?}: to {to} in {ahead:?}"));
     let Some(rule) = schedule_switchover(run, user_region, to, ahead).await else { return };
-    run.check_unmoved_for(ahead.saturating_sub(SLACK)).await;
+    run.check_unmoved_for(ahead.saturating_sub(MAX_WALL_CLOCK_ERROR)).await;
     match obstacle {
         Obstacle::Nothing => {}
         Obstacle::LeaderDies => restart_leader(run).await,
         Obstacle::Paused => pause_and_resume(run, user_region).await,
         Obstacle::TargetDown | Obstacle::TargetGone => {
-            run.cluster.crash_worker(to, Keep::Everything);
+            run.cluster.crash_worker(to, CrashSurvival::Everything);
             let more = match obstacle {
                 Obstacle::TargetGone => ATTEMPT_WINDOW.to_duration(),
                 _ => run.world.random_ms(0, 300_000),
             };
-            run.check_unmoved_for(2 * SLACK + more).await;
+            run.check_unmoved_for(2 * MAX_WALL_CLOCK_ERROR + more).await;
             run.cluster.start_worker(to);
         }
     }
@@ -81,7 +81,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     } else {
         check_completed(run, to).await;
     }
-    run.result.occurred = true;
+    run.result.incident_occurred = true;
     run.count(obstacle.as_str(), 1);
 }
 
@@ -94,8 +94,10 @@ async fn schedule_switchover(
 ) -> Option<RuleId> {
     let now = run.query_leader(|machine| machine.now().wall)?;
     let at = now + Millis::from(ahead);
-    let request =
-        PromotionRequest { at: Some(at), ..crate::workload::request_for(None, region(to)) };
+    let request = PromotionRequest {
+        at: Some(at),
+        ..crate::workload::build_promotion_request(None, region(to))
+    };
     let rule_id = run.change_rule(user_region, "ana", async move |api, ana, key| {
         api.request_promotion(&ana, Some(&key), &request).await
     });
@@ -105,7 +107,7 @@ async fn schedule_switchover(
 async fn restart_leader(run: &mut Run<'_>) {
     tokio::time::sleep(run.world.random_ms(0, 20_000)).await;
     let Some(leader) = run.cluster.leader().map(|leader| leader.id) else { return };
-    run.cluster.crash_node(leader, Keep::Everything);
+    run.cluster.crash_node(leader, CrashSurvival::Everything);
     tokio::time::sleep(run.world.random_ms(1000, 30_000)).await;
     run.cluster.start_node(leader).await;
 }
@@ -120,7 +122,7 @@ async fn pause_and_resume(run: &mut Run<'_>, user_region: u64) {
     if pause.await.is_none() {
         return;
     }
-    let span = 2 * SLACK + run.world.random_ms(0, 300_000);
+    let span = 2 * MAX_WALL_CLOCK_ERROR + run.world.random_ms(0, 300_000);
     run.check_unmoved_for(span).await;
     let resume = run.call_as(user_region, "eve", |api, eve, key| async move {
         api.unpause(&eve, Some(&key), (Tier::Warm, "global")).await
@@ -132,10 +134,13 @@ async fn pause_and_resume(run: &mut Run<'_>, user_region: u64) {
 async fn check_completed(run: &mut Run<'_>, to: u64) {
     let there = |machine: &Machine| {
         machine.schedule().is_empty()
-            && machine.scopes()[&warm()].assigned.as_str() == region(to)
+            && machine.scopes()[&warm_scope()].assigned.as_str() == region(to)
             && is_held_and_idle(machine)
     };
-    if !run.wait_until("the switchover completed", SLACK + PROMOTION_TIMEOUT, there).await {
+    if !run
+        .wait_until("the switchover completed", MAX_WALL_CLOCK_ERROR + PROMOTION_TIMEOUT, there)
+        .await
+    {
         return;
     }
     let promotions = run.promotions();
@@ -156,7 +161,7 @@ async fn check_missed(run: &mut Run<'_>, rule: RuleId) {
         entries.any(|entry| entry.action == "missed" && entry.subject == rule.to_string())
     });
     let notified =
-        run.world.state().delivered.iter().any(|call| call.text.contains("did not go to"));
+        run.world.state().delivered_notices.iter().any(|call| call.text.contains("did not go to"));
     if audited != Some(true) || !notified {
         run.fail(format_args!("{rule} was missed; noted: {audited:?}, told: {notified}"));
     }

@@ -34,7 +34,8 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(run: &mut Run<'_>) {
     // Derive the variant from the seed itself, not from a random draw, so that a known seed selects each variant.
-    let (holder, mixed) = (run.holder, run.world.seed().wrapping_mul(SEED_MULTIPLIER) >> 56);
+    let (holder, mixed) =
+        (run.initial_holder, run.world.seed().wrapping_mul(SEED_MULTIPLIER) >> 56);
     let (drivers_fail, ana_approves, lag) = (mixed % 2 == 1, mixed & 6 != 0, (mixed >> 3) % 3 == 0);
     if drivers_fail {
         let both = [PAGER, PHONE].map(str::to_owned);
@@ -62,7 +63,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let fits = request.loss.known && request.loss.rows <= MAX_LOSS_ROWS;
     if ana_approves && fits {
         check_completed(run, &request).await;
-        run.result.occurred = true;
+        run.result.incident_occurred = true;
     } else {
         run.check_unmoved_for(PROMOTION_TIMEOUT).await;
         run.count(if fits { "no approval" } else { "too much to lose" }, 1);
@@ -73,7 +74,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
 
 /// Cuts replication, so that the holder writes records that the nodes know of but no other region has.
 async fn cut_replication(run: &Run<'_>) {
-    let (world, holder) = (run.world, run.holder);
+    let (world, holder) = (run.world, run.initial_holder);
     world.cut_data_path(holder, CUT_LABEL);
     world.trace(format_args!("{holder} loses its data path"));
     tokio::time::sleep(world.random_ms(LAG_MS.0, LAG_MS.1)).await;

@@ -25,7 +25,7 @@ impl StorySummary {
     pub(super) fn add(&mut self, result: &StoryResult) {
         let row = self.0.entry(result.story).or_default();
         row.runs += 1;
-        row.occurred += u64::from(result.occurred);
+        row.occurred += u64::from(result.incident_occurred);
         for (what, n) in &result.counters {
             *row.counters.entry(what).or_default() += n;
         }

@@ -92,7 +92,7 @@ pub(super) async fn check_all_trades_counted(
     worker: &WorkerHandle,
 ) -> Result<(), Violation> {
     let mut reader = Reader::new(world.clone(), worker.clone());
-    let (logged, counted) = (reader.event_log()?, reader.candles().await?);
+    let (logged, counted) = (reader.event_log_trades()?, reader.candle_trades().await?);
     let settled_us =
         market::now_us(world) - u64::try_from(MAX_COUNT_DELAY.as_micros()).unwrap_or(0);
     for source in market::sources() {

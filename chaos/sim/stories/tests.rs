@@ -12,18 +12,25 @@ fn scheduled_switchover_story_passes_deterministically() {
     // Nothing blocks the switchover in this seed, which makes it the shortest story.
     let outcome = run(10, Story::Scheduled);
     assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
-    assert!(outcome.story.as_ref().is_some_and(|told| told.occurred), "{outcome:?}");
+    assert!(outcome.story.as_ref().is_some_and(|told| told.incident_occurred), "{outcome:?}");
     assert_eq!(outcome, run(10, Story::Scheduled));
 }
 
 #[test]
 fn story_that_never_occurred_is_reported_missing() {
-    let result = |occurred| StoryResult { story: Story::Cut, occurred, counters: BTreeMap::new() };
+    let result = |incident_occurred| StoryResult {
+        story: Story::PartitionWithoutPromotion,
+        incident_occurred,
+        counters: BTreeMap::new(),
+    };
     let mut table = StorySummary::default();
     table.add(&result(false));
-    assert_eq!(table.missing(&[Story::Cut]).collect::<Vec<_>>(), [Story::Cut]);
+    assert_eq!(
+        table.missing(&[Story::PartitionWithoutPromotion]).collect::<Vec<_>>(),
+        [Story::PartitionWithoutPromotion]
+    );
     table.add(&result(true));
-    assert_eq!(table.missing(&[Story::Cut]).count(), 0);
+    assert_eq!(table.missing(&[Story::PartitionWithoutPromotion]).count(), 0);
     assert!(table.to_string().contains("| `cut_43s` | 2 | 1 |"), "{table}");
 }
 

@@ -21,7 +21,7 @@ const SYSTEMD_UNITS: [&str; 2] = [
     include_str!("../../../packaging/cryptorun-node.service"),
     include_str!("../../../packaging/cryptorun-worker.service"),
 ];
-const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
+const ALERTING_RULES: &str = include_str!("../../../config/prometheus/alerts.yaml");
 /// The region written into the identity of a user who has no region. Such a user cannot read data that must stay in one
 /// region.
 const NO_REGION: &str = "any";
@@ -33,7 +33,7 @@ pub struct Bundles<'a> {
     pub out: &'a Path,
     pub identities: Vec<Identity>,
     /// The files that this run has written.
-    changed: BTreeSet<PathBuf>,
+    changed_files: BTreeSet<PathBuf>,
 }
 
 /// The owner of one key and certificate.
@@ -62,12 +62,12 @@ impl<'a> Bundles<'a> {
         out: &'a Path,
     ) -> Result<Self, DeployError> {
         let mut bundles =
-            Self { deployment, out, identities: Vec::new(), changed: BTreeSet::new() };
+            Self { deployment, out, identities: Vec::new(), changed_files: BTreeSet::new() };
         let id = |class, region: &str, name: &str| {
             let domain = &deployment.certificates.trust_domain;
             SpiffeId::new(domain, &deployment.cluster, class, region, name).map_err(PkiError::from)
         };
-        for host in &deployment.hosts {
+        for host in &deployment.read_hosts {
             let (region, bundle) = (&host.region, bundles.host_folder(&host.region));
             for (class, name) in [
                 (Class::Node, state.node(region).to_string()),
@@ -78,14 +78,14 @@ impl<'a> Bundles<'a> {
                 bundles.identities.push(Identity { id, hosts, bundle: bundle.clone(), folder });
             }
         }
-        for User { name, region, .. } in &deployment.users {
+        for User { name, region, .. } in &deployment.read_users {
             let (class, short) = name
                 .strip_prefix("service:")
                 .map_or((Class::Person, name.as_str()), |it| (Class::Service, it));
             let id = id(class, region.as_deref().unwrap_or(NO_REGION), short)?;
             bundles.identities.push(Identity::of_client(id, bundles.user_folder(name)));
         }
-        for (service, region) in deployment.candidates() {
+        for (service, region) in deployment.service_regions() {
             let folder = bundles.candidate_folder(&service, region);
             bundles
                 .identities
@@ -103,7 +103,7 @@ impl<'a> Bundles<'a> {
     }
 
     /// Returns the bundles of hosts and users that are no longer in the deployment.
-    pub fn obsolete(&self) -> Vec<PathBuf> {
+    pub fn obsolete_folders(&self) -> Vec<PathBuf> {
         let all = BUNDLE_PARENT_FOLDERS
             .iter()
             .filter_map(|group| self.out.join(group).read_dir().ok())
@@ -132,7 +132,7 @@ impl<'a> Bundles<'a> {
         let folder = path.parent().unwrap_or(self.out);
         private::create_folder(folder).map_err(file_error(folder))?;
         pki::replace(&path, text, mode)?;
-        self.changed.insert(path);
+        self.changed_files.insert(path);
         Ok(())
     }
 
@@ -142,7 +142,7 @@ impl<'a> Bundles<'a> {
         self.write_public(self.out.join(".gitignore"), "# This folder holds private keys.\n*\n")?;
         self.write_if_changed(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
         self.copy_data_sources(self.out)?;
-        for (host, processes) in deployment.hosts.iter().zip(&rendered.hosts) {
+        for (host, processes) in deployment.read_hosts.iter().zip(&rendered.hosts) {
             let folder = self.host_folder(&host.region);
             self.write_if_changed(folder.join("install"), INSTALL_SCRIPT, 0o755)?;
             self.copy_data_sources(&folder)?;
@@ -161,27 +161,28 @@ impl<'a> Bundles<'a> {
                 self.write_public(folder.join(format!("cryptorun-{role}.service")), &unit)?;
             }
         }
-        for user in deployment.users.iter().filter(|user| user.name != PROMETHEUS) {
+        for user in deployment.read_users.iter().filter(|user| user.name != PROMETHEUS) {
             self.write_context(&self.user_folder(&user.name), &user.name.replace(':', "-"), None)?;
         }
-        for (service, region) in deployment.candidates() {
+        for (service, region) in deployment.service_regions() {
             let folder = self.candidate_folder(&service, region);
             self.write_context(&folder, &format!("service-{service}"), Some(region))?;
         }
         let folder = self.user_folder(PROMETHEUS);
-        self.write_public(folder.join("alerts.yaml"), ALERTS)?;
+        self.write_public(folder.join("alerts.yaml"), ALERTING_RULES)?;
         self.write_public(folder.join("prometheus.yaml"), &prometheus_config(deployment))
     }
 
     /// Returns one line for each bundle that changed, which tells the operator what to do with the bundle.
     pub fn summary(&self, is_first: bool) -> String {
-        let has_changed = |path: &Path| self.changed.iter().any(|file| file.starts_with(path));
+        let has_changed =
+            |path: &Path| self.changed_files.iter().any(|file| file.starts_with(path));
         let mut steps: Vec<(PathBuf, String)> = Vec::new();
-        for host in &self.deployment.hosts {
+        for host in &self.deployment.read_hosts {
             let step = format!("copy to {} and run its `install` as root", host.address);
             steps.push((self.host_folder(&host.region), step));
         }
-        for User { name, .. } in &self.deployment.users {
+        for User { name, .. } in &self.deployment.read_users {
             let step = match name.as_str() {
                 PROMETHEUS if self.deployment.alertmanagers.is_empty() => {
                     "copy to your Prometheus server; its alerts reach nobody until `alertmanager` is set".to_owned()
@@ -191,7 +192,7 @@ impl<'a> Bundles<'a> {
             };
             steps.push((self.user_folder(name), step));
         }
-        for (service, region) in self.deployment.candidates() {
+        for (service, region) in self.deployment.service_regions() {
             let step =
                 format!("copy to the host of {service} in {region}, for `cryptorun context add`");
             steps.push((self.candidate_folder(&service, region), step));
@@ -219,7 +220,7 @@ impl<'a> Bundles<'a> {
         region: Option<&str>,
     ) -> Result<(), DeployError> {
         let deployment = self.deployment;
-        let mut hosts: Vec<_> = deployment.hosts.iter().collect();
+        let mut hosts: Vec<_> = deployment.read_hosts.iter().collect();
         hosts.sort_by_key(|host| Some(host.region.as_str()) != region);
         let endpoints: Vec<String> = hosts.iter().map(|host| host.endpoint(NODE_PORT)).collect();
         let context = ordered_mapping([
@@ -251,7 +252,7 @@ impl<'a> Bundles<'a> {
             None => std::fs::remove_file(&target),
         };
         written.map_err(file_error(&target))?;
-        self.changed.insert(target);
+        self.changed_files.insert(target);
         Ok(())
     }
 }
@@ -263,7 +264,7 @@ fn prometheus_config(deployment: &Deployment) -> String {
             "job_name": format!("cryptorun-{role}"),
             "scheme": "https",
             "tls_config": { "ca_file": "ca.pem", "cert_file": "cert.pem", "key_file": "key.pem" },
-            "static_configs": [{ "targets": deployment.hosts.iter().map(|host| host.endpoint(port)).collect::<Vec<_>>() }],
+            "static_configs": [{ "targets": deployment.read_hosts.iter().map(|host| host.endpoint(port)).collect::<Vec<_>>() }],
         })
     };
     let receivers: Vec<_> = deployment.alertmanagers.iter().map(Alertmanager::config).collect();

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// `pki renew` also extends the CA, unless the CA outlives the renewed certificates by at least this long.
-const CA_MARGIN: Duration = Duration::from_secs(30 * 86_400);
+const CA_EXPIRY_MARGIN: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Clone, Copy)]
 pub struct IssueOptions {
@@ -30,7 +30,7 @@ pub struct Signer {
     folder: PathBuf,
     /// Every certificate that this deployment's CA has issued, from `ca/issued`.
     issued: Vec<IssuedCertificate>,
-    issuance: IssueOptions,
+    issue_options: IssueOptions,
 }
 
 impl Signer {
@@ -39,7 +39,7 @@ impl Signer {
     pub fn open(
         bundles: &Bundles<'_>,
         was_rendered: bool,
-        issuance: IssueOptions,
+        issue_options: IssueOptions,
     ) -> Result<Self, DeployError> {
         let folder = bundles.out.join("ca");
         let is_managed = bundles.deployment.certificates.own_ca.is_none();
@@ -49,7 +49,7 @@ impl Signer {
         let files =
             files.filter(|path| is_managed && path.extension().is_some_and(|it| it == "pem"));
         let issued = files.map(|path| IssuedCertificate::read(&path)).collect::<Result<_, _>>()?;
-        let signer = Self { authority, folder, issued, issuance };
+        let signer = Self { authority, folder, issued, issue_options };
 
         let revoked = signer.revoked_serials()?;
         let ids = signer
@@ -58,10 +58,10 @@ impl Signer {
             .filter_map(|it| it.id.as_ref());
         let mut names: Vec<String> =
             ids.map(|id| format!("{}/{}/{}", id.class, id.region, id.id)).collect();
-        names.extend(bundles.obsolete().iter().map(|path| path.display().to_string()));
+        names.extend(bundles.obsolete_folders().iter().map(|path| path.display().to_string()));
         names.sort();
         names.dedup();
-        if !names.is_empty() && !issuance.prune {
+        if !names.is_empty() && !issue_options.prune {
             return Err(DeployError::Refused(format!(
                 "no longer in the deployment file: {}; to revoke and delete them, run: cryptorun deploy render --prune",
                 names.join(", ")
@@ -75,7 +75,7 @@ impl Signer {
     pub fn issue(mut self, bundles: &mut Bundles<'_>) -> Result<Vec<PathBuf>, DeployError> {
         let settings = &bundles.deployment.certificates;
         self.update_ca(bundles)?;
-        for path in bundles.obsolete() {
+        for path in bundles.obsolete_folders() {
             std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
             let revocation = if self.authority.is_some() {
                 ""
@@ -108,7 +108,7 @@ impl Signer {
             let fits =
                 |it: &IssuedCertificate| identity.hosts.iter().all(|host| it.hosts.contains(host));
             match (&self.authority, current) {
-                (_, Some(current)) if fits(&current) && !self.issuance.renew => {
+                (_, Some(current)) if fits(&current) && !self.issue_options.renew => {
                     check_existing_certificate(&identity, crl.is_some())?
                 }
                 (Some(authority), current) => {
@@ -117,7 +117,7 @@ impl Signer {
                 (None, _) => unsigned.push(write_signing_request(&identity, bundles)?),
             }
         }
-        if self.issuance.renew && self.authority.is_some() {
+        if self.issue_options.renew && self.authority.is_some() {
             let (count, until) = (bundles.identities.len(), wall_time(validity.to_unix_s));
             say!("renewed {count} certificates until {until}");
         }
@@ -139,13 +139,14 @@ impl Signer {
         let Some(authority) = &mut self.authority else { return Ok(()) };
         let until = IssuedCertificate::read(&self.folder.join("ca.pem"))?.until_unix_s;
         let extended = Validity::from_now(ca_lifetime);
-        if self.issuance.renew
-            && until < Validity::from_now(lifetime + CA_MARGIN).to_unix_s.min(extended.to_unix_s)
+        if self.issue_options.renew
+            && until
+                < Validity::from_now(lifetime + CA_EXPIRY_MARGIN).to_unix_s.min(extended.to_unix_s)
         {
             authority.extend(&self.folder, extended)?;
             say!("extended the CA until {}; its key is unchanged", wall_time(extended.to_unix_s));
         }
-        if self.issuance.renew || !due.is_empty() {
+        if self.issue_options.renew || !due.is_empty() {
             authority.update_crl(&self.folder, &due, lifetime)?;
         }
         Ok(())

@@ -25,8 +25,8 @@ pub struct Deployment {
     pub path: PathBuf,
     pub cluster: String,
     pub profile: String,
-    pub hosts: Vec<HostEntry>,
-    pub users: Vec<User>,
+    pub read_hosts: Vec<HostEntry>,
+    pub read_users: Vec<User>,
     /// The default symbols and venues, for scopes that do not list their own.
     pub listing: Option<Listing>,
     /// The defaults for each scope's `mode` (what the controller may do without approval) and `people` (the number of
@@ -34,7 +34,7 @@ pub struct Deployment {
     pub scope_defaults: Mapping,
     /// The name and the settings of each warm, cold and application scope. The settings use the same keys as in
     /// `cluster.yaml`.
-    pub scopes: Vec<(String, Mapping)>,
+    pub read_scopes: Vec<(String, Mapping)>,
     pub symbol_maps: Mapping,
     pub cluster_keys: Mapping,
     pub alertmanagers: Vec<Alertmanager>,
@@ -88,9 +88,9 @@ impl Deployment {
         file.build(|r| {
             let cluster =
                 r.string("cluster").example("prod").check(|it| name_problem(it)).required();
-            let hosts = hosts(r);
-            let (users, listing) = (users(r, &hosts), read_listing(r, None));
-            let scopes = scopes(r, listing.is_some());
+            let hosts = read_hosts(r);
+            let (users, listing) = (read_users(r, &hosts), read_listing(r, None));
+            let scopes = read_scopes(r, listing.is_some());
             let defaults = [("mode", raw_value(r, "mode")), ("people", raw_value(r, "approvals"))];
             let cluster_keys = CLUSTER_KEYS.map(|key| (key, raw_value(r, key)));
             let parse = |text: &String| {
@@ -101,18 +101,18 @@ impl Deployment {
             };
             let alertmanagers = r.strings("alertmanager").iter().filter_map(parse).collect();
             let (profile, symbol_maps) =
-                (r.string("profile").default("wan".to_owned()), mapping(r, "symbol_maps"));
+                (r.string("profile").default("wan".to_owned()), read_mapping(r, "symbol_maps"));
             let (overrides, certificates) =
                 (overrides(r), certificates(&r.map("certificates"), path));
             Some(Self {
                 path: path.to_owned(),
                 cluster: cluster?,
                 profile,
-                hosts,
-                users,
+                read_hosts: hosts,
+                read_users: users,
                 listing,
                 scope_defaults: mapping_of_present(defaults),
-                scopes,
+                read_scopes: scopes,
                 symbol_maps,
                 cluster_keys: mapping_of_present(cluster_keys),
                 alertmanagers,
@@ -124,7 +124,7 @@ impl Deployment {
 
     /// Returns a (service, region) pair for each service that may hold an application scope, and each region in which
     /// the service may do so.
-    pub fn candidates(&self) -> BTreeSet<(String, &str)> {
+    pub fn service_regions(&self) -> BTreeSet<(String, &str)> {
         let texts = |value: Option<&Value>| -> Vec<String> {
             let items = value
                 .into_iter()
@@ -132,14 +132,16 @@ impl Deployment {
             items.filter_map(Value::as_str).map(str::to_owned).collect()
         };
         let mut found = BTreeSet::new();
-        for (_, keys) in self.scopes.iter().filter(|(name, _)| name.starts_with(APP_SCOPE_PREFIX)) {
+        for (_, keys) in
+            self.read_scopes.iter().filter(|(name, _)| name.starts_with(APP_SCOPE_PREFIX))
+        {
             let members = texts(keys.get("members").or(keys.get("residency")));
             let is_member = |host: &&HostEntry| {
                 members.is_empty() || members.iter().any(|it| it.eq_ignore_ascii_case(&host.region))
             };
             for service in texts(keys.get("services")) {
                 let service = service.strip_prefix("service:").unwrap_or(&service);
-                let hosts = self.hosts.iter().filter(is_member);
+                let hosts = self.read_hosts.iter().filter(is_member);
                 found.extend(hosts.map(|host| (service.to_owned(), host.region.as_str())));
             }
         }
@@ -157,7 +159,7 @@ impl HostEntry {
     }
 }
 
-fn hosts(r: &Reader) -> Vec<HostEntry> {
+fn read_hosts(r: &Reader) -> Vec<HostEntry> {
     let (all, mut hosts) = (r.map("hosts"), Vec::<HostEntry>::new());
     for region in all.keys() {
         let entry = all.is_mapping(region).then(|| all.map(region));
@@ -213,7 +215,7 @@ pub fn host_name(text: &str) -> Result<String, InvalidAddress> {
     Err(InvalidAddress(reason))
 }
 
-fn users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
+fn read_users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
     let (all, mut users) = (r.map("users"), Vec::new());
     for name in all.keys() {
         let entry = all.is_mapping(name).then(|| all.map(name));
@@ -247,11 +249,11 @@ fn users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
     users
 }
 
-fn scopes(r: &Reader, has_symbols: bool) -> Vec<(String, Mapping)> {
+fn read_scopes(r: &Reader, has_symbols: bool) -> Vec<(String, Mapping)> {
     let all = r.map("scopes");
     let names = if r.has("scopes") { all.keys() } else { vec!["warm/global", "cold/global"] };
     let scopes: Vec<_> =
-        names.into_iter().map(|name| (name.to_owned(), mapping(&all, name))).collect();
+        names.into_iter().map(|name| (name.to_owned(), read_mapping(&all, name))).collect();
     let needs_default = |(name, keys): &(String, Mapping)| {
         !name.starts_with("hot/")
             && !name.starts_with(APP_SCOPE_PREFIX)
@@ -289,7 +291,7 @@ fn certificates(r: &Reader, file: &Path) -> CertificateSettings {
 }
 
 fn overrides(r: &Reader) -> Overrides {
-    Overrides { node: mapping(r, "node"), worker: mapping(r, "worker") }
+    Overrides { node: read_mapping(r, "node"), worker: read_mapping(r, "worker") }
 }
 
 fn name_problem(name: &str) -> Option<String> {
@@ -301,7 +303,7 @@ fn raw_value(r: &Reader, key: &str) -> Option<Value> {
     r.has(key).then(|| r.raw()?.get(key).cloned())?
 }
 
-fn mapping(r: &Reader, key: &str) -> Mapping {
+fn read_mapping(r: &Reader, key: &str) -> Mapping {
     match raw_value(r, key) {
         None => Mapping::new(),
         Some(Value::Mapping(keys)) => keys,

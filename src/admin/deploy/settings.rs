@@ -39,7 +39,8 @@ pub fn render(
 ) -> Result<RenderedSettings, SettingsError> {
     let (path, keys) = (&deployment.path, cluster(deployment, state));
     let sources = sources_beside(path).map(|beside| read_sources(&beside)).transpose()?;
-    let config = cluster_of(reader(path, &keys), sources.as_ref()).map_err(in_deployment_terms)?;
+    let config =
+        cluster_of(reader(path, &keys), sources.as_ref()).map_err(translate_to_deployment_keys)?;
     if config.lockout_reason().is_some() {
         let reason = format!(
             "`users` needs an admin, and {} approvers or admins in all",
@@ -60,7 +61,8 @@ pub fn render(
             process_settings("worker", &worker, worker_data, path)?,
         ])
     };
-    let hosts = deployment.hosts.iter().map(of_host).collect::<Result<_, SettingsProblems>>()?;
+    let hosts =
+        deployment.read_hosts.iter().map(of_host).collect::<Result<_, SettingsProblems>>()?;
     Ok(RenderedSettings { cluster: to_yaml(&keys), hosts })
 }
 
@@ -90,14 +92,14 @@ fn cluster(deployment: &Deployment, state: &RenderState) -> Mapping {
         let keys = [("node", json!(node)), ("raft", json!(raft)), ("api", json!(api))];
         (host.region.clone().into(), ordered_mapping(keys).into())
     };
-    let users = deployment.users.iter().map(|user| {
+    let users = deployment.read_users.iter().map(|user| {
         let mut keys = ordered_mapping([("roles", json!([user.role]))]);
         keys.extend(user.grants.clone().map(|grants| ("grants".into(), grants)));
         (user.name.clone().into(), keys.into())
     });
-    let hosts = deployment.hosts.iter();
+    let hosts = deployment.read_hosts.iter();
     let hot = hosts.map(|host| (format!("hot/{}", host.region).into(), Mapping::new().into()));
-    let scopes = deployment.scopes.iter();
+    let scopes = deployment.read_scopes.iter();
     let scopes =
         scopes.map(|(name, own)| (name.clone().into(), scope(deployment, state, name, own).into()));
     let venue = |map: &Value| Mapping::from_iter([("map".into(), map.clone())]).into();
@@ -107,7 +109,10 @@ fn cluster(deployment: &Deployment, state: &RenderState) -> Mapping {
         ("cluster", json!(deployment.cluster)),
         ("profile", json!(deployment.profile)),
     ]);
-    keys.insert("regions".into(), deployment.hosts.iter().map(region).collect::<Mapping>().into());
+    keys.insert(
+        "regions".into(),
+        deployment.read_hosts.iter().map(region).collect::<Mapping>().into(),
+    );
     keys.insert("people".into(), users.collect::<Mapping>().into());
     keys.insert("scopes".into(), hot.chain(scopes).collect::<Mapping>().into());
     keys.extend((!maps.is_empty()).then(|| ("venues".into(), maps.into())));
@@ -174,7 +179,7 @@ fn other_hosts<'a>(
     deployment: &'a Deployment,
     host: &'a HostEntry,
 ) -> impl Iterator<Item = &'a HostEntry> {
-    deployment.hosts.iter().filter(|other| other.region != host.region)
+    deployment.read_hosts.iter().filter(|other| other.region != host.region)
 }
 
 /// Returns the listen addresses for three consecutive ports.
@@ -237,7 +242,7 @@ fn prefix_problem_keys(role: &str, mut problems: SettingsProblems) -> SettingsPr
     problems
 }
 
-fn in_deployment_terms(mut problems: SettingsProblems) -> SettingsProblems {
+fn translate_to_deployment_keys(mut problems: SettingsProblems) -> SettingsProblems {
     for problem in &mut problems.list {
         for (generated, written) in
             [("regions", "hosts"), ("people", "users"), ("venues", "symbol_maps")]

@@ -44,7 +44,7 @@ impl RenderState {
     }
 
     pub fn updated(mut self, deployment: &Deployment) -> Self {
-        let hosts = &deployment.hosts;
+        let hosts = &deployment.read_hosts;
         self.nodes.retain(|region, _| hosts.iter().any(|host| host.region == *region));
         self.nodes
             .extend(hosts.iter().filter_map(|host| Some((host.region.clone(), host.node_id?))));

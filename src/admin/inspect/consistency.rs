@@ -24,8 +24,8 @@ pub(super) fn check(settings: &Settings) -> Vec<Finding> {
     for (file, worker) in &settings.workers {
         findings
             .extend(cluster.into_iter().flat_map(|it| check_worker(it, file, worker, settings)));
-        let is_remote =
-            worker.peers.is_empty() && worker.control.iter().any(|node| !is_loopback(node));
+        let is_remote = worker.peers.is_empty()
+            && worker.control_addresses.iter().any(|node| !is_loopback(node));
         let listeners = [("api", worker.listen.api), ("data", worker.listen.data)];
         findings.extend(check_loopback_listeners(file, listeners, is_remote));
     }
@@ -39,16 +39,21 @@ pub(super) fn unknown_scopes(
     known: &[&ScopeId],
 ) -> Vec<Finding> {
     let names: Vec<String> = known.iter().map(ToString::to_string).collect();
-    let unknown =
-        worker.declared.iter().flat_map(|scopes| scopes.keys()).filter(|id| !known.contains(id));
+    let unknown = worker
+        .declared_scopes
+        .iter()
+        .flat_map(|scopes| scopes.keys())
+        .filter(|id| !known.contains(id));
     let fix = format!("correct or remove it; the cluster has {}", names.join(", "));
     unknown
-        .map(|id| probe(file).fail(format!("scopes.{id}: the cluster has no such scope"), &fix))
+        .map(|id| {
+            settings_finding(file).fail(format!("scopes.{id}: the cluster has no such scope"), &fix)
+        })
         .collect()
 }
 
 fn check_node(cluster: &ClusterConfig, file: &Path, node: &NodeSettings) -> Vec<Finding> {
-    let (probe, mut findings) = (probe(file), Vec::new());
+    let (probe, mut findings) = (settings_finding(file), Vec::new());
     let own = [(node.node, &node.region)].into_iter();
     for (number, region) in own.chain(node.peers.iter().map(|peer| (peer.node, &peer.region))) {
         let message = match cluster.regions.get(region) {
@@ -80,7 +85,7 @@ fn check_worker(
     worker: &WorkerSettings,
     all: &Settings,
 ) -> Vec<Finding> {
-    let (probe, region) = (probe(file), &worker.region);
+    let (probe, region) = (settings_finding(file), &worker.region);
     if !cluster.regions.contains_key(region) {
         return vec![
             probe.fail(format!("region {region} is not in cluster.yaml"), "make both files agree"),
@@ -88,10 +93,10 @@ fn check_worker(
     }
     let mut findings = unknown_scopes(file, worker, &cluster.scopes.keys().collect::<Vec<_>>());
     let serves = |worker: &WorkerSettings, id| {
-        worker.declared.as_ref().is_none_or(|scopes| scopes.contains_key(id))
+        worker.declared_scopes.as_ref().is_none_or(|scopes| scopes.contains_key(id))
     };
     for (id, policy) in cluster.scopes.iter().filter(|(id, _)| !id.is_application()) {
-        let own = worker.declared.as_ref().and_then(|scopes| scopes.get(id));
+        let own = worker.declared_scopes.as_ref().and_then(|scopes| scopes.get(id));
         let has_symbols = id.tier == Tier::Hot
             || cluster.market.scopes.contains_key(id)
             || own.is_some_and(|it| it.listing.is_some());
@@ -126,16 +131,17 @@ fn compare_symbol_lists<P: AsRef<Path>>(
     };
     let differs = |(id, own): (_, &DeclaredScope)| {
         let (own, theirs) =
-            (own.listing.as_ref()?, b.declared.as_ref()?.get(id)?.listing.as_ref()?);
+            (own.listing.as_ref()?, b.declared_scopes.as_ref()?.get(id)?.listing.as_ref()?);
         let symbols = own.symbols.symmetric_difference(&theirs.symbols).map(ToString::to_string);
         let names: Vec<String> =
             symbols.chain(own.venues.symmetric_difference(&theirs.venues).cloned()).collect();
         let (other, list) = (other.as_ref().display(), names.join(", "));
         let message = format!("scopes.{id} differs from {other} in {list}");
         let fix = "list the symbols once, in cluster.yaml";
-        (!names.is_empty() && !is_replicated(id)).then(|| probe(file.as_ref()).fail(message, fix))
+        (!names.is_empty() && !is_replicated(id))
+            .then(|| settings_finding(file.as_ref()).fail(message, fix))
     };
-    a.declared.iter().flatten().filter_map(differs).collect()
+    a.declared_scopes.iter().flatten().filter_map(differs).collect()
 }
 
 /// Reports ports and data folders that two processes on one host both use.
@@ -145,7 +151,7 @@ fn check_host_conflicts(a: &Process<'_>, b: &Process<'_>) -> Vec<Finding> {
     if a.class == b.class || a.region != b.region || a.file.parent() != b.file.parent() {
         return Vec::new();
     }
-    let (probe, other) = (probe(b.file), a.file.display());
+    let (probe, other) = (settings_finding(b.file), a.file.display());
     let overlaps = |a: &SocketAddr, b: &SocketAddr| {
         a.port() == b.port()
             && a.port() != 0
@@ -174,7 +180,7 @@ fn check_loopback_listeners(
     let finding = |(key, at): (&str, SocketAddr)| {
         let message = format!("listen.{key} is {at}, which other hosts cannot reach");
         let fix = format!("set it to 0.0.0.0:{}, unless a proxy forwards to it", at.port());
-        probe(file).warn(message, fix)
+        settings_finding(file).warn(message, fix)
     };
     hidden.map(finding).collect()
 }
@@ -188,6 +194,6 @@ fn pairs<T>(items: &[T]) -> impl Iterator<Item = (&T, &T)> {
     items.iter().enumerate().flat_map(|(at, a)| items[at + 1..].iter().map(move |b| (a, b)))
 }
 
-fn probe(file: &Path) -> FindingBuilder {
+fn settings_finding(file: &Path) -> FindingBuilder {
     FindingBuilder::new("settings", file.display())
 }

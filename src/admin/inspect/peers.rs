@@ -28,7 +28,7 @@ pub(super) async fn check(file: &Path, settings: &Settings, tls: &Arc<TlsStore>)
         findings.extend(join_all(checks).await.concat());
     }
     for (_, worker) in settings.workers.iter().filter(|(path, _)| path == file) {
-        let checks = worker.control.iter().map(|node| check_api(&client, "worker", node));
+        let checks = worker.control_addresses.iter().map(|node| check_api(&client, "worker", node));
         findings.extend(join_all(checks).await.concat());
         findings.extend(check_scopes(&client, file, worker).await);
     }
@@ -51,7 +51,8 @@ async fn check_api(client: &HttpsClient, role: &str, address: &str) -> Vec<Findi
     match get::<WhoAmI>(client, address, "/v1/whoami").await {
         Ok(me) => {
             let clock = me.wall.map(|wall| {
-                FindingBuilder::new("clock", address).clock(wall, (sent, SystemClock.wall()))
+                FindingBuilder::new("clock", address)
+                    .check_clock_offset(wall, (sent, SystemClock.wall()))
             });
             let accepted = probe.ok(format!("accepts the {role}'s certificate"));
             [accepted].into_iter().chain(clock).collect()
@@ -62,8 +63,10 @@ async fn check_api(client: &HttpsClient, role: &str, address: &str) -> Vec<Findi
 
 /// Compares the worker's scopes with those of the first node that reports any scopes.
 async fn check_scopes(client: &HttpsClient, file: &Path, worker: &WorkerSettings) -> Vec<Finding> {
-    let responses =
-        worker.control.iter().map(|node| get::<Vec<ScopeStatus>>(client, node, "/v1/scopes"));
+    let responses = worker
+        .control_addresses
+        .iter()
+        .map(|node| get::<Vec<ScopeStatus>>(client, node, "/v1/scopes"));
     let Some(scopes) = join_all(responses).await.into_iter().flatten().find(|it| !it.is_empty())
     else {
         return Vec::new();

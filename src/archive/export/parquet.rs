@@ -14,10 +14,10 @@ impl Writer {
     pub fn new<R: ExportRow>(header: &str) -> Result<Self, FileError> {
         let example = R::example();
         let fields = R::COLUMNS.iter().map(|(name, cell)| match cell(&example) {
-            ExportCell::Text(_) => ColumnType::Text.field(name),
-            ExportCell::Time(_) => ColumnType::Time.field(name),
-            ExportCell::Decimal(_) => ColumnType::Decimal.field(name),
-            ExportCell::Boolean(_) => ColumnType::Boolean.field(name),
+            ExportCell::Text(_) => ColumnType::Text.parquet_field(name),
+            ExportCell::Time(_) => ColumnType::Time.parquet_field(name),
+            ExportCell::Decimal(_) => ColumnType::Decimal.parquet_field(name),
+            ExportCell::Boolean(_) => ColumnType::Boolean.parquet_field(name),
             ExportCell::Integer(_) => format!("OPTIONAL INT64 {name};"),
             ExportCell::Float(_) => format!("OPTIONAL DOUBLE {name};"),
         });

@@ -19,7 +19,7 @@ pub struct IntervalCandle {
     /// Whether the candle's interval is over, so that only late trades can still change the candle.
     pub closed: bool,
     /// Why the candle may be missing trades; `None` exactly if `candle.complete` is true.
-    pub doubt: Option<UnprovenReason>,
+    pub unproven_reason: Option<UnprovenReason>,
 }
 
 impl ExportRow for TableTrade {
@@ -56,13 +56,13 @@ impl ExportRow for IntervalCandle {
         ("closed", |it| Boolean(it.closed)),
         ("complete", |it| Boolean(it.candle.complete)),
         ("revision", |it| Integer(Some(it.candle.revision.into()))),
-        ("quality", |it| Text(Quality::of(it.doubt).as_str())),
-        ("reason", |it| Text(UnprovenReason::reason(it.doubt))),
+        ("quality", |it| Text(Quality::of(it.unproven_reason).as_str())),
+        ("reason", |it| Text(UnprovenReason::reason(it.unproven_reason))),
     ];
 
     fn example() -> Self {
         let candle = MinuteSum::new(&TableTrade::example()).finish(|_| false);
-        Self { interval: Interval::Minute, candle, closed: true, doubt: None }
+        Self { interval: Interval::Minute, candle, closed: true, unproven_reason: None }
     }
 }
 

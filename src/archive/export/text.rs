@@ -9,15 +9,16 @@ const DAY_US: u64 = 86_400_000_000;
 /// Writes RFC 3339 times, and caches the formatted date.
 #[derive(Default)]
 pub struct TimeWriter {
-    day: Option<(u64, String)>,
+    cached_date: Option<(u64, String)>,
 }
 
 impl TimeWriter {
     /// Writes a time, always with six decimals, because some CSV readers infer the format from the first row.
     fn write(&mut self, out: &mut Vec<u8>, at_us: u64) {
-        self.day.take_if(|(day, _)| *day != at_us / DAY_US);
-        let (_, date) =
-            self.day.get_or_insert_with(|| (at_us / DAY_US, WallTime(at_us / 1000).to_string()));
+        self.cached_date.take_if(|(day, _)| *day != at_us / DAY_US);
+        let (_, date) = self
+            .cached_date
+            .get_or_insert_with(|| (at_us / DAY_US, WallTime(at_us / 1000).to_string()));
         out.extend(date.bytes().take(11));
         let (seconds, micros) = (at_us % DAY_US / 1_000_000, at_us % 1_000_000);
         for (value, after) in
@@ -31,14 +32,14 @@ impl TimeWriter {
 }
 
 /// Returns a time in RFC 3339, with microseconds.
-pub fn exact_time(at_us: u64) -> String {
+pub fn format_time_micros(at_us: u64) -> String {
     let mut text = Vec::new();
     TimeWriter::default().write(&mut text, at_us);
     String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Writes a row as a JSON object. Decimals are strings, so that no digit is lost.
-pub fn json_row<R: ExportRow>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter) {
+pub fn write_json_row<R: ExportRow>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter) {
     for (index, (name, cell)) in R::COLUMNS.iter().enumerate() {
         out.extend(if index == 0 { b"{\"" } else { b",\"" });
         out.extend(name.as_bytes());
@@ -49,18 +50,18 @@ pub fn json_row<R: ExportRow>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter
             ExportCell::Integer(None) | ExportCell::Float(None) => out.extend(b"null"),
             quoted @ (ExportCell::Time(_) | ExportCell::Decimal(_)) => {
                 out.push(b'"');
-                csv_cell(out, quoted, times);
+                write_csv_cell(out, quoted, times);
                 out.push(b'"');
             }
-            plain => csv_cell(out, plain, times),
+            plain => write_csv_cell(out, plain, times),
         }
     }
     out.push(b'}');
 }
 
-pub(super) fn csv_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mut TimeWriter) {
+pub(super) fn write_csv_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mut TimeWriter) {
     match cell {
-        ExportCell::Text(text) => csv_text(out, text),
+        ExportCell::Text(text) => write_csv_text(out, text),
         ExportCell::Time(at_us) => times.write(out, at_us),
         ExportCell::Decimal(value) => write_decimal(out, value),
         ExportCell::Integer(Some(value)) => {
@@ -73,7 +74,7 @@ pub(super) fn csv_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mut Time
 }
 
 /// Writes a CSV cell. Text that a spreadsheet would evaluate gets a leading apostrophe.
-pub fn csv_text(out: &mut Vec<u8>, text: &str) {
+pub fn write_csv_text(out: &mut Vec<u8>, text: &str) {
     let is_formula = matches!(
         text.trim_start_matches(' ').as_bytes().first(),
         Some(b'=' | b'+' | b'-' | b'@' | b'\t' | b'\r')

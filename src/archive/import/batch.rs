@@ -48,7 +48,7 @@ pub fn is_synthetic_id(id: u64) -> bool {
 }
 
 /// Returns a new import's id, such as `I-3f9a1c27e0`.
-pub fn import_id(random: u64) -> String {
+pub fn format_import_id(random: u64) -> String {
     format!("I-{:010x}", random >> 24)
 }
 
@@ -68,7 +68,7 @@ pub struct Group {
     pub venue: VenueName,
     pub symbol: Symbol,
     /// The id ranges that contain the rows' time-derived (synthetic) ids; empty if the rows have venue ids.
-    pub covers: Vec<IdSpan>,
+    pub synthetic_id_ranges: Vec<IdSpan>,
     pub trades: Vec<TableTrade>,
 }
 
@@ -88,13 +88,18 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
     let mut out = vec![LAYOUT_VERSION];
     out.reserve(groups.iter().map(|group| 128 + group.trades.len() * ROW_BYTES).sum());
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes(); // Counts are at most `ROWS_MAX`.
-    for Group { venue, symbol, covers, trades } in groups {
+    for Group { venue, symbol, synthetic_id_ranges, trades } in groups {
         for name in [venue.as_str(), symbol.as_str()] {
             out.push(u8::try_from(name.len()).unwrap_or(u8::MAX)); // `Venue` and `Symbol` limit their length.
             out.extend(name.as_bytes());
         }
-        out.extend(count(covers.len()));
-        out.extend(covers.iter().flat_map(|it| [it.first, it.last]).flat_map(u64::to_le_bytes));
+        out.extend(count(synthetic_id_ranges.len()));
+        out.extend(
+            synthetic_id_ranges
+                .iter()
+                .flat_map(|it| [it.first, it.last])
+                .flat_map(u64::to_le_bytes),
+        );
         out.extend(count(trades.len()));
         for trade in trades {
             out.extend(trade.id.to_le_bytes());
@@ -115,13 +120,14 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
     }
     let (mut groups, mut rows, mut sources) = (Vec::new(), 0, BTreeSet::new());
     while !reader.0.is_empty() {
-        let venue = VenueName::exact(reader.name("venue")?).ok_or(Malformed("venue"))?;
+        let venue = VenueName::parse_canonical(reader.name("venue")?).ok_or(Malformed("venue"))?;
         let symbol =
             Symbol::parse_exact(reader.name("symbol")?).map_err(|_| Malformed("symbol"))?;
         if !sources.insert((venue.clone(), symbol.clone())) {
             return Err(Malformed("repetition of a source"));
         }
-        let (covers, name) = (reader.covers()?, venue_name(venue.as_str()));
+        let (synthetic_id_ranges, name) =
+            (reader.read_synthetic_id_ranges()?, venue_name(venue.as_str()));
         let count = reader.count("rows", ROW_BYTES)?;
         rows += count;
         if count == 0 || rows > ROWS_MAX {
@@ -129,9 +135,9 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
         }
         let mut trades = Vec::with_capacity(count);
         for _ in 0..count {
-            trades.push(reader.trade(name.clone(), &symbol, &covers)?);
+            trades.push(reader.trade(name.clone(), &symbol, &synthetic_id_ranges)?);
         }
-        groups.push(Group { venue, symbol, covers, trades });
+        groups.push(Group { venue, symbol, synthetic_id_ranges, trades });
     }
     Ok(groups)
 }
@@ -163,7 +169,7 @@ impl<'a> BatchReader<'a> {
         if fits { Ok(count) } else { Err(Malformed(field)) }
     }
 
-    fn covers(&mut self) -> Result<Vec<IdSpan>, Malformed> {
+    fn read_synthetic_id_ranges(&mut self) -> Result<Vec<IdSpan>, Malformed> {
         let field = "times";
         let mut covers = Vec::<IdSpan>::new();
         for _ in 0..self.count(field, 16)? {
@@ -214,7 +220,7 @@ mod tests {
 
     pub(super) fn group(ids: std::ops::Range<u64>) -> Group {
         let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());
-        Group { venue, symbol, covers: Vec::new(), trades: ids.map(trade).collect() }
+        Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades: ids.map(trade).collect() }
     }
 
     #[test]
@@ -222,7 +228,7 @@ mod tests {
         let mut timed = group(1..4);
         timed.trades.iter_mut().for_each(|it| it.id = synthetic_id_at(it.at_us));
         let [first, .., last] = &timed.trades[..] else { panic!() };
-        timed.covers = vec![IdSpan { first: first.id, last: last.id }];
+        timed.synthetic_id_ranges = vec![IdSpan { first: first.id, last: last.id }];
         timed.symbol = "ETH/USD".parse().unwrap();
         timed.trades.iter_mut().for_each(|it| it.symbol = timed.symbol.clone());
         let groups = vec![group(5..9), timed];

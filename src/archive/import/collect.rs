@@ -62,7 +62,7 @@ pub enum RowOrder {
 pub struct OrderDetector {
     sources: BTreeMap<SourceKey, SourceTimes>,
     /// The time of the first row that contradicts oldest-first order, and of the first that contradicts newest-first.
-    first_violations: [Option<u64>; 2],
+    first_out_of_order_us: [Option<u64>; 2],
 }
 
 /// The time range of one source's rows read so far, and how closely those rows are spaced.
@@ -93,7 +93,7 @@ impl OrderDetector {
             }
         }
         (*oldest, *newest) = (at.min(*oldest), at.max(*newest));
-        let [behind, before] = &mut self.first_violations;
+        let [behind, before] = &mut self.first_out_of_order_us;
         if *newest - at > REORDER_WINDOW_US {
             behind.get_or_insert(at);
         }
@@ -104,7 +104,7 @@ impl OrderDetector {
     }
 
     pub fn order(&self) -> Result<RowOrder, CollectError> {
-        match self.first_violations {
+        match self.first_out_of_order_us {
             [None, _] => Ok(RowOrder::OldestFirst),
             [_, None] => Ok(RowOrder::NewestFirst),
             [Some(at), _] => Err(CollectError::OutOfOrder { at: WallTime(at / 1000) }),
@@ -166,11 +166,11 @@ pub struct Collector {
     /// The file's time order; `None` if the rows have venue ids, which makes the order irrelevant.
     order: Option<RowOrder>,
     buffers: BTreeMap<SourceKey, SourceBuffer>,
-    rows: usize,
+    buffered_rows: usize,
     /// The number of buffered rows at which batches are produced.
     flush_threshold: usize,
     /// For each source, the number of rows that were dropped as exact repeats of an earlier row with the same id.
-    pub repeated: BTreeMap<String, u64>,
+    pub repeated_rows: BTreeMap<String, u64>,
 }
 
 #[derive(Default)]
@@ -183,7 +183,7 @@ struct SourceBuffer {
 
 #[derive(Default)]
 struct BatchBuilder {
-    done: Vec<Vec<Group>>,
+    finished_batches: Vec<Vec<Group>>,
     groups: Vec<Group>,
     rows: usize,
     days: BTreeSet<u64>,
@@ -207,15 +207,15 @@ impl Collector {
             return Err(CollectError::OutOfOrder { at });
         }
         buffer.trades.push(trade);
-        self.rows += 1;
-        if self.rows < self.flush_threshold {
+        self.buffered_rows += 1;
+        if self.buffered_rows < self.flush_threshold {
             return Ok(Vec::new());
         }
         let batches = self.flush(false)?;
-        if self.rows >= BUFFERED_ROWS_MAX {
+        if self.buffered_rows >= BUFFERED_ROWS_MAX {
             return Err(CollectError::TooDense { at });
         }
-        self.flush_threshold = ROWS_MAX.max(self.rows * 2);
+        self.flush_threshold = ROWS_MAX.max(self.buffered_rows * 2);
         Ok(batches)
     }
 
@@ -237,15 +237,16 @@ impl Collector {
                     if count > ROWS_MAX / 2 && count > trades.len() * COPIES_PER_TRADE_MAX {
                         return Err(CollectError::Repetitive { source_name });
                     }
-                    *self.repeated.entry(source_name).or_default() += (count - trades.len()) as u64;
+                    *self.repeated_rows.entry(source_name).or_default() +=
+                        (count - trades.len()) as u64;
                     trades
                 }
             };
             batches.add(trades, self.order.is_some())?;
         }
-        self.rows = self.buffers.values().map(|buffer| buffer.trades.len()).sum();
-        batches.close();
-        Ok(batches.done)
+        self.buffered_rows = self.buffers.values().map(|buffer| buffer.trades.len()).sum();
+        batches.finish_batch();
+        Ok(batches.finished_batches)
     }
 }
 
@@ -275,23 +276,28 @@ impl BatchBuilder {
             }
             let rest = trades.split_off(count);
             if let (Some(first), Some(last)) = (trades.first(), trades.last())
-                && let Some(venue) = VenueName::exact(&first.venue)
+                && let Some(venue) = VenueName::parse_canonical(&first.venue)
             {
                 let span = IdSpan { first: first.id, last: last.id };
-                let covers = Vec::from_iter(has_synthetic_ids.then_some(span));
-                self.groups.push(Group { venue, symbol: first.symbol.clone(), covers, trades });
+                let synthetic_id_ranges = Vec::from_iter(has_synthetic_ids.then_some(span));
+                self.groups.push(Group {
+                    venue,
+                    symbol: first.symbol.clone(),
+                    synthetic_id_ranges,
+                    trades,
+                });
                 self.rows += count;
             }
             if !rest.is_empty() {
-                self.close();
+                self.finish_batch();
             }
             trades = rest;
         }
         Ok(())
     }
 
-    fn close(&mut self) {
-        self.done
+    fn finish_batch(&mut self) {
+        self.finished_batches
             .extend(Some(std::mem::take(&mut self.groups)).filter(|groups| !groups.is_empty()));
         (self.rows, self.days) = (0, BTreeSet::new());
     }
@@ -364,13 +370,13 @@ mod tests {
     use crate::trades::tests::trade;
     use proptest::prelude::*;
 
-    const BEGIN: u64 = 1_700_000_000_000_000;
+    const START_US: u64 = 1_700_000_000_000_000;
 
     fn at(at_us: u64) -> TableTrade {
         TableTrade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
     }
 
-    fn all(
+    fn collect_batches(
         order: Option<RowOrder>,
         trades: &[TableTrade],
     ) -> Result<Vec<Vec<Group>>, CollectError> {
@@ -380,20 +386,23 @@ mod tests {
         }
         batches.extend(collector.finish()?);
         let sent: usize = batches.iter().flatten().map(|group| group.trades.len()).sum();
-        assert_eq!(sent as u64 + collector.repeated.values().sum::<u64>(), trades.len() as u64);
+        assert_eq!(
+            sent as u64 + collector.repeated_rows.values().sum::<u64>(),
+            trades.len() as u64
+        );
         Ok(batches)
     }
 
     #[test]
     fn conflicting_or_sparse_ids_are_rejected() {
         let of = |ids: &[u64]| ids.iter().map(|id| trade(*id)).collect::<Vec<_>>();
-        let batches = all(None, &of(&[3, 1, 2, 2])).unwrap();
+        let batches = collect_batches(None, &of(&[3, 1, 2, 2])).unwrap();
         assert_eq!(batches[0][0].trades, of(&[1, 2, 3]), "a repeated row is one trade");
         let mut other = of(&[3, 1, 3]);
         other[2].price += 1;
-        assert!(matches!(all(None, &other), Err(CollectError::SameId { id: 3, .. })));
+        assert!(matches!(collect_batches(None, &other), Err(CollectError::SameId { id: 3, .. })));
         let sparse: Vec<u64> = (0..2 * ID_RUNS_MAX as u64).map(|id| id * 2).collect();
-        assert!(matches!(all(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
+        assert!(matches!(collect_batches(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
 
         let (mut runs, mut day) = (IdRuns::default(), batches[0][0].clone());
         runs.add(&day);
@@ -409,24 +418,24 @@ mod tests {
         let refused_at = |apart_us: u64| {
             let mut detector = OrderDetector::default();
             (0..2 * BUFFERED_ROWS_MAX)
-                .find(|n| detector.add(&at(BEGIN + *n as u64 % 2 * apart_us)).is_err())
+                .find(|n| detector.add(&at(START_US + *n as u64 % 2 * apart_us)).is_err())
         };
         assert_eq!(refused_at(0), Some(ROWS_MAX));
         assert_eq!(refused_at(30 * SECOND_US), Some(BUFFERED_ROWS_MAX));
         assert_eq!(refused_at(DAY_US), Some(2));
         let numbered = vec![trade(1); ROWS_MAX];
-        assert!(matches!(all(None, &numbered), Err(CollectError::Repetitive { .. })));
+        assert!(matches!(collect_batches(None, &numbered), Err(CollectError::Repetitive { .. })));
     }
 
     #[test]
     fn a_second_is_never_split_between_batches() {
         let mut rows: Vec<TableTrade> =
-            (0..2 * ROWS_MAX as u64).map(|it| at(BEGIN + it / 7_000 * SECOND_US)).collect();
-        let batches = all(Some(RowOrder::OldestFirst), &rows).unwrap();
+            (0..2 * ROWS_MAX as u64).map(|it| at(START_US + it / 7_000 * SECOND_US)).collect();
+        let batches = collect_batches(Some(RowOrder::OldestFirst), &rows).unwrap();
         assert!(batches.len() > 2 && batches[..2].iter().all(|it| it[0].trades.len() % 7_000 == 0));
-        rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = BEGIN + n * 1_000);
-        rows.push(at(BEGIN));
-        let unordered = all(Some(RowOrder::OldestFirst), &rows);
+        rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = START_US + n * 1_000);
+        rows.push(at(START_US));
+        let unordered = collect_batches(Some(RowOrder::OldestFirst), &rows);
         assert!(matches!(unordered, Err(CollectError::OutOfOrder { .. })));
     }
 
@@ -436,7 +445,7 @@ mod tests {
             steps in prop::collection::vec(0_u64..4, 1..60),
             second in prop::sample::select(vec![1_u64, 1_000_000, 40_000_000, 4_000_000_000]),
         ) {
-            let mut now = BEGIN;
+            let mut now = START_US;
             let times: Vec<TableTrade> = steps.iter().enumerate().map(|(n, step)| {
                 now += step * second;
                 TableTrade { quantity: n as i128, ..at(now) }
@@ -446,7 +455,7 @@ mod tests {
                 let mut batches = Vec::new();
                 for trade in trades {
                     batches.extend(collector.add(trade.clone()).unwrap());
-                    collector.flush_threshold = collector.rows + enough;
+                    collector.flush_threshold = collector.buffered_rows + enough;
                 }
                 batches.extend(collector.finish().unwrap());
                 let groups = batches.iter().flat_map(|batch| decode(&encode(batch)).unwrap());

@@ -20,10 +20,10 @@ pub(super) struct ParquetRows {
     flat_columns: Vec<usize>,
     /// Indexes of the leaf columns that are read.
     selected_columns: Vec<usize>,
-    next_group: usize,
+    next_row_group: usize,
     readers: Vec<ColumnReader>,
     /// The cells of the buffered rows, by column.
-    block: Vec<Vec<String>>,
+    buffered_cells: Vec<Vec<String>>,
     next_row: usize,
 }
 
@@ -37,11 +37,19 @@ impl ParquetRows {
         };
         let flat_columns: Vec<usize> = (0..schema.num_columns()).filter(is_flat).collect();
         let selected_columns = flat_columns.clone();
-        let (next_group, readers, block, next_row) = Default::default();
-        Ok(Self { file, flat_columns, selected_columns, next_group, readers, block, next_row })
+        let (next_row_group, readers, buffered_cells, next_row) = Default::default();
+        Ok(Self {
+            file,
+            flat_columns,
+            selected_columns,
+            next_row_group,
+            readers,
+            buffered_cells,
+            next_row,
+        })
     }
 
-    pub fn names(&self) -> Vec<String> {
+    pub fn column_names(&self) -> Vec<String> {
         let schema = self.file.metadata().file_metadata().schema_descr();
         self.flat_columns.iter().map(|leaf| schema.column(*leaf).name().to_owned()).collect()
     }
@@ -50,25 +58,27 @@ impl ParquetRows {
     /// first row.
     pub fn sample(&mut self) -> Result<Vec<Vec<String>>, ImportError> {
         self.read_block()?;
-        let rows = self.block.first().map_or(0, Vec::len);
-        Ok((0..rows).map(|row| self.block.iter().map(|it| it[row].clone()).collect()).collect())
+        let rows = self.buffered_cells.first().map_or(0, Vec::len);
+        Ok((0..rows)
+            .map(|row| self.buffered_cells.iter().map(|it| it[row].clone()).collect())
+            .collect())
     }
 
     /// Rewinds to the first row, and reads only these columns from then on.
     pub fn select_columns(&mut self, columns: impl Iterator<Item = usize>) {
         self.selected_columns = columns.map(|column| self.flat_columns[column]).collect();
-        (self.next_group, self.next_row) = (0, 0);
-        (self.readers, self.block) = (Vec::new(), Vec::new());
+        (self.next_row_group, self.next_row) = (0, 0);
+        (self.readers, self.buffered_cells) = (Vec::new(), Vec::new());
     }
 
     /// Returns the selected cells of the next row, or `None` at the end.
     pub fn next(&mut self) -> Result<Option<impl Iterator<Item = &str>>, ImportError> {
-        if self.next_row == self.block.first().map_or(0, Vec::len) && !self.read_block()? {
+        if self.next_row == self.buffered_cells.first().map_or(0, Vec::len) && !self.read_block()? {
             return Ok(None);
         }
         let row = self.next_row;
         self.next_row += 1;
-        Ok(Some(self.block.iter().map(move |column| column[row].as_str())))
+        Ok(Some(self.buffered_cells.iter().map(move |column| column[row].as_str())))
     }
 
     /// Reads the next block of rows. Returns false at the end of the file.
@@ -78,24 +88,26 @@ impl ParquetRows {
             let schema = self.file.metadata().file_metadata().schema_descr();
             let columns = self.readers.iter_mut().zip(&self.selected_columns);
             let block = columns.map(|(reader, leaf)| read_column(reader, &schema.column(*leaf)));
-            self.block = block.collect::<Result<_, _>>().map_err(parquet_error)?;
-            let rows = self.block.first().map_or(0, Vec::len);
-            if self.block.iter().any(|column| column.len() != rows) {
-                return Err(ImportError::file("its columns have different numbers of rows"));
+            self.buffered_cells = block.collect::<Result<_, _>>().map_err(parquet_error)?;
+            let rows = self.buffered_cells.first().map_or(0, Vec::len);
+            if self.buffered_cells.iter().any(|column| column.len() != rows) {
+                return Err(ImportError::for_whole_file(
+                    "its columns have different numbers of rows",
+                ));
             }
-            if rows > 0 || self.next_group == self.file.num_row_groups() {
+            if rows > 0 || self.next_row_group == self.file.num_row_groups() {
                 return Ok(rows > 0);
             }
-            let group = self.file.get_row_group(self.next_group).map_err(parquet_error)?;
+            let group = self.file.get_row_group(self.next_row_group).map_err(parquet_error)?;
             let readers = self.selected_columns.iter().map(|leaf| group.get_column_reader(*leaf));
             self.readers = readers.collect::<Result<_, _>>().map_err(parquet_error)?;
-            self.next_group += 1;
+            self.next_row_group += 1;
         }
     }
 }
 
 fn parquet_error(error: ParquetError) -> ImportError {
-    ImportError::file(format!("it cannot be read as Parquet: {:.200}", error.to_string()))
+    ImportError::for_whole_file(format!("it cannot be read as Parquet: {:.200}", error.to_string()))
 }
 
 fn read_column(

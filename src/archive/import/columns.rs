@@ -152,7 +152,9 @@ impl Columns {
         let plain: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
         let has = |name: &str| plain.iter().any(|it| it == name);
         if has("open") && has("high") && has("low") && has("close") {
-            return Err(ImportError::file("it has candles: only single trades are imported"));
+            return Err(ImportError::for_whole_file(
+                "it has candles: only single trades are imported",
+            ));
         }
         let mut indexes = BTreeMap::new();
         for role in ColumnRole::ALL {
@@ -170,7 +172,7 @@ impl Columns {
                     let (a, b, role) = (&names[found[0]], &names[found[1]], role.as_str());
                     let reason = format!("{} and {} may both be the {role}", quoted(a), quoted(b));
                     let hint = format!("choose one: --columns '{role}={a}'");
-                    return Err(ImportError::file(reason).hint(hint));
+                    return Err(ImportError::for_whole_file(reason).hint(hint));
                 }
                 _ => found.first(),
             };
@@ -221,7 +223,7 @@ impl Columns {
             None => {}
             Some(ColumnOverrides::InOrder(roles)) if roles.len() > names.len() => {
                 let reason = format!("it has {} columns, not {}", names.len(), roles.len());
-                return Err(ImportError::file(reason));
+                return Err(ImportError::for_whole_file(reason));
             }
             Some(ColumnOverrides::InOrder(roles)) => {
                 let of =
@@ -234,7 +236,9 @@ impl Columns {
                     let number = name.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
                     let Some(column) = by_name.or(number.filter(|it| *it < names.len())) else {
                         let (name, names) = (quoted(name), format_names(names));
-                        return Err(ImportError::file(format!("it has no column {name}: {names}")));
+                        return Err(ImportError::for_whole_file(format!(
+                            "it has no column {name}: {names}"
+                        )));
                     };
                     self.indexes.retain(|_, known| *known != column);
                     self.indexes.insert(*role, column);
@@ -247,7 +251,7 @@ impl Columns {
             Some(role) => {
                 let reason =
                     format!("no {} column found among {}", role.as_str(), format_names(names));
-                Err(ImportError::file(reason).hint(COLUMNS_HINT))
+                Err(ImportError::for_whole_file(reason).hint(COLUMNS_HINT))
             }
         }
     }

@@ -16,14 +16,14 @@ pub const MARGIN_US: u64 = 60 * SECOND_US;
 /// imported.
 const COVERAGE_GAP_US: u64 = 3_600 * SECOND_US;
 /// Trades whose ids differ by at most this much may have slightly out-of-order times without being a conflict.
-const JITTER_IDS: u64 = 1_000;
+const REORDERED_ID_DISTANCE_MAX: u64 = 1_000;
 
 /// Describes the trades that the table already has for one source: which ids are stored, and from when the live feed
 /// supplies trades.
 pub struct TableIds<'a> {
     pub is_stored: &'a dyn Fn(u64) -> bool,
     /// Returns whether the current import stored the id.
-    pub is_own: &'a dyn Fn(u64) -> bool,
+    pub is_from_this_import: &'a dyn Fn(u64) -> bool,
     /// From this time on, the live feed supplies the trades.
     pub live_from_us: Option<u64>,
 }
@@ -48,7 +48,7 @@ enum RowClass {
 /// Selects the stored trades that imported rows must be compared with: those within a second of a row, and the nearest
 /// stored trade before and after each row.
 pub struct NearbyTrades {
-    times: Vec<u64>,
+    row_times_us: Vec<u64>,
     kept: Vec<TableTrade>,
     /// The last trade passed to `offer`, if that trade was not kept. `place` is the index at which that trade's time
     /// would be inserted into `row_times_us`.
@@ -58,15 +58,16 @@ pub struct NearbyTrades {
 
 impl NearbyTrades {
     pub fn new(rows: &[TableTrade]) -> Self {
-        let mut times: Vec<u64> = rows.iter().map(|row| row.at_us).collect();
-        times.sort_unstable();
-        Self { times, kept: Vec::new(), previous: None, place: None }
+        let mut row_times_us: Vec<u64> = rows.iter().map(|row| row.at_us).collect();
+        row_times_us.sort_unstable();
+        Self { row_times_us, kept: Vec::new(), previous: None, place: None }
     }
 
     /// Examines the next stored trade, in file order, and keeps the trade if the comparison needs it.
     pub fn offer(&mut self, stored: TableTrade) {
-        let place = self.times.partition_point(|at| *at < stored.at_us);
-        let around = &self.times[place.saturating_sub(1)..self.times.len().min(place + 1)];
+        let place = self.row_times_us.partition_point(|at| *at < stored.at_us);
+        let around =
+            &self.row_times_us[place.saturating_sub(1)..self.row_times_us.len().min(place + 1)];
         let is_near = around.iter().any(|at| at.abs_diff(stored.at_us) <= SECOND_US);
         if self.place.replace(place) != Some(place) || is_near {
             self.kept.extend(self.previous.take());
@@ -90,7 +91,7 @@ impl NearbyTrades {
 /// The stored trades, indexed by id and by time.
 struct StoredTrades {
     /// The coarser of the time precisions of the imported rows and the stored trades.
-    step_us: u64,
+    time_precision_us: u64,
     /// The trades with venue ids, sorted by id.
     with_venue_ids: Vec<TableTrade>,
     with_synthetic_ids: Vec<TableTrade>,
@@ -115,7 +116,7 @@ pub fn compare(
     let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(row)).collect();
     let taken: BTreeSet<u64> = stored.with_synthetic_ids.iter().map(|it| it.id).collect();
     let foreign: Vec<&TableTrade> =
-        stored.with_venue_ids.iter().filter(|it| !(table.is_own)(it.id)).collect();
+        stored.with_venue_ids.iter().filter(|it| !(table.is_from_this_import)(it.id)).collect();
     let counts = ImportedRows { source, ..ImportedRows::default() };
     let new = Vec::with_capacity(rows.len());
     let mut compared = ImportComparison { new, ids: Vec::new(), counts, conflict: None };
@@ -171,11 +172,12 @@ pub fn compare(
 
 impl StoredTrades {
     fn new(mut stored: Vec<TableTrade>, rows: &[TableTrade], has_ids: bool) -> Self {
-        let step_us = if stored.is_empty() { 1 } else { precision(rows).max(precision(&stored)) };
+        let time_precision_us =
+            if stored.is_empty() { 1 } else { time_precision(rows).max(time_precision(&stored)) };
         stored.sort_by_key(|it| it.id);
         let mut unmatched = BTreeMap::<_, Vec<_>>::new();
         for it in stored.iter().filter(|it| !has_ids || is_synthetic_id(it.id)) {
-            let key = (it.at_us / step_us, it.price, it.quantity);
+            let key = (it.at_us / time_precision_us, it.price, it.quantity);
             unmatched.entry(key).or_default().push((it.taker, it.id));
         }
         let with_synthetic_ids =
@@ -183,11 +185,17 @@ impl StoredTrades {
         let mut venue_ids_by_time: Vec<(u64, u64)> =
             stored.iter().map(|it| (it.at_us, it.id)).collect();
         venue_ids_by_time.sort_unstable();
-        Self { step_us, with_venue_ids: stored, with_synthetic_ids, venue_ids_by_time, unmatched }
+        Self {
+            time_precision_us,
+            with_venue_ids: stored,
+            with_synthetic_ids,
+            venue_ids_by_time,
+            unmatched,
+        }
     }
 
     fn take_equal(&mut self, row: &TableTrade) -> bool {
-        let key = (row.at_us / self.step_us, row.price, row.quantity);
+        let key = (row.at_us / self.time_precision_us, row.price, row.quantity);
         let Some(candidates) = self.unmatched.get_mut(&key) else { return false };
         let exact = candidates.iter().position(|(taker, _)| *taker == row.taker);
         let found = exact
@@ -223,9 +231,11 @@ impl StoredTrades {
         }
         let place = foreign.partition_point(|it| it.id < row.id);
         let is_reversed = |lower: &TableTrade, higher: &TableTrade| {
-            let steps_back = lower.at_us / self.step_us > higher.at_us / self.step_us;
+            let steps_back =
+                lower.at_us / self.time_precision_us > higher.at_us / self.time_precision_us;
             steps_back
-                && (higher.id - lower.id > JITTER_IDS || lower.at_us - higher.at_us > MARGIN_US)
+                && (higher.id - lower.id > REORDERED_ID_DISTANCE_MAX
+                    || lower.at_us - higher.at_us > MARGIN_US)
         };
         let below = place.checked_sub(1).map(|at| foreign[at]).filter(|it| is_reversed(it, row));
         match below.or(foreign.get(place).copied().filter(|it| is_reversed(row, it))) {
@@ -247,7 +257,7 @@ impl StoredTrades {
         {
             return RowClass::Overlapping;
         }
-        let instant = row.at_us / self.step_us;
+        let instant = row.at_us / self.time_precision_us;
         let mut same_time =
             self.unmatched.range((instant, i128::MIN, 0)..(instant + 1, i128::MIN, 0));
         match same_time.any(|(_, others)| !others.is_empty()) {
@@ -261,7 +271,7 @@ impl StoredTrades {
 }
 
 /// Returns the largest unit (second, millisecond or microsecond) that divides all the trades' times.
-fn precision(trades: &[TableTrade]) -> u64 {
+fn time_precision(trades: &[TableTrade]) -> u64 {
     let divides = |step: &u64| trades.iter().all(|it| it.at_us.is_multiple_of(*step));
     [SECOND_US, 1_000].into_iter().find(divides).unwrap_or(1)
 }
@@ -279,14 +289,14 @@ mod tests {
     use super::*;
     use crate::trades::tests::trade;
 
-    const BEGIN: u64 = 1_690_000_000_000_000;
+    const START_US: u64 = 1_690_000_000_000_000;
 
-    fn numbered(id: u64, ms: u64, quantity: i128) -> TableTrade {
-        TableTrade { id, at_us: BEGIN + ms * 1_000, quantity, ..trade(0) }
+    fn trade_with_id(id: u64, ms: u64, quantity: i128) -> TableTrade {
+        TableTrade { id, at_us: START_US + ms * 1_000, quantity, ..trade(0) }
     }
 
-    fn timed(ms: u64, quantity: i128) -> TableTrade {
-        numbered(synthetic_id_at(BEGIN + ms * 1_000), ms, quantity)
+    fn trade_without_id(ms: u64, quantity: i128) -> TableTrade {
+        trade_with_id(synthetic_id_at(START_US + ms * 1_000), ms, quantity)
     }
 
     /// Returns the numbers of new, known, overlapping and conflicting rows.
@@ -294,7 +304,8 @@ mod tests {
         let mut nearby = NearbyTrades::new(rows);
         stored.iter().cloned().for_each(|it| nearby.offer(it));
         let is_stored = |id| stored.iter().any(|it| it.id == id);
-        let table = TableIds { is_stored: &is_stored, is_own: &|_| false, live_from_us: None };
+        let table =
+            TableIds { is_stored: &is_stored, is_from_this_import: &|_| false, live_from_us: None };
         let ImportComparison { new, ids, counts, .. } =
             compare(String::new(), rows.to_vec(), nearby.finish(), &table);
         let holds = |id: u64| ids.iter().any(|it| (it.first..=it.last).contains(&id));
@@ -304,27 +315,30 @@ mod tests {
 
     #[test]
     fn a_row_is_known_only_if_an_equal_one_is_stored() {
-        let stored = [numbered(1, 0, 1), numbered(2, 1_000, 1), numbered(3, 2_000, 1)];
+        let stored =
+            [trade_with_id(1, 0, 1), trade_with_id(2, 1_000, 1), trade_with_id(3, 2_000, 1)];
         let mut rows = stored.to_vec();
         assert_eq!(counts(&rows, &stored), [0, 3, 0, 0]);
         rows[1].quantity = 9;
         rows[2].taker = Taker::Sell;
         assert_eq!(counts(&rows, &stored), [0, 1, 0, 2]);
 
-        let stored = [timed(0, 1), timed(5_000, 1), timed(3_000_000, 1)];
-        let outage = [timed(900_000, 7), timed(1_800_000, 7)];
+        let stored =
+            [trade_without_id(0, 1), trade_without_id(5_000, 1), trade_without_id(3_000_000, 1)];
+        let outage = [trade_without_id(900_000, 7), trade_without_id(1_800_000, 7)];
         assert_eq!(counts(&outage, &stored), [2, 0, 0, 0], "an outage is filled");
-        let twins = [timed(0, 1), timed(0, 1), timed(9_000, 1)];
+        let twins = [trade_without_id(0, 1), trade_without_id(0, 1), trade_without_id(9_000, 1)];
         assert_eq!(counts(&twins, &stored), [2, 1, 0, 0], "equal rows are two trades");
-        assert_eq!(counts(&[timed(5_000, 2)], &stored), [0, 0, 0, 1], "a corrected row");
+        assert_eq!(counts(&[trade_without_id(5_000, 2)], &stored), [0, 0, 0, 1], "a corrected row");
     }
 
     #[test]
     fn same_trades_under_different_ids_are_not_stored_again() {
         let fills = [(8_000, 0), (8_001, 0), (8_002, 900), (8_003, 9_000)];
-        let fills = fills.map(|(id, ms)| numbered(id, ms, 2));
-        assert_eq!(counts(&[numbered(3_001, 900, 4)], &fills), [0, 0, 0, 1]);
-        let rows = [timed(0, 2), timed(4_000, 5), timed(86_400_000, 2)];
+        let fills = fills.map(|(id, ms)| trade_with_id(id, ms, 2));
+        assert_eq!(counts(&[trade_with_id(3_001, 900, 4)], &fills), [0, 0, 0, 1]);
+        let rows =
+            [trade_without_id(0, 2), trade_without_id(4_000, 5), trade_without_id(86_400_000, 2)];
         assert_eq!(counts(&rows, &fills), [1, 1, 1, 0], "only the time that really overlaps");
         assert_eq!(counts(&fills, &rows), [1, 1, 2, 0]);
     }

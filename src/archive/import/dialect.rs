@@ -16,8 +16,8 @@ pub(super) struct Dialect {
     pub separator: u8,
     /// The number of records before the first data row, including the header.
     pub skipped_records: usize,
-    pub names: Option<Vec<String>>,
-    pub sample: Vec<Vec<String>>,
+    pub column_names: Option<Vec<String>>,
+    pub sample_rows: Vec<Vec<String>>,
 }
 
 impl Dialect {
@@ -29,7 +29,7 @@ impl Dialect {
     ) -> Result<Self, ImportError> {
         let given_separator = given_separator.as_ref().map(std::slice::from_ref);
         for &separator in given_separator.unwrap_or(&SEPARATORS) {
-            let records = records(text, is_whole, separator);
+            let records = parse_sample_records(text, is_whole, separator);
             let width = most_common_width(&records);
             if width < COLUMNS_MIN {
                 continue;
@@ -40,7 +40,7 @@ impl Dialect {
                 .or_else(|| records.iter().position(|cells| full(cells) && cells.len() == width));
             let Some(begins) = begins else { continue };
             let is_named = !records[begins].iter().any(|cell| is_value(cell));
-            let names = is_named.then(|| records[begins].clone());
+            let column_names = is_named.then(|| records[begins].clone());
             // In concatenated files, data rows may precede the header. Such rows must be imported or rejected, never
             // skipped.
             let is_row = |cells: &Vec<String>| {
@@ -48,12 +48,14 @@ impl Dialect {
             };
             let skipped_records =
                 records[..begins].iter().position(is_row).unwrap_or(begins + usize::from(is_named));
-            let sample =
+            let sample_rows =
                 records.into_iter().skip(begins + usize::from(is_named)).filter(full).collect();
-            return Ok(Self { separator, skipped_records, names, sample });
+            return Ok(Self { separator, skipped_records, column_names, sample_rows });
         }
         if !is_whole && !text.iter().any(|it| matches!(it, b'\n' | b'\r')) {
-            return Err(ImportError::file("line 1 is longer than 256 KiB; is it a table?"));
+            return Err(ImportError::for_whole_file(
+                "line 1 is longer than 256 KiB; is it a table?",
+            ));
         }
         let first = String::from_utf8_lossy(text);
         if is_whole && first.trim().is_empty() {
@@ -61,12 +63,13 @@ impl Dialect {
         }
         let first = first.trim_start().lines().next().unwrap_or_default().trim();
         let reason = format!("no table with a time, a price and a quantity: {}", quoted(first));
-        Err(ImportError::file(reason).hint("if it is a table, name its separator: --separator ';'"))
+        Err(ImportError::for_whole_file(reason)
+            .hint("if it is a table, name its separator: --separator ';'"))
     }
 }
 
 /// Configures a CSV reader for a file that starts with `text`. Records may differ in length.
-pub(super) fn reader(separator: u8, text: &[u8]) -> ReaderBuilder {
+pub(super) fn build_csv_reader(separator: u8, text: &[u8]) -> ReaderBuilder {
     let mut builder = ReaderBuilder::new();
     builder.buffer_capacity(64 << 10).has_headers(false).flexible(true).delimiter(separator);
     if text.contains(&b'\n') {
@@ -77,8 +80,9 @@ pub(super) fn reader(separator: u8, text: &[u8]) -> ReaderBuilder {
     builder
 }
 
-fn records(text: &[u8], is_whole: bool, separator: u8) -> Vec<Vec<String>> {
-    let (mut reader, mut record) = (reader(separator, text).from_reader(text), ByteRecord::new());
+fn parse_sample_records(text: &[u8], is_whole: bool, separator: u8) -> Vec<Vec<String>> {
+    let (mut reader, mut record) =
+        (build_csv_reader(separator, text).from_reader(text), ByteRecord::new());
     let mut records = Vec::new();
     while records.len() <= SAMPLE_RECORDS && reader.read_byte_record(&mut record).unwrap_or(false) {
         let cell = |cell: &[u8]| String::from_utf8_lossy(cell).trim().to_owned();

@@ -17,11 +17,11 @@ pub struct ImportFile {
     /// If the input was a pipe, this handle keeps the temporary file with its contents from being deleted.
     _copy: Option<Arc<TempPath>>,
     /// The index of this file within its zip archive; `None` if the file is not in an archive.
-    entry: Option<usize>,
+    zip_index: Option<usize>,
     /// The name shown to users: the path as given, followed by the path inside the archive.
     pub name: String,
     /// The path inside the archive.
-    pub member: Option<String>,
+    pub path_in_archive: Option<String>,
 }
 
 pub enum Body<'a> {
@@ -35,7 +35,7 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
     let copy = match path.metadata() {
         _ if name == "-" => Some(copy_to_temp_file(io::stdin().lock())?),
         Ok(metadata) if metadata.is_dir() => {
-            return Err(ImportError::file("it is a folder: name its files"));
+            return Err(ImportError::for_whole_file("it is a folder: name its files"));
         }
         Ok(metadata) if !metadata.is_file() => {
             Some(copy_to_temp_file(File::open(path).map_err(read_error)?)?)
@@ -43,8 +43,13 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
         _ => None,
     };
     let path = copy.as_deref().map_or(path, |copy| copy);
-    let whole =
-        ImportFile { path: path.to_owned(), _copy: copy.clone(), entry: None, name, member: None };
+    let whole = ImportFile {
+        path: path.to_owned(),
+        _copy: copy.clone(),
+        zip_index: None,
+        name,
+        path_in_archive: None,
+    };
     let mut file = File::open(path).map_err(read_error)?;
     let mut first = Vec::new();
     file.by_ref().take(4).read_to_end(&mut first).map_err(read_error)?;
@@ -53,7 +58,7 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
     }
     let archive = ZipArchive::new(file).map_err(zip_error)?;
     if archive.file_names().any(|name| name == "[Content_Types].xml") {
-        return Err(ImportError::file("it is a spreadsheet: save it as CSV"));
+        return Err(ImportError::for_whole_file("it is a spreadsheet: save it as CSV"));
     }
     let mut parts = Vec::new();
     for (entry, inside) in archive.file_names().enumerate() {
@@ -62,8 +67,14 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
             && !inside.starts_with("__MACOSX/")
             && !inside.ends_with(".DS_Store")
         {
-            let (name, member) = (format!("{}/{inside}", whole.name), Some(inside.to_owned()));
-            parts.push(ImportFile { entry: Some(entry), name, member, ..whole.clone() });
+            let (name, path_in_archive) =
+                (format!("{}/{inside}", whole.name), Some(inside.to_owned()));
+            parts.push(ImportFile {
+                zip_index: Some(entry),
+                name,
+                path_in_archive,
+                ..whole.clone()
+            });
         }
     }
     Ok(parts)
@@ -71,7 +82,7 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
 
 fn copy_to_temp_file(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> {
     let cannot = |error| {
-        ImportError::file(format!("it cannot be copied to a temporary file: {error}"))
+        ImportError::for_whole_file(format!("it cannot be copied to a temporary file: {error}"))
             .hint("set TMPDIR to a folder with enough space")
     };
     let mut copy = NamedTempFile::new().map_err(cannot)?;
@@ -81,7 +92,7 @@ fn copy_to_temp_file(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> 
 
 /// Returns whether an archive is organised by pair: one of its members is named after the pair of `--source`.
 pub fn is_by_pair(parts: &[ImportFile], options: &ImportOptions) -> bool {
-    let mut members = parts.iter().filter_map(|part| part.member.as_deref());
+    let mut members = parts.iter().filter_map(|part| part.path_in_archive.as_deref());
     let given = options.symbol.as_ref();
     given.is_some_and(|given| members.any(|it| instrument::contains_pair(it, given)))
 }
@@ -91,7 +102,7 @@ impl ImportFile {
     /// other than the one given with `--source`.
     pub fn check_pair(&self, options: &ImportOptions, is_by_pair: bool) -> Result<(), ImportError> {
         let (Some(member), Some(venue), Some(given)) =
-            (&self.member, &options.venue, &options.symbol)
+            (&self.path_in_archive, &options.venue, &options.symbol)
         else {
             return Ok(());
         };
@@ -100,9 +111,9 @@ impl ImportFile {
         }
         // Check the names of the member, its folders, and the archive itself.
         let mut names = self.name.rsplit('/').take(member.split('/').count() + 1);
-        names.try_for_each(|name| instrument::check_name(name, venue, given))?;
+        names.try_for_each(|name| instrument::check_name_matches_pair(name, venue, given))?;
         let reason = format!("other members are named after {given}, and this one is not");
-        if is_by_pair { Err(ImportError::file(reason)) } else { Ok(()) }
+        if is_by_pair { Err(ImportError::for_whole_file(reason)) } else { Ok(()) }
     }
 
     /// Opens and decompresses the file, and passes its contents to `act`. For a text file or an archive, the bytes read
@@ -113,7 +124,7 @@ impl ImportFile {
         act: impl FnOnce(Body<'_>) -> Result<T, ImportError>,
     ) -> Result<T, ImportError> {
         let file = File::open(&self.path).map_err(read_error)?;
-        let Some(entry) = self.entry else {
+        let Some(entry) = self.zip_index else {
             let (magic, text) =
                 peek_magic(CountingReader { file: &file, bytes_read }).map_err(read_error)?;
             return match &magic {
@@ -126,7 +137,9 @@ impl ImportFile {
         let (magic, text) =
             peek_magic(archive.by_index(entry).map_err(zip_error)?).map_err(read_error)?;
         match &magic {
-            b"PAR1" => Err(ImportError::file("it is Parquet in an archive: unpack it first")),
+            b"PAR1" => {
+                Err(ImportError::for_whole_file("it is Parquet in an archive: unpack it first"))
+            }
             _ => act(Body::Text(decompress(magic, text)?)),
         }
     }
@@ -148,7 +161,8 @@ fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read +
     };
     let (magic, text) = peek_magic(inner).map_err(read_error)?;
     let unsupported = |format_name: &str, hint: &str| {
-        Err(ImportError::file(format!("it is {format_name}, which is not supported")).hint(hint))
+        Err(ImportError::for_whole_file(format!("it is {format_name}, which is not supported"))
+            .hint(hint))
     };
     match &magic {
         [b'B', b'Z', b'h', _]
@@ -171,11 +185,14 @@ fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read +
 }
 
 pub(super) fn read_error(error: io::Error) -> ImportError {
-    ImportError::file(format!("it cannot be read: {error}"))
+    ImportError::for_whole_file(format!("it cannot be read: {error}"))
 }
 
 fn zip_error(error: zip::result::ZipError) -> ImportError {
-    ImportError::file(format!("its archive cannot be read: {}", quoted(&error.to_string())))
+    ImportError::for_whole_file(format!(
+        "its archive cannot be read: {}",
+        quoted(&error.to_string())
+    ))
 }
 
 /// A file reader that counts the bytes read, for progress reporting.

@@ -10,7 +10,7 @@ const COMMON_QUOTES: [&str; 16] = [
     "JPY", "BTC", "XBT", "ETH",
 ];
 /// Quote currencies that are also endings of ordinary words. In a file name they are recognised only in upper case.
-const OTHER_QUOTES: [&str; 23] = [
+const UPPER_CASE_ONLY_QUOTES: [&str; 23] = [
     "FDUSD", "TUSD", "BUSD", "GUSD", "RLUSD", "USDP", "USDS", "USDE", "USD1", "DAI", "BNB", "TRY",
     "BRL", "ARS", "MXN", "PLN", "RON", "ZAR", "UAH", "KRW", "AEUR", "EURI", "AED",
 ];
@@ -48,8 +48,9 @@ pub(super) fn pair_from_cell(
             let mut bases = (1..=word.len()).filter_map(|len| word.get(..len));
             bases.any(|base| pair(base, given.quote()).as_ref() == Some(&given))
         });
-        let other =
-            || ImportError::file(format!("its instrument is {}, not {given}", quoted(cell)));
+        let other = || {
+            ImportError::for_whole_file(format!("its instrument is {}, not {given}", quoted(cell)))
+        };
         return if names_base { Ok(given) } else { Err(other()) };
     }
     let readings = match cell.contains(['/', '-', '_']) {
@@ -61,10 +62,10 @@ pub(super) fn pair_from_cell(
     match (given, &readings[..]) {
         (Some(given), _) if readings.contains(given) || spells(given) => Ok(given.clone()),
         (Some(given), [read, ..]) => {
-            Err(ImportError::file(format!("its pair is {read}, not {given}")))
+            Err(ImportError::for_whole_file(format!("its pair is {read}, not {given}")))
         }
         (_, []) => {
-            Err(ImportError::file(format!("{} is not a known pair", quoted(cell)))
+            Err(ImportError::for_whole_file(format!("{} is not a known pair", quoted(cell)))
                 .hint(SOURCE_HINT))
         }
         (None, _) => require_single_pair(cell, readings),
@@ -89,27 +90,31 @@ pub(super) fn pair_from_file_name(
     let is_marked = expires || words.iter().any(|word| marks_derivative(word));
     if is_marked && (!is_derivative_venue(venue) || expires) {
         let given = derivative_pair(name, venue, given)?;
-        return check_name(name, venue, &given).map(|()| given);
+        return check_name_matches_pair(name, venue, &given).map(|()| given);
     }
     match given {
-        Some(given) => check_name(name, venue, given).map(|()| given.clone()),
+        Some(given) => check_name_matches_pair(name, venue, given).map(|()| given.clone()),
         None => require_single_pair(name, pairs_in(name, venue)),
     }
 }
 
 /// Fails if a file or folder name contains a pair other than `given`.
-pub(super) fn check_name(name: &str, venue: &VenueName, given: &Symbol) -> Result<(), ImportError> {
+pub(super) fn check_name_matches_pair(
+    name: &str,
+    venue: &VenueName,
+    given: &Symbol,
+) -> Result<(), ImportError> {
     if contains_pair(name, given) {
         return Ok(());
     }
     let pairs = pairs_in(name, venue);
-    let mut quotes = words(name).into_iter().filter_map(|word| quote_of_market(word, venue));
+    let mut quotes = words(name).into_iter().filter_map(|word| quote_after_non_asset(word, venue));
     let other = match pairs.first() {
         Some(pair) => Some(pair.to_string()).filter(|_| !pairs.contains(given)),
         None => quotes.find(|it| it != given.quote()).map(|it| format!("a pair quoted in {it}")),
     };
     other.map_or(Ok(()), |other| {
-        Err(ImportError::file(format!("{} names {other}, not {given}", quoted(name)))
+        Err(ImportError::for_whole_file(format!("{} names {other}, not {given}", quoted(name)))
             .hint("correct --source, or rename the file if its name is wrong"))
     })
 }
@@ -130,13 +135,13 @@ pub(super) fn contains_pair(name: &str, given: &Symbol) -> bool {
 /// Returns every pair that a name can mean.
 fn pairs_in(name: &str, venue: &VenueName) -> Vec<Symbol> {
     let words = words(name);
-    let joined = |word: &str| match quote_of_market(word, venue) {
+    let joined = |word: &str| match quote_after_non_asset(word, venue) {
         Some(_) => Vec::new(),
         None => candidate_pairs(word.trim_end_matches(|c: char| !c.is_ascii()), venue, false),
     };
     let is_base = |word: &str| {
         let is_asset = match word.bytes().any(|it| it.is_ascii_lowercase()) {
-            true => word.len() <= 5 && !is_ordinary(word),
+            true => word.len() <= 5 && !is_ordinary_word(word),
             false => !["TRADES", "HISTORY"].contains(&word),
         };
         is_asset
@@ -171,16 +176,16 @@ fn pairs_in(name: &str, venue: &VenueName) -> Vec<Symbol> {
 
 /// Returns the quote currency of a word that looks like a pair but has a venue name or an ordinary word in place of the
 /// base asset, such as `bitstampUSD` or `tradesusd`.
-fn quote_of_market(word: &str, venue: &VenueName) -> Option<String> {
+fn quote_after_non_asset(word: &str, venue: &VenueName) -> Option<String> {
     let read = word.parse::<Symbol>().ok().filter(|_| !is_wrapped(word))?;
     let (base, quote) = word.split_at_checked(word.len().checked_sub(read.quote().len())?)?;
     let is_lower = base.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
     // Bitcoincharts writes the venue in lower case and the currency in upper case.
-    let is_label = is_lower && (is_ordinary(base) || base.len() > 3 && quote == read.quote());
+    let is_label = is_lower && (is_ordinary_word(base) || base.len() > 3 && quote == read.quote());
     (is_label || is_venue(base, venue)).then(|| read.quote().to_owned())
 }
 
-fn is_ordinary(word: &str) -> bool {
+fn is_ordinary_word(word: &str) -> bool {
     ORDINARY_WORDS.iter().any(|it| it.eq_ignore_ascii_case(word))
 }
 
@@ -196,7 +201,7 @@ fn require_single_pair(text: &str, mut readings: Vec<Symbol>) -> Result<Symbol, 
         [] => "nothing says which pair this is".to_owned(),
         [one, other, ..] => format!("{} may be {one} or {other}", quoted(text)),
     };
-    Err(ImportError::file(reason).hint(SOURCE_HINT))
+    Err(ImportError::for_whole_file(reason).hint(SOURCE_HINT))
 }
 
 /// Returns the pair of a derivative. The user must give the pair and a separate venue name, such as `okx-swap`.
@@ -208,8 +213,10 @@ fn derivative_pair(
     given.filter(|_| is_derivative_venue(venue)).cloned().ok_or_else(|| {
         let apart = if is_derivative_venue(venue) { "" } else { "-swap" };
         let text = quoted(text);
-        ImportError::file(format!("{text} is a derivative, whose quantities may count contracts"))
-            .hint(format!("keep it apart from the spot market: --source {venue}{apart}:BASE/QUOTE"))
+        ImportError::for_whole_file(format!(
+            "{text} is a derivative, whose quantities may count contracts"
+        ))
+        .hint(format!("keep it apart from the spot market: --source {venue}{apart}:BASE/QUOTE"))
     })
 }
 
@@ -228,7 +235,7 @@ fn candidate_pairs(word: &str, venue: &VenueName, is_cell: bool) -> Vec<Symbol> 
         return common.into_iter().collect();
     }
     let capitals = if is_cell { word.to_ascii_uppercase() } else { word.to_owned() };
-    let others = OTHER_QUOTES.iter().filter_map(|quote| {
+    let others = UPPER_CASE_ONLY_QUOTES.iter().filter_map(|quote| {
         // If the word ends in a common quote currency, look for the other quote currencies in any letter case, so that
         // an ambiguous word such as `dotusd` yields both possible pairs.
         let word = if common.is_some() { word.to_ascii_uppercase() } else { capitals.clone() };
@@ -249,7 +256,10 @@ fn words(text: &str) -> Vec<&str> {
 }
 
 fn is_quote(word: &str) -> bool {
-    COMMON_QUOTES.iter().chain(&OTHER_QUOTES).any(|quote| quote.eq_ignore_ascii_case(word))
+    COMMON_QUOTES
+        .iter()
+        .chain(&UPPER_CASE_ONLY_QUOTES)
+        .any(|quote| quote.eq_ignore_ascii_case(word))
 }
 
 /// Returns whether a word is a wrapped asset, such as `WBTC` or `STETH`.
@@ -288,7 +298,7 @@ mod tests {
     /// Asserts that `read` returns the pair `expected`. If `expected` contains a space, it is instead part of the
     /// expected error message.
     fn assert_reads(read: ReadPair, text: &str, source: &str, expected: &str) {
-        let (venue, given) = source::read(source).unwrap();
+        let (venue, given) = source::parse_source_option(source).unwrap();
         let found = read(text, &venue, given.as_ref());
         let found = found.map_or_else(|error| error.reason, |pair| pair.to_string());
         let is_expected_error = expected.contains(' ') && found.contains(expected);

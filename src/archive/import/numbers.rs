@@ -102,7 +102,7 @@ pub enum NumberError {
     Malformed,
     /// A rounded number such as `1.70407E+12`, which spreadsheets save when a value does not fit its cell.
     #[error("has lost its last digits, as happens in spreadsheets")]
-    Lossy,
+    RoundedBySpreadsheet,
 }
 
 impl ExactDecimal {
@@ -182,7 +182,7 @@ impl ExactDecimal {
                 digits = Self { digits, scale }.in_units(up).ok_or(NumberError::Malformed)?;
                 0
             }
-            Ok(up) => scale.checked_sub(up).ok_or(NumberError::Lossy)?,
+            Ok(up) => scale.checked_sub(up).ok_or(NumberError::RoundedBySpreadsheet)?,
             Err(_) => scale + u32::from(exponent.unsigned_abs()),
         };
         Ok(Self { digits: if is_negative { -digits } else { digits }, scale })
@@ -241,7 +241,10 @@ mod tests {
         {
             assert_eq!(ExactDecimal::read(text, Point), Err(NumberError::Malformed), "{text}");
         }
-        assert_eq!(ExactDecimal::read_amount("1.70407E+12", Point), Err(NumberError::Lossy));
+        assert_eq!(
+            ExactDecimal::read_amount("1.70407E+12", Point),
+            Err(NumberError::RoundedBySpreadsheet)
+        );
         assert_eq!(units(ExactDecimal::read_amount("2.5e+06", Point)), Ok(Some(2_500_000 * ONE)));
         assert_eq!(units(ExactDecimal::read("99999999999999999999999", Point)), Ok(None));
     }

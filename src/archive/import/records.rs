@@ -42,15 +42,17 @@ impl<'a> Records<'a> {
                 let reason = format!(
                     "line {first_line} is longer than 1 MiB; is the file incomplete, or a quote unclosed?"
                 );
-                return Err(ImportError::file(reason));
+                return Err(ImportError::for_whole_file(reason));
             }
-            Err(error) => return Err(ImportError::file(format!("reading failed: {error}"))),
+            Err(error) => {
+                return Err(ImportError::for_whole_file(format!("reading failed: {error}")));
+            }
         }
         let line = self.record.position().map_or(0, csv::Position::line);
         let bytes = self.record.as_slice().trim_ascii_end();
         let spans_lines = bytes.contains(&b'\n') || bytes.contains(&b'\r');
-        if spans_lines && self.has_swallowed_rows() {
-            return Err(ImportError::file(format!(
+        if spans_lines && self.has_rows_inside_quotes() {
+            return Err(ImportError::for_whole_file(format!(
                 "line {line} opens a quote that swallows the rows below it"
             )));
         }
@@ -58,7 +60,7 @@ impl<'a> Records<'a> {
     }
 
     /// Returns whether a quoted cell contains lines with as many cells as a row, which indicates an unclosed quote.
-    fn has_swallowed_rows(&self) -> bool {
+    fn has_rows_inside_quotes(&self) -> bool {
         let is_row = |line: &[u8]| {
             line.iter().filter(|it| **it == self.separator).count() + 1 >= self.record.len().max(3)
         };

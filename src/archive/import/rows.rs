@@ -41,11 +41,11 @@ pub struct DetectedFormat {
 pub struct ImportReader<'a> {
     table: Table<'a>,
     columns: Columns,
-    names: Option<Vec<String>>,
+    column_names: Option<Vec<String>>,
     separator: Option<u8>,
-    decimal: DecimalSign,
-    times: TimeParser,
-    side: Option<SidePerspective>,
+    decimal_sign: DecimalSign,
+    time_parser: TimeParser,
+    side_perspective: Option<SidePerspective>,
     /// Whether the quantity's sign gives the taker's side, as at Bitfinex: negative if the taker sold.
     has_signed_quantities: bool,
     venue: Option<VenueName>,
@@ -55,7 +55,7 @@ pub struct ImportReader<'a> {
     last_source: Option<([String; 2], Source)>,
     file_name: String,
     /// The first derivative's instrument name. A file may contain only one derivative.
-    derivative: Option<String>,
+    derivative_name: Option<String>,
     /// Each trade field that the file has, with the index of its column.
     role_columns: Vec<(ColumnRole, usize)>,
     /// The trimmed cells of the current row, indexed by [`ColumnRole`]; `None` for a role that has no column in the
@@ -74,32 +74,34 @@ enum Table<'a> {
 impl<'a> ImportReader<'a> {
     /// Detects the format of the file called `name`, and prepares to read its rows.
     pub fn open(body: Body<'a>, name: &str, options: &ImportOptions) -> Result<Self, ImportError> {
-        let (table, names, separator, sample) = match body {
+        let (table, column_names, separator, sample) = match body {
             Body::Text(from) => {
                 let (mut from, mut first) =
-                    (text::utf8(from).map_err(files::read_error)?, Vec::new());
+                    (text::decode_to_utf8(from).map_err(files::read_error)?, Vec::new());
                 let sampled = from.by_ref().take(SAMPLE_BYTES as u64).read_to_end(&mut first);
                 sampled.map_err(files::read_error)?;
                 let found = Dialect::detect(&first, first.len() < SAMPLE_BYTES, options.separator)?;
-                let reader = dialect::reader(found.separator, &first);
+                let reader = dialect::build_csv_reader(found.separator, &first);
                 let from: Box<dyn Read> = Box::new(Cursor::new(first).chain(from));
                 let mut records = Box::new(Records::new(&reader, found.separator, from));
                 for _ in 0..found.skipped_records {
                     records.advance()?;
                 }
-                let width = found.names.as_ref().or(found.sample.first()).map(Vec::len);
+                let width = found.column_names.as_ref().or(found.sample_rows.first()).map(Vec::len);
                 let table = Table::Text { records, width };
-                (table, found.names, Some(found.separator), found.sample)
+                (table, found.column_names, Some(found.separator), found.sample_rows)
             }
             Body::Parquet(file) => {
                 let mut table = ParquetRows::open(file)?;
-                let (names, sample) = (table.names(), table.sample()?);
-                (Table::Parquet { table, row: 0 }, Some(names), None, sample)
+                let (column_names, sample) = (table.column_names(), table.sample()?);
+                (Table::Parquet { table, row: 0 }, Some(column_names), None, sample)
             }
         };
         let first = sample.first().map_or(&[][..], Vec::as_slice);
-        let mut columns = match &names {
-            Some(names) => Columns::from_header(names, first, options.columns.as_ref())?,
+        let mut columns = match &column_names {
+            Some(column_names) => {
+                Columns::from_header(column_names, first, options.columns.as_ref())?
+            }
             None => Columns::from_first_row(first, options.columns.as_ref())?,
         };
         if options.without_ids {
@@ -110,17 +112,18 @@ impl<'a> ImportReader<'a> {
             sample.iter().filter_map(move |row| row.get(column?).map(String::as_str))
         };
         let numbers = || of(ColumnRole::Price).chain(of(ColumnRole::Quantity));
-        let decimal = match options.decimal {
+        let decimal_sign = match options.decimal_sign {
             Some(sign) => sign,
             None => DecimalSign::detect(numbers(), separator).map_err(|example| {
                 let cell = quoted(example);
                 let reason =
                     format!("{cell} may have a thousands separator or a decimal separator");
-                ImportError::file(reason).hint("specify --decimal point or --decimal comma")
+                ImportError::for_whole_file(reason)
+                    .hint("specify --decimal point or --decimal comma")
             })?,
         };
-        let mut times = TimeParser::new(options);
-        times.detect_day_order(of(match columns.indexes.contains_key(&ColumnRole::Date) {
+        let mut time_parser = TimeParser::new(options);
+        time_parser.detect_day_order(of(match columns.indexes.contains_key(&ColumnRole::Date) {
             true => ColumnRole::Date,
             false => ColumnRole::Time,
         }));
@@ -131,17 +134,17 @@ impl<'a> ImportReader<'a> {
             !has_side_column && of(ColumnRole::Quantity).any(|cell| cell.starts_with('-'));
         let mut rows = Self {
             table,
-            names,
+            column_names,
             separator,
-            decimal,
-            times,
-            side: options.side,
+            decimal_sign,
+            time_parser,
+            side_perspective: options.side_perspective,
             has_signed_quantities,
             venue: options.venue.clone(),
             symbol: options.symbol.clone(),
             last_source: None,
             file_name: name.rsplit(['/', '\\']).next().unwrap_or(name).to_owned(),
-            derivative: None,
+            derivative_name: None,
             role_columns: columns.indexes.iter().map(|(role, column)| (*role, *column)).collect(),
             cells: ColumnRole::ALL
                 .map(|role| columns.indexes.contains_key(&role).then(String::new)),
@@ -156,30 +159,30 @@ impl<'a> ImportReader<'a> {
 
     /// Returns whether the rows have venue trade ids.
     pub fn has_ids(&self) -> bool {
-        self.has(ColumnRole::Id)
+        self.has_column(ColumnRole::Id)
     }
 
     /// Returns whether a column names each row's pair.
-    pub fn has_pairs(&self) -> bool {
-        self.has(ColumnRole::Symbol)
+    pub fn has_pair_column(&self) -> bool {
+        self.has_column(ColumnRole::Symbol)
     }
 
-    fn has(&self, role: ColumnRole) -> bool {
+    fn has_column(&self, role: ColumnRole) -> bool {
         self.cells[role as usize].is_some()
     }
 
     /// Returns the detected format. The time unit is known only after a row has been read.
     pub fn detected_format(&self) -> DetectedFormat {
-        let name = |column: usize| match &self.names {
+        let name = |column: usize| match &self.column_names {
             Some(names) => names[column].clone(),
             None => (column + 1).to_string(),
         };
         let columns = self.role_columns.iter().map(|(role, at)| (role.as_str(), name(*at)));
         DetectedFormat {
             separator: self.separator.map(char::from),
-            decimal: self.decimal,
+            decimal: self.decimal_sign,
             columns: columns.collect(),
-            unit: self.times.last_unit.map(super::times::TimestampUnit::as_str),
+            unit: self.time_parser.last_unit.map(super::times::TimestampUnit::as_str),
         }
     }
 
@@ -205,7 +208,7 @@ impl<'a> ImportReader<'a> {
                 let has_more = (width..record.len()).any(|column| !is_empty(&record[column]));
                 if has_more || self.role_columns.iter().any(|(_, column)| *column >= record.len()) {
                     let reason = format!("{} columns, not {width}", record.len());
-                    return Err(ImportError::file(reason).at(line));
+                    return Err(ImportError::for_whole_file(reason).at_line(line));
                 }
                 let mut is_header = true;
                 let text = std::str::from_utf8(record.as_slice()).ok();
@@ -215,8 +218,8 @@ impl<'a> ImportReader<'a> {
                         None => set(to, &String::from_utf8_lossy(&record[*column])),
                     }
                     // Concatenated files repeat their header.
-                    is_header =
-                        is_header && self.names.as_ref().is_some_and(|names| names[*column] == *to);
+                    is_header = is_header
+                        && self.column_names.as_ref().is_some_and(|names| names[*column] == *to);
                 }
                 if !is_header {
                     return Ok(Some(line));
@@ -229,7 +232,11 @@ impl<'a> ImportReader<'a> {
         let (venue, symbol) = self.source()?;
         let cell = |role: ColumnRole| self.cells[role as usize].as_deref().unwrap_or("");
         let invalid_cell = |role: ColumnRole, reason: &dyn std::fmt::Display| {
-            ImportError::file(format!("{} {} {reason}", role.as_str(), quoted(cell(role))))
+            ImportError::for_whole_file(format!(
+                "{} {} {reason}",
+                role.as_str(),
+                quoted(cell(role))
+            ))
         };
         let both;
         let time = match &self.cells[ColumnRole::Date as usize] {
@@ -239,12 +246,12 @@ impl<'a> ImportReader<'a> {
             }
             None => cell(ColumnRole::Time),
         };
-        let at_us = self.times.read(time).map_err(|reason: TimeError| {
+        let at_us = self.time_parser.read(time).map_err(|reason: TimeError| {
             let error = invalid_cell(ColumnRole::Time, &reason);
             reason.hint().into_iter().fold(error, ImportError::hint)
         })?;
         let number = |role: ColumnRole| {
-            let number = ExactDecimal::read_amount(cell(role), self.decimal)
+            let number = ExactDecimal::read_amount(cell(role), self.decimal_sign)
                 .map_err(|reason| invalid_cell(role, &reason))?;
             number.to_table_units().ok_or_else(|| invalid_cell(role, &"is too large"))
         };
@@ -255,7 +262,7 @@ impl<'a> ImportReader<'a> {
         if quantity < 0 && !self.has_signed_quantities {
             return Err(invalid_cell(ColumnRole::Quantity, &"is negative"));
         }
-        let taker = if self.has(ColumnRole::BuyerMaker) {
+        let taker = if self.has_column(ColumnRole::BuyerMaker) {
             let parsed_side = parse_buyer_maker(cell(ColumnRole::BuyerMaker));
             parsed_side
                 .ok_or_else(|| invalid_cell(ColumnRole::BuyerMaker, &"is neither true nor false"))?
@@ -265,7 +272,7 @@ impl<'a> ImportReader<'a> {
             let parsed_side = parse_taker(cell(ColumnRole::Side));
             let parsed_side = parsed_side
                 .ok_or_else(|| invalid_cell(ColumnRole::Side, &"is neither buy nor sell"))?;
-            match (parsed_side, self.side) {
+            match (parsed_side, self.side_perspective) {
                 (Taker::Buy, Some(SidePerspective::Maker)) => Taker::Sell,
                 (Taker::Sell, Some(SidePerspective::Maker)) => Taker::Buy,
                 _ => parsed_side,
@@ -301,10 +308,13 @@ impl<'a> ImportReader<'a> {
             (Some(given), "") => given.clone(),
             (None, "") => {
                 let reason = "nothing says which venue's trades these are";
-                return Err(ImportError::file(reason).hint("specify it: --source kraken:BTC/USD"));
+                return Err(
+                    ImportError::for_whole_file(reason).hint("specify it: --source kraken:BTC/USD")
+                );
             }
             (None, name) => name.parse::<VenueName>().map_err(|reason| {
-                ImportError::file(reason.0).hint("specify it for all rows: --source binance.com")
+                ImportError::for_whole_file(reason.0)
+                    .hint("specify it for all rows: --source binance.com")
             })?,
             (Some(given), name) => match name.parse::<VenueName>() {
                 Ok(other)
@@ -313,15 +323,15 @@ impl<'a> ImportReader<'a> {
                             && given.as_str().starts_with(other.as_str())) =>
                 {
                     let reason = format!("its venue is {other}, not {given}");
-                    return Err(ImportError::file(reason));
+                    return Err(ImportError::for_whole_file(reason));
                 }
                 _ => given.clone(),
             },
         };
         let symbol = match (symbol, self.symbol.as_ref()) {
-            ("", Some(given)) if self.has(ColumnRole::Symbol) => given.clone(),
-            ("", None) if self.has(ColumnRole::Symbol) => {
-                return Err(ImportError::file("its pair is empty"));
+            ("", Some(given)) if self.has_column(ColumnRole::Symbol) => given.clone(),
+            ("", None) if self.has_column(ColumnRole::Symbol) => {
+                return Err(ImportError::for_whole_file("its pair is empty"));
             }
             ("", given) => {
                 let named = instrument::pair_from_file_name(&self.file_name, &venue, given);
@@ -330,19 +340,24 @@ impl<'a> ImportReader<'a> {
             (name, given) => instrument::pair_from_cell(name, &venue, given)?,
         };
         if self.symbol.is_some() && instrument::is_derivative_venue(&venue) {
-            let first = self.derivative.get_or_insert_with(|| of[1].clone());
+            let first = self.derivative_name.get_or_insert_with(|| of[1].clone());
             if *first != of[1] {
                 let reason = format!("its instrument is {}, not {}", quoted(&of[1]), quoted(first));
-                return Err(ImportError::file(reason));
+                return Err(ImportError::for_whole_file(reason));
             }
         }
-        if venue.as_str() == "coinbase" && self.has(ColumnRole::Side) && self.side.is_none() {
+        if venue.as_str() == "coinbase"
+            && self.has_column(ColumnRole::Side)
+            && self.side_perspective.is_none()
+        {
             let reason = "Coinbase's own files give the maker's side, other sources the taker's";
-            return Err(ImportError::file(reason).hint("specify --side maker or --side taker"));
+            return Err(
+                ImportError::for_whole_file(reason).hint("specify --side maker or --side taker")
+            );
         }
         if venue.as_str() == "binance" && self.columns.has_individual_fills && self.has_ids() {
             let reason = "these are individual fills, but Binance.US trades are stored aggregated";
-            return Err(ImportError::file(reason).hint("import its aggTrades instead"));
+            return Err(ImportError::for_whole_file(reason).hint("import its aggTrades instead"));
         }
         let source = (venue_name(venue.as_str()), symbol);
         self.last_source = Some((of, source.clone()));
@@ -363,8 +378,9 @@ impl Iterator for ImportReader<'_> {
             Ok(None) => None,
             Ok(Some(line)) => {
                 let trade = self.parse_trade();
-                let place =
-                    |reason: ImportError| if self.has_ended { reason } else { reason.at(line) };
+                let place = |reason: ImportError| {
+                    if self.has_ended { reason } else { reason.at_line(line) }
+                };
                 Some(trade.map(|trade| ImportRow { line, trade }).map_err(place))
             }
             Err(reason) => {

@@ -13,7 +13,7 @@ impl VenueName {
     const LEN_MAX: usize = 32;
 
     /// Parses a canonical name, without aliases or case folding.
-    pub fn exact(name: &str) -> Option<Self> {
+    pub fn parse_canonical(name: &str) -> Option<Self> {
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
         let fits = (1..=Self::LEN_MAX).contains(&name.len())
             && name.bytes().all(plain)
@@ -42,7 +42,7 @@ impl FromStr for VenueName {
             return Err(InvalidOption(message.to_owned()));
         }
         let message = || format!("{} is not a venue's name, such as kraken", super::quoted(text));
-        Self::exact(venue_alias(&name)).ok_or_else(|| InvalidOption(message()))
+        Self::parse_canonical(venue_alias(&name)).ok_or_else(|| InvalidOption(message()))
     }
 }
 
@@ -53,7 +53,7 @@ impl fmt::Display for VenueName {
 }
 
 /// Parses `VENUE:BASE/QUOTE`, such as `kraken:BTC/USD`, or a venue alone.
-pub fn read(text: &str) -> Result<(VenueName, Option<Symbol>), InvalidOption> {
+pub fn parse_source_option(text: &str) -> Result<(VenueName, Option<Symbol>), InvalidOption> {
     let (venue, symbol) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
     let symbol = symbol.map(str::parse::<Symbol>).transpose();
     Ok((venue.parse()?, symbol.map_err(|error| InvalidOption(error.to_string()))?))
@@ -65,10 +65,16 @@ mod tests {
 
     #[test]
     fn binance_com_and_binance_us_are_never_confused() {
-        let ambiguous = read("binance:BTC/USDT").unwrap_err();
+        let ambiguous = parse_source_option("binance:BTC/USDT").unwrap_err();
         assert!(ambiguous.to_string().contains("binance.com or binance.us"));
-        assert_eq!(read("Binance.US").unwrap().0.as_str(), "binance");
-        assert_eq!(read("binance.com:btcusdt").unwrap().1.unwrap().as_str(), "BTC/USDT");
-        assert!(read("../x:BTC/USD").is_err() && read("kraken:BTC").is_err());
+        assert_eq!(parse_source_option("Binance.US").unwrap().0.as_str(), "binance");
+        assert_eq!(
+            parse_source_option("binance.com:btcusdt").unwrap().1.unwrap().as_str(),
+            "BTC/USDT"
+        );
+        assert!(
+            parse_source_option("../x:BTC/USD").is_err()
+                && parse_source_option("kraken:BTC").is_err()
+        );
     }
 }

@@ -9,10 +9,10 @@ use std::sync::atomic::AtomicU64;
 
 const ONE: i128 = 1_000_000_000_000_000_000;
 /// The time of the test trades, 2026-01-02T03:04:05Z, in microseconds since 1970.
-const AT: u64 = 1_767_323_045_000_000;
+const TRADE_TIME_US: u64 = 1_767_323_045_000_000;
 
 fn options_for(source: &str) -> ImportOptions {
-    let (venue, symbol) = source::read(source).unwrap();
+    let (venue, symbol) = source::parse_source_option(source).unwrap();
     ImportOptions { venue: Some(venue), symbol, ..ImportOptions::default() }
 }
 
@@ -30,12 +30,12 @@ fn trade(id: u64, at_us: u64, price: i128, quantity: i128, taker: Taker) -> Tabl
 fn exchange_downloads_are_read_unmodified() {
     let of = |venue: &'static str, trade: TableTrade| TableTrade { venue: venue.into(), ..trade };
     let (price, quantity) = (45_281 * ONE + ONE / 10, ONE / 200);
-    let sold = trade(7, AT, price, quantity, Taker::Sell);
+    let sold = trade(7, TRADE_TIME_US, price, quantity, Taker::Sell);
     let reads = |text, name, source, wanted: &TableTrade| {
         assert_eq!(read(text, name, &options_for(source)), Ok(vec![wanted.clone()]), "{text}");
     };
     // Kraken's history downloads have no header, trade id or side.
-    let without_id = trade(0, AT, price, quantity, Taker::Unknown);
+    let without_id = trade(0, TRADE_TIME_US, price, quantity, Taker::Unknown);
     reads("1767323045,45281.1,0.005\n", "XBTUSD.csv", "kraken", &without_id);
     // Binance's `trades` and `aggTrades` files have times in milliseconds before 2025 and in microseconds since.
     let text = "7,45281.10000000,0.00500000,226.40,1767323045000,True,True\n";
@@ -57,7 +57,7 @@ fn exchange_downloads_are_read_unmodified() {
     let text = "trade_id,side,size,price,time\n7,buy,0.005,45281.1,2026-01-02T03:04:05Z\n";
     let mut of_coinbase = options_for("coinbase:BTC/USD");
     assert!(read(text, "x.csv", &of_coinbase).unwrap_err().hint.unwrap().contains("--side"));
-    of_coinbase.side = Some(SidePerspective::Maker);
+    of_coinbase.side_perspective = Some(SidePerspective::Maker);
     assert_eq!(read(text, "x.csv", &of_coinbase), Ok(vec![of("coinbase", sold)]));
 }
 
@@ -83,9 +83,9 @@ fn all_csv_dialects_give_the_same_trades() {
     let import_options =
         ImportOptions { zone: Some("UTC".parse().unwrap()), ..options_for("kraken:BTC/USD") };
     let wanted = vec![
-        trade(0, AT + 500_000, 452_811 * ONE / 10, ONE / 200, Taker::Buy),
-        trade(0, AT + 1_000_000, 45_280 * ONE, 12_345 * ONE / 10, Taker::Sell),
-        trade(0, AT + 2_000_000, 4_528_125 * ONE / 100, 2 * ONE, Taker::Unknown),
+        trade(0, TRADE_TIME_US + 500_000, 452_811 * ONE / 10, ONE / 200, Taker::Buy),
+        trade(0, TRADE_TIME_US + 1_000_000, 45_280 * ONE, 12_345 * ONE / 10, Taker::Sell),
+        trade(0, TRADE_TIME_US + 2_000_000, 4_528_125 * ONE / 100, 2 * ONE, Taker::Unknown),
     ];
     for text in [
         form(",", "\n", "\"", false),
@@ -228,8 +228,8 @@ fn freqtrade_lists_are_read_and_other_formats_are_named() {
     };
     let json = br#"[[1767323045000,"7",null,"sell",2.5,1e-03,0.0025], [1767323045000, "8", null, "buy", 3, 1, 3]]"#;
     let expected = vec![
-        trade(7, AT, 5 * ONE / 2, ONE / 1000, Taker::Sell),
-        trade(8, AT, 3 * ONE, ONE, Taker::Buy),
+        trade(7, TRADE_TIME_US, 5 * ONE / 2, ONE / 1000, Taker::Sell),
+        trade(8, TRADE_TIME_US, 3 * ONE, ONE, Taker::Buy),
     ];
     assert_eq!(read(json), Ok(expected));
     assert!(read(&json[..json.len() - 1]).unwrap_err().reason.contains("incomplete"));

@@ -5,7 +5,7 @@ use std::io::{self, Cursor, Read};
 /// The number of UTF-16 code units that are decoded at once.
 const BLOCK_UNITS: usize = 4_096;
 
-pub(super) fn utf8<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+pub(super) fn decode_to_utf8<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut first = Vec::new();
     from.by_ref().take(4).read_to_end(&mut first)?;
     let (skip, big_endian) = match first[..] {
@@ -64,7 +64,7 @@ mod tests {
 
     fn decoded(bytes: &[u8]) -> String {
         let mut text = String::new();
-        utf8(bytes).unwrap().read_to_string(&mut text).unwrap();
+        decode_to_utf8(bytes).unwrap().read_to_string(&mut text).unwrap();
         text
     }
 

@@ -117,7 +117,7 @@ pub enum TimeError {
     #[error("is not a Unix time in s, ms, µs or ns, judging by its length")]
     NoUnit,
     #[error("has lost its last digits, as happens in spreadsheets")]
-    Lossy,
+    RoundedBySpreadsheet,
     #[error("is a day without a time")]
     DateWithoutTime,
     #[error("has no time zone")]
@@ -142,7 +142,7 @@ impl TimeError {
             Self::ClockChange => "export the times in UTC or with their offsets",
             Self::AmbiguousDayOrder => "specify it: --dates day-first, or --dates month-first",
             Self::NoUnit => "if it is a time, specify its unit: --unit s",
-            Self::Lossy => "export it again, with that column as text",
+            Self::RoundedBySpreadsheet => "export it again, with that column as text",
             Self::Malformed | Self::DateWithoutTime | Self::OutOfRange => return None,
         })
     }
@@ -153,7 +153,7 @@ impl TimeError {
 pub(super) struct TimeParser {
     pub unit: Option<TimestampUnit>,
     pub zone: Option<Zone>,
-    pub days: Option<DayOrder>,
+    pub day_order: Option<DayOrder>,
     /// The unit of the last time parsed; `None` if that was a date and time.
     pub last_unit: Option<TimestampUnit>,
     latest_us: Option<u64>,
@@ -165,8 +165,14 @@ pub(super) struct TimeParser {
 
 impl TimeParser {
     pub fn new(given: &ImportOptions) -> Self {
-        let ImportOptions { unit, days, latest_us, .. } = *given;
-        Self { unit, zone: given.zone.clone(), days, latest_us, ..Self::default() }
+        let ImportOptions { timestamp_unit, day_order, latest_us, .. } = *given;
+        Self {
+            unit: timestamp_unit,
+            zone: given.zone.clone(),
+            day_order,
+            latest_us,
+            ..Self::default()
+        }
     }
 
     /// Detects from sample cells whether the day or the month comes first, unless the order is already known.
@@ -180,7 +186,7 @@ impl TimeParser {
                 _ => None,
             }
         });
-        self.days = self.days.or_else(|| unambiguous.take(1).next());
+        self.day_order = self.day_order.or_else(|| unambiguous.take(1).next());
     }
 
     pub fn read(&mut self, text: &str) -> Result<u64, TimeError> {
@@ -191,7 +197,7 @@ impl TimeParser {
         };
         let at = match number {
             Ok(number) => self.parse_unix_time(number)?,
-            Err(NumberError::Lossy) => return Err(TimeError::Lossy),
+            Err(NumberError::RoundedBySpreadsheet) => return Err(TimeError::RoundedBySpreadsheet),
             Err(NumberError::Malformed) => self.parse_date_time(text)?,
         };
         match (EARLIEST_US..END_US).contains(&at) {
@@ -224,7 +230,7 @@ impl TimeParser {
         } else if !is_number(b) || separator == '.' {
             (c, b, a)
         } else {
-            match self.days.ok_or(TimeError::AmbiguousDayOrder)? {
+            match self.day_order.ok_or(TimeError::AmbiguousDayOrder)? {
                 DayOrder::DayFirst => (c, b, a),
                 DayOrder::MonthFirst => (c, a, b),
             }
@@ -232,8 +238,8 @@ impl TimeParser {
         if year.len() != 4 {
             return Err(TimeError::Malformed);
         }
-        let month = month(month_text).ok_or(TimeError::Malformed)?;
-        let midnight = self.midnight((number(year)?, month, number(day_of_month)?))?;
+        let month = parse_month(month_text).ok_or(TimeError::Malformed)?;
+        let midnight = self.midnight((parse_number(year)?, month, parse_number(day_of_month)?))?;
         let rest = rest.trim_start_matches(['T', 't', 'D', ' ', ',']);
         if rest.is_empty() {
             return Err(TimeError::DateWithoutTime);
@@ -242,7 +248,7 @@ impl TimeParser {
         let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
         let (clock, fraction) = clock.split_once(['.', ',']).unwrap_or((clock, "0"));
         let parts: Result<Vec<u64>, TimeError> =
-            clock.split(':').map(|part| number(part).map(u64::from)).collect();
+            clock.split(':').map(|part| parse_number(part).map(u64::from)).collect();
         let (hour, minute, second) = match parts?[..] {
             [hour, minute] => (hour, minute, 0),
             [hour, minute, second] => (hour, minute, second),
@@ -312,16 +318,16 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
-fn number(text: &str) -> Result<u16, TimeError> {
+fn parse_number(text: &str) -> Result<u16, TimeError> {
     Some(text).filter(|it| is_number(it)).and_then(|it| it.parse().ok()).ok_or(TimeError::Malformed)
 }
 
-fn month(text: &str) -> Option<u16> {
+fn parse_month(text: &str) -> Option<u16> {
     const NAMES: [&str; 12] =
         ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
     let short = text.get(..3).map(str::to_ascii_lowercase);
     let named = NAMES.iter().position(|name| Some(*name) == short.as_deref());
-    named.map(|at| at as u16 + 1).or_else(|| number(text).ok())
+    named.map(|at| at as u16 + 1).or_else(|| parse_number(text).ok())
 }
 
 #[cfg(test)]
@@ -332,7 +338,8 @@ mod tests {
 
     #[test]
     fn all_time_notations_parse_to_the_same_instant() {
-        let mut times = TimeParser { days: Some(DayOrder::MonthFirst), ..TimeParser::default() };
+        let mut times =
+            TimeParser { day_order: Some(DayOrder::MonthFirst), ..TimeParser::default() };
         for text in [
             "1767323045.123456",
             "1767323045,123456",
@@ -373,7 +380,7 @@ mod tests {
             ("2026-01-02 03:04:05", TimeError::NoZone),
             ("01/02/2026 03:04:05Z", TimeError::AmbiguousDayOrder),
             ("2026-01-02", TimeError::DateWithoutTime),
-            ("1.76732E+12", TimeError::Lossy),
+            ("1.76732E+12", TimeError::RoundedBySpreadsheet),
             ("46024.127", TimeError::NoUnit),
             ("176732304512", TimeError::NoUnit),
             ("1167323045", TimeError::OutOfRange),

@@ -64,13 +64,13 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
 }
 
 /// Runs a subcommand that reads a file instead of querying the cluster.
-pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
+pub fn run_offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
     let format: Format = client.output;
     match verb {
-        Verb::Verify(args) => verify::offline(args, format, screen),
-        Verb::Report(args) => report::offline(&args, format, screen),
-        Verb::Who(args) => who::offline(args, format, screen),
-        Verb::Prove(args) => prove::offline(args, client, screen),
+        Verb::Verify(args) => verify::run_offline(args, format, screen),
+        Verb::Report(args) => report::run_offline(&args, format, screen),
+        Verb::Who(args) => who::run_offline(args, format, screen),
+        Verb::Prove(args) => prove::run_offline(args, client, screen),
         Verb::List(_) | Verb::Export(_) | Verb::Checkpoint => {
             unreachable!("these ask the cluster")
         }

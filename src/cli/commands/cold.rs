@@ -5,7 +5,7 @@ mod import;
 mod imports;
 mod rollback;
 
-use crate::commands::copies::{ProbedRegions, each_region};
+use crate::commands::copies::{ProbedRegions, connect_to_each_region};
 use crate::commands::warm::find_worker;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
@@ -51,7 +51,7 @@ pub enum Verb {
 #[derive(Clone, Debug, Args)]
 pub struct RegionArgs {
     /// Only this region
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
 }
 
@@ -70,7 +70,7 @@ pub struct Verify {
     #[command(flatten)]
     of: TableArgs,
     /// Verify the tables as of this time
-    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::parse_time_or_age)]
     at: Option<WallTime>,
 }
 
@@ -101,7 +101,7 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> CommandResult {
         context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Done);
     }
-    let (worker, scope) = find_worker(&scope(&args.group), None, context).await?;
+    let (worker, scope) = find_worker(&parse_cold_scope(&args.group), None, context).await?;
     let (worker, scope) = (context.client.at(&worker), query(&scope.to_string()));
     let mut lost: Vec<LostFile> = Vec::new();
     for file in &args.files {
@@ -129,10 +129,10 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     let (filter, act) = match verb {
         Verb::Ls(filter) => (filter, None),
         Verb::Backfill(TableArgs { filter, group }) => {
-            (filter, Some(path("backfill", &group, None)))
+            (filter, Some(cold_api_path("backfill", &group, None)))
         }
         Verb::Verify(Verify { of: TableArgs { filter, group }, at }) => {
-            (filter, Some(path("verify", &group, at)))
+            (filter, Some(cold_api_path("verify", &group, at)))
         }
         Verb::Imports(TableArgs { filter, group }) => {
             return imports::list(&group, filter.region.as_ref(), context).await;
@@ -144,7 +144,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
         Verb::Import(args) => return import::run(*args, context).await,
     };
     let ProbedRegions { responding, unavailable } =
-        each_region(filter.region.as_ref(), context).await?;
+        connect_to_each_region(filter.region.as_ref(), context).await?;
     for workers in responding {
         let screen = RefCell::new(&mut context.screen);
         let of_region = workers.query_all(async |worker| {
@@ -170,7 +170,9 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
         tables.extend(of_region.await?);
     }
     let differ = diverged_tables(&tables);
-    context.show(&tables, |tables, screen| draw(tables, &differ).draw(&screen.terminal))?;
+    context.show(&tables, |tables, screen| {
+        build_listing_table(tables, &differ).draw(&screen.terminal)
+    })?;
     if act.is_some() {
         RegionResponses::<()> { rows: Vec::new(), unavailable }.require_all()?;
     }
@@ -199,13 +201,13 @@ fn merge_page(all: &mut Vec<ColdTable>, part: Vec<ColdTable>) -> Option<(String,
 }
 
 /// Parses a group name such as `global`, or a full scope name such as `cold/global`.
-fn scope(group: &str) -> ScopeId {
+fn parse_cold_scope(group: &str) -> ScopeId {
     group.parse().unwrap_or_else(|_| ScopeId::new(Tier::Cold, group))
 }
 
-fn path(verb: &str, group: &str, at: Option<WallTime>) -> String {
+fn cold_api_path(verb: &str, group: &str, at: Option<WallTime>) -> String {
     let at = at.map(|at| format!("&at={}", query(&at.to_string()))).unwrap_or_default();
-    format!("/v1/cold/{verb}?scope={}{at}", query(&scope(group).to_string()))
+    format!("/v1/cold/{verb}?scope={}{at}", query(&parse_cold_scope(group).to_string()))
 }
 
 /// Returns the names of tables for which two regions have the same version count but different histories.
@@ -221,7 +223,7 @@ fn diverged_tables(tables: &[ColdTable]) -> Vec<String> {
     names
 }
 
-fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
+fn build_listing_table(tables: &[ColdTable], differ: &[String]) -> Table {
     let mut table = Table::new(&[
         "REGION", "TABLE", "VERSION", "UP TO", "FILES", "ROWS", "BYTES", "HEAD", "FETCHED",
         "MISSING",
@@ -324,7 +326,7 @@ mod tests {
 
     #[test]
     fn group_accepts_a_full_scope_name() {
-        assert_eq!(path("verify", "eu", None), "/v1/cold/verify?scope=cold%2Feu");
-        assert_eq!(path("backfill", "cold/eu", None), "/v1/cold/backfill?scope=cold%2Feu");
+        assert_eq!(cold_api_path("verify", "eu", None), "/v1/cold/verify?scope=cold%2Feu");
+        assert_eq!(cold_api_path("backfill", "cold/eu", None), "/v1/cold/backfill?scope=cold%2Feu");
     }
 }

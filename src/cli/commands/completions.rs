@@ -14,10 +14,10 @@ pub struct Completions {
 }
 
 pub fn run(args: &Completions, host: &Host, screen: &mut Screen) -> CommandResult {
-    let mut grammar = host.grammar.clone();
+    let mut grammar = host.command_definition.clone();
     let name = grammar.get_name().to_owned();
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut grammar, name, &mut script);
-    screen.result(&String::from_utf8_lossy(&script))?;
+    screen.write_result(&String::from_utf8_lossy(&script))?;
     Ok(Exit::Done)
 }

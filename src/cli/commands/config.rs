@@ -76,7 +76,7 @@ async fn diff_file(file: &Path, host: &Host, context: &Context) -> Result<Vec<Ed
 
 /// Renders edits with one line per changed value.
 fn format_edits(edits: &[Edit]) -> String {
-    edits.iter().flat_map(Edit::lines).map(|line| format!("  {line}\n")).collect()
+    edits.iter().flat_map(Edit::describe_changes).map(|line| format!("  {line}\n")).collect()
 }
 
 /// Requests the edits or, without `execute`, shows them along with the command that would request them.

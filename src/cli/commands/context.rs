@@ -6,8 +6,8 @@ use crate::{CommandResult, Exit};
 use clap::Subcommand;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::contexts::{
-    CURRENT, Profile, cannot_write, current, existing_context_path, folder, link, make_current,
-    names, read, save,
+    CURRENT_CONTEXT_FILE, Profile, add_from_bundle, cannot_write, current_context_name,
+    existing_context_path, list_context_names, make_current, read, save, user_config_folder,
 };
 use cryptorun_view::render::table::Table;
 use serde::Serialize;
@@ -49,10 +49,10 @@ pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Comma
     let line = match verb {
         Verb::Add { bundle, name } => {
             let name = match bundle {
-                Some(bundle) => link(&bundle, name)?,
+                Some(bundle) => add_from_bundle(&bundle, name)?,
                 None => save(name.unwrap_or_default(), client)?,
             };
-            match current()? {
+            match current_context_name()? {
                 Some(other) if other != name => {
                     format!("added {name}; to switch: cryptorun context use {name}")
                 }
@@ -63,8 +63,8 @@ pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Comma
         Verb::Remove { name } => {
             let path = existing_context_path(&name)?;
             std::fs::remove_file(&path).map_err(cannot_write(&path))?;
-            if current()?.as_ref() == Some(&name) {
-                let path = folder()?.join(CURRENT);
+            if current_context_name()?.as_ref() == Some(&name) {
+                let path = user_config_folder()?.join(CURRENT_CONTEXT_FILE);
                 std::fs::remove_file(&path).map_err(cannot_write(&path))?;
             }
             format!("removed {name}")
@@ -76,8 +76,8 @@ pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Comma
 }
 
 fn list(client: &ClientArgs, screen: &mut Screen) -> CommandResult {
-    let (current, mut all) = (current()?, Vec::new());
-    for name in names()? {
+    let (current, mut all) = (current_context_name()?, Vec::new());
+    for name in list_context_names()? {
         match read(&existing_context_path(&name)?) {
             Ok(profile) => {
                 all.push(ContextRow {

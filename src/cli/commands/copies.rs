@@ -69,12 +69,12 @@ pub(crate) async fn connect_to_scope(
 }
 
 /// Returns the workers of the given region, or of the first region that responds.
-pub(crate) async fn one_region(
+pub(crate) async fn connect_to_one_region(
     region: Option<&RegionName>,
     context: &mut Context,
 ) -> Result<Workers, Failure> {
     let mut all = workers(region, &context.client).await?;
-    let chosen = first_responding(all.iter().map(|it| it.all.as_slice())).await?;
+    let chosen = first_responding(all.iter().map(|it| it.clients.as_slice())).await?;
     if chosen > 0 {
         let (first, copy) = (&all[0].region, &all[chosen].region);
         context
@@ -86,13 +86,13 @@ pub(crate) async fn one_region(
 
 /// Returns the workers of the given region or of all regions, and warns about regions that do not respond. Fails if no
 /// region responds.
-pub(crate) async fn each_region(
+pub(crate) async fn connect_to_each_region(
     region: Option<&RegionName>,
     context: &mut Context,
 ) -> Result<ProbedRegions, Failure> {
     let all = workers(region, &context.client).await?;
     let soon =
-        |it: &Workers| Vec::from_iter(it.all.iter().map(|it| it.clone().within(LIST_TIMEOUT)));
+        |it: &Workers| Vec::from_iter(it.clients.iter().map(|it| it.clone().within(LIST_TIMEOUT)));
     let probes = join_all(all.iter().map(async |it| probe(&soon(it)).await));
     let (probed, silent) =
         tokio::join!(probes, regions_without_worker(&all, region, &context.client));
@@ -119,7 +119,7 @@ pub(crate) async fn each_region(
 }
 
 /// Returns whether a worker responds within [`PREFERRED_COPY_TIMEOUT`].
-pub(crate) async fn responds(worker: &Client) -> bool {
+pub(crate) async fn is_responding(worker: &Client) -> bool {
     probe(&[worker.clone().within(PREFERRED_COPY_TIMEOUT)]).await.is_ok()
 }
 

@@ -22,7 +22,7 @@ pub enum Verb {
 #[derive(Clone, Debug, Args)]
 pub struct RegionArgs {
     /// Only this region
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
 }
 

@@ -75,7 +75,11 @@ impl FindingBuilder {
     }
 
     /// Checks the offset of a remote clock that was read between two readings of the local clock.
-    pub fn clock(&self, remote: WallTime, (sent, received): (WallTime, WallTime)) -> Finding {
+    pub fn check_clock_offset(
+        &self,
+        remote: WallTime,
+        (sent, received): (WallTime, WallTime),
+    ) -> Finding {
         let offset = sent.since(remote).max(remote.since(received));
         match offset.0 <= CLOCK_OFFSET_MAX_MS {
             true => self.ok("agrees with this machine's clock"),
@@ -118,13 +122,14 @@ fn report(findings: &Vec<Finding>, client: &ClientArgs, screen: &mut Screen) -> 
     let (passed, warnings, failed) =
         (count(FindingLevel::Ok), count(FindingLevel::Warning), count(FindingLevel::Failure));
     show(client.output, screen, findings, |findings, screen| {
-        let lines: String = findings.iter().map(|it| line(it, &screen.terminal)).collect();
+        let lines: String =
+            findings.iter().map(|it| format_finding(it, &screen.terminal)).collect();
         format!("{lines}\n{passed} passed, {warnings} warnings, {failed} failed\n")
     })?;
     Ok(if failed > 0 { Exit::CheckFailed } else { Exit::Done })
 }
 
-fn line(
+fn format_finding(
     Finding { level, check, subject, message, fix }: &Finding,
     terminal: &TerminalInfo,
 ) -> String {
@@ -145,7 +150,7 @@ mod tests {
     fn round_trip_time_does_not_count_as_clock_offset() {
         let level = |remote| {
             FindingBuilder::new("clock", "n")
-                .clock(WallTime(remote), (WallTime(10_000), WallTime(13_000)))
+                .check_clock_offset(WallTime(remote), (WallTime(10_000), WallTime(13_000)))
                 .level
         };
         assert_eq!([9_000, 11_000, 14_000].map(level), [FindingLevel::Ok; 3]);

@@ -63,6 +63,6 @@ fn block_on(command: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Fa
 }
 
 /// Returns a closure that turns an I/O error into a "cannot `action`" failure.
-fn cannot(action: &str) -> impl FnOnce(std::io::Error) -> Failure {
+fn map_io_error(action: &str) -> impl FnOnce(std::io::Error) -> Failure {
     move |error| Failure::check(format!("cannot {action}: {error}"))
 }

@@ -41,7 +41,7 @@ pub struct Apply {
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Stop waiting after this long; the merge continues
-    #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = cryptorun_view::args::span)]
+    #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = cryptorun_view::args::parse_span)]
     timeout: Duration,
 }
 
@@ -119,7 +119,7 @@ async fn apply(args: Apply, context: &mut Context) -> CommandResult {
                 End::Settled { fates, .. } if fates.quarantined == 0 => Exit::Done,
                 End::Settled { .. } | End::Failed { .. } => Exit::CheckFailed,
             };
-            context.show(&known, |known, _| line(known))?;
+            context.show(&known, |known, _| format_reconciliation(known))?;
             return Ok(exit);
         }
         if begun.elapsed() >= args.timeout {
@@ -136,12 +136,12 @@ async fn report(context: &mut Context) -> CommandResult {
     let all: Vec<Reconciliation> = context.client.get("/v1/reconciliations").await?;
     context.show(&all, |all, _| match all.is_empty() {
         true => "no forks have been merged yet\n".to_owned(),
-        false => all.iter().map(line).collect(),
+        false => all.iter().map(format_reconciliation).collect(),
     })?;
     Ok(Exit::Done)
 }
 
-fn line(known: &Reconciliation) -> String {
+fn format_reconciliation(known: &Reconciliation) -> String {
     let Reconciliation { scope, by, reason, at, ended, .. } = known;
     let end = match ended {
         Some((end @ End::Settled { fates, .. }, _)) if fates.quarantined > 0 => {

@@ -31,12 +31,12 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-fn path(region: &RegionName) -> String {
+fn drain_api_path(region: &RegionName) -> String {
     format!("/v1/regions/{region}/drain")
 }
 
 async fn fetch(region: &RegionName, context: &Context) -> Result<DrainStatus, Failure> {
-    context.client.get(&path(region)).await
+    context.client.get(&drain_api_path(region)).await
 }
 
 /// Polls the drain status until `is_done` holds, printing scope moves as they happen. Returns `None` on timeout.
@@ -80,7 +80,7 @@ fn describe_moves(before: &DrainStatus, now: &DrainStatus) -> Vec<String> {
 }
 
 /// Returns whether every movable scope has left the region.
-fn is_empty(status: &DrainStatus) -> bool {
+fn is_region_drained(status: &DrainStatus) -> bool {
     status.moves.iter().all(|it| it.stays)
 }
 

@@ -20,7 +20,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug, Args)]
 pub struct CopyArgs {
     /// Read this region's copy [default: the holder's, or another if the holder does not respond]
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
     /// Query this worker directly, without the control plane
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "region")]

@@ -37,10 +37,10 @@ fn row(it: &SloStatus) -> Vec<Cell> {
         it.tier.into(),
         it.what.into(),
         if now.is_empty() { NONE.into() } else { now.join(" ").into() },
-        it.verdict(),
+        it.verdict_cell(),
         (&it.target).into(),
         (&it.warning).into(),
         (&it.critical).into(),
-        it.breach().unwrap_or_else(|| (&it.recovery).into()),
+        it.breach_cell().unwrap_or_else(|| (&it.recovery).into()),
     ]
 }

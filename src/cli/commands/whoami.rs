@@ -6,11 +6,11 @@ use cryptorun_view::render::text::list;
 
 pub async fn run(context: &mut Context) -> CommandResult {
     let me: WhoAmI = context.client.get("/v1/whoami").await?;
-    context.show(&me, |me, _| text(me))?;
+    context.show(&me, |me, _| format_identity(me))?;
     Ok(Exit::Done)
 }
 
-fn text(me: &WhoAmI) -> String {
+fn format_identity(me: &WhoAmI) -> String {
     let mut text = format!("{}\n", me.spiffe);
     if me.grants.is_empty() {
         text.push_str("  no role: an admin of the cluster can grant one\n");

@@ -81,12 +81,12 @@ pub fn report(report: &PromotionAudit, terminal: &TerminalInfo) -> String {
     text.push('\n');
     text.push_str(&entries(&report.entries, |at| at.to_string(), terminal));
     text.push('\n');
-    evidence(&mut text, &report.entries);
+    append_evidence(&mut text, &report.entries);
     if !report.phases.is_empty() {
         let format_phase =
             |p: &PhaseDuration| format!("{} after {}", p.until, format_measured_ms(p.took.0));
         let phases: Vec<String> = report.phases.iter().map(format_phase).collect();
-        field(&mut text, "phases", phases.join(" · "));
+        append_field(&mut text, "phases", phases.join(" · "));
     }
     match &report.record {
         Some(status) => append_record_details(&mut text, status),
@@ -106,7 +106,7 @@ pub fn report(report: &PromotionAudit, terminal: &TerminalInfo) -> String {
 }
 
 /// Appends the conditions recorded when the promotion was requested and when it was fully approved.
-fn evidence(text: &mut String, entries: &[AuditEntry]) {
+fn append_evidence(text: &mut String, entries: &[AuditEntry]) {
     for pair in entries.windows(2) {
         let [before, entry] = pair else { continue };
         if entry.action == "evidence" {
@@ -125,14 +125,14 @@ fn heading(report: &PromotionAudit) -> String {
     };
     let mut text = format!("{id} {} {} {} → {}\n", asked.kind, asked.scope, asked.from, asked.to);
     if let (Some(who), Some(at)) = (&report.requester, report.opened) {
-        field(&mut text, "asked by", format!("{who}, {}: {}", at.wall, asked.reason));
+        append_field(&mut text, "asked by", format!("{who}, {}: {}", at.wall, asked.reason));
     }
-    field(&mut text, "plan", &asked.plan);
-    field(&mut text, "loss", format!("{}, the approved maximum", asked.loss));
-    field(&mut text, "evidence", &asked.evidence);
+    append_field(&mut text, "plan", &asked.plan);
+    append_field(&mut text, "loss", format!("{}, the approved maximum", asked.loss));
+    append_field(&mut text, "evidence", &asked.evidence);
     if let Some(PromotionStatus { promotion: p, .. }) = &report.record {
         for (name, verdict) in &p.bound.verdicts {
-            field(&mut text, "bound", format!("{name} {verdict}"));
+            append_field(&mut text, "bound", format!("{name} {verdict}"));
         }
     }
     text
@@ -146,17 +146,17 @@ fn append_record_details(text: &mut String, status: &PromotionStatus) {
         text.push_str(&format!("  {started:<26}{}\n", step(record)));
     }
     if !p.unsealed.is_empty() {
-        field(text, "unsealed", list(&p.unsealed));
+        append_field(text, "unsealed", list(&p.unsealed));
     }
-    field(text, "loss", p.loss.describe(p.scope.tier));
+    append_field(text, "loss", p.loss.describe(p.scope.tier));
     if let Some(lost) = actual_loss(p) {
-        field(text, "lost", lost);
+        append_field(text, "lost", lost);
     }
     if let Some(ms) = p.measured.write_pause_ms {
-        field(text, "pause", format!("{} without writes", format_measured_ms(ms)));
+        append_field(text, "pause", format!("{} without writes", format_measured_ms(ms)));
     }
     if let Some(ms) = p.measured.move_ms {
-        field(text, "moved in", format_measured_ms(ms));
+        append_field(text, "moved in", format_measured_ms(ms));
     }
 }
 
@@ -168,12 +168,12 @@ fn format_outcome(report: &PromotionAudit) -> String {
     }
 }
 
-fn field(text: &mut String, name: &str, value: impl Display) {
+fn append_field(text: &mut String, name: &str, value: impl Display) {
     text.push_str(&format!("  {name:<10}{value}\n"));
 }
 
 /// Renders the output of `audit verify FILE`.
-pub fn file(verdict: &FileVerdict) -> String {
+pub fn format_file_verdict(verdict: &FileVerdict) -> String {
     let file = verdict.file.display();
     let mut text = match (&verdict.damage, &verdict.of) {
         (Some(damage), _) => damage_report(&verdict.file.display(), damage),
@@ -212,8 +212,8 @@ fn damage_report(file: &impl Display, damage: &DamagedLine) -> String {
     let DamagedLine { entry, line, expected, found } = damage;
     let at = entry.map_or(format!("line {line}"), |seq| format!("entry {seq} (line {line})"));
     let mut text = format!("{file} IS DAMAGED at {at}\n");
-    field(&mut text, "expected", expected);
-    field(&mut text, "found", found);
+    append_field(&mut text, "expected", expected);
+    append_field(&mut text, "found", found);
     text
 }
 

@@ -1,12 +1,12 @@
 //! `-o csv`: a result's list of rows as CSV, with the names and values of its JSON form.
 
-use cryptorun_archive::export::text::csv_text;
+use cryptorun_archive::export::text::write_csv_text;
 use cryptorun_view::failure::Failure;
 use serde::Serialize;
 use serde_yaml_ng::Value;
 
 /// Returns the header line and the rows. Nested values are written as JSON.
-pub fn of<T: Serialize>(value: &T) -> Result<(String, String), Failure> {
+pub fn to_csv<T: Serialize>(value: &T) -> Result<(String, String), Failure> {
     // Parse into the YAML `Value` type, because it preserves field order.
     let json = serde_json::to_string(value).map_err(std::io::Error::other)?;
     let value: Value = serde_json::from_str(&json).map_err(std::io::Error::other)?;
@@ -21,16 +21,18 @@ pub fn of<T: Serialize>(value: &T) -> Result<(String, String), Failure> {
         }
     }
     let cells = |row: &Value| match row.as_mapping() {
-        Some(row) => line(names.iter().map(|name| row.get(*name).unwrap_or(&Value::Null))),
-        None => line([row].into_iter()),
+        Some(row) => {
+            format_csv_line(names.iter().map(|name| row.get(*name).unwrap_or(&Value::Null)))
+        }
+        None => format_csv_line([row].into_iter()),
     };
     Ok((
-        if names.is_empty() { String::new() } else { line(names.iter().copied()) },
+        if names.is_empty() { String::new() } else { format_csv_line(names.iter().copied()) },
         rows.iter().map(cells).collect(),
     ))
 }
 
-fn line<'a>(cells: impl Iterator<Item = &'a Value>) -> String {
+fn format_csv_line<'a>(cells: impl Iterator<Item = &'a Value>) -> String {
     let is_decimal = |text: &str| {
         let digits = text.strip_prefix('-').unwrap_or(text);
         digits.bytes().all(|it| it.is_ascii_digit() || it == b'.') && digits.parse::<f64>().is_ok()
@@ -42,8 +44,8 @@ fn line<'a>(cells: impl Iterator<Item = &'a Value>) -> String {
             Value::Null => {}
             Value::Number(number) => out.extend(number.to_string().bytes()),
             Value::String(text) if is_decimal(text) => out.extend(text.bytes()),
-            Value::String(text) => csv_text(&mut out, text),
-            other => csv_text(&mut out, &serde_json::to_string(other).unwrap_or_default()),
+            Value::String(text) => write_csv_text(&mut out, text),
+            other => write_csv_text(&mut out, &serde_json::to_string(other).unwrap_or_default()),
         }
     }
     String::from_utf8_lossy(&out).into_owned() + "\n"
@@ -54,7 +56,7 @@ mod tests {
     #[test]
     fn numbers_stay_numbers_and_text_stays_text() {
         let rows = serde_json::json!({ "at": 1, "rows": [{ "a": "-1.5", "b": "=A1", "c": [1, 2] }, { "a": -2, "d": true }] });
-        let (header, rows) = super::of(&rows).unwrap();
+        let (header, rows) = super::to_csv(&rows).unwrap();
         assert_eq!(header + &rows, "a,b,c,d\n-1.5,'=A1,\"[1,2]\",\n-2,,,true\n");
     }
 }

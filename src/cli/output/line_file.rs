@@ -42,36 +42,42 @@ enum Trailer {
 /// Writes a file under a `.part` name, and renames it when it is complete.
 pub struct LineFileWriter {
     out: Option<BufWriter<File>>,
-    part: PathBuf,
+    temporary_path: PathBuf,
     path: PathBuf,
-    chain: LineHashChain,
+    line_hashes: LineHashChain,
 }
 
 impl LineFileWriter {
     /// Starts a new file. Fails if `path` exists.
     pub fn create(path: &Path) -> Result<Self, Failure> {
         ensure_absent(path)?;
-        let mut part = path.as_os_str().to_owned();
-        part.push(".part");
-        let part = PathBuf::from(part);
-        let file = private::create(&part).map_err(|e| file_error("write", &part, &e))?;
+        let mut temporary_path = path.as_os_str().to_owned();
+        temporary_path.push(".part");
+        let temporary_path = PathBuf::from(temporary_path);
+        let file = private::create(&temporary_path)
+            .map_err(|e| file_error("write", &temporary_path, &e))?;
         let out = BufWriter::new(file);
-        Ok(Self { out: Some(out), part, path: path.to_owned(), chain: LineHashChain::default() })
+        Ok(Self {
+            out: Some(out),
+            temporary_path,
+            path: path.to_owned(),
+            line_hashes: LineHashChain::default(),
+        })
     }
 
     pub fn write_line(&mut self, line: &impl Serialize) -> Result<(), Failure> {
         let written =
             serde_json::to_vec(line).map_err(std::io::Error::other).and_then(|mut bytes| {
-                self.chain.add(&bytes);
+                self.line_hashes.add(&bytes);
                 bytes.push(b'\n');
                 self.out.as_mut().map_or(Ok(()), |out| out.write_all(&bytes))
             });
-        written.map_err(|e| file_error("write", &self.part, &e))
+        written.map_err(|e| file_error("write", &self.temporary_path, &e))
     }
 
     /// Writes the trailer, syncs the file and renames it to its final path. Returns the hash of the lines.
     pub fn finish(mut self) -> Result<Hash, Failure> {
-        let LineHashChain { lines, hash } = self.chain;
+        let LineHashChain { lines, hash } = self.line_hashes;
         self.write_line(&Trailer::End { lines, hash })?;
         ensure_absent(&self.path)?; // Check again, because another process may have created the file since writing began.
         let named = match self.out.take() {
@@ -80,11 +86,11 @@ impl LineFileWriter {
                 .into_inner()
                 .map_err(std::io::IntoInnerError::into_error)
                 .and_then(|file| file.sync_all())
-                .and_then(|()| std::fs::rename(&self.part, &self.path))
+                .and_then(|()| std::fs::rename(&self.temporary_path, &self.path))
                 .and_then(|()| File::open(parent(&self.path))?.sync_all()),
         };
         named.map_err(|e| {
-            let _ = std::fs::remove_file(&self.part);
+            let _ = std::fs::remove_file(&self.temporary_path);
             file_error("write", &self.path, &e)
         })?;
         Ok(hash)
@@ -96,7 +102,7 @@ impl Drop for LineFileWriter {
     fn drop(&mut self) {
         if let Some(out) = self.out.take() {
             drop(out.into_parts()); // Discard the buffer without flushing it.
-            let _ = std::fs::remove_file(&self.part);
+            let _ = std::fs::remove_file(&self.temporary_path);
         }
     }
 }

@@ -39,12 +39,12 @@ pub struct Screen {
     out: Box<dyn Write + Send>,
     err: Box<dyn Write + Send>,
     input: Box<dyn BufRead + Send>,
-    changed: Arc<AtomicBool>,
+    is_change_committed: Arc<AtomicBool>,
     client_options: String,
     /// Whether a result went to stderr, because stdout could not be written.
     stdout_failed: bool,
     /// The last CSV header that was written.
-    header: String,
+    last_csv_header: String,
 }
 
 impl Screen {
@@ -69,17 +69,17 @@ impl Screen {
             out,
             err,
             input,
-            changed: Arc::default(),
+            is_change_committed: Arc::default(),
             client_options: String::new(),
             stdout_failed: false,
-            header: String::new(),
+            last_csv_header: String::new(),
         }
     }
 
     /// Registers the flag that is set once the cluster has committed this command's change. After that, a result that
     /// cannot be written to stdout goes to stderr.
     pub fn track_committed(&mut self, changed: Arc<AtomicBool>) {
-        self.changed = changed;
+        self.is_change_committed = changed;
     }
 
     /// Sets the client options to insert into suggested commands, so that those reach the same cluster when pasted.
@@ -104,10 +104,10 @@ impl Screen {
     }
 
     /// Writes a result; `text` ends with a newline or is empty.
-    pub fn result(&mut self, text: &str) -> Result<(), Failure> {
+    pub fn write_result(&mut self, text: &str) -> Result<(), Failure> {
         let shown = self.insert_client_options(sanitize(text, self.terminal.colour));
-        let written = self.bytes(shown.as_bytes());
-        if !self.changed.load(Ordering::Relaxed) {
+        let written = self.write_bytes(shown.as_bytes());
+        if !self.is_change_committed.load(Ordering::Relaxed) {
             return written;
         }
         // Do not return the error: the change is committed, and a failure would invite the user to repeat it.
@@ -119,20 +119,20 @@ impl Screen {
     }
 
     /// Writes raw bytes to stdout, without escaping.
-    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub fn write_bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.out.write_all(bytes)?;
         Ok(self.out.flush()?)
     }
 
     /// Returns `header` unless the previous CSV result had the same header, in which case it returns an empty string.
-    pub fn header_once(&mut self, header: String) -> String {
-        let is_repeated = std::mem::replace(&mut self.header, header.clone()) == header;
+    pub fn csv_header_if_new(&mut self, header: String) -> String {
+        let is_repeated = std::mem::replace(&mut self.last_csv_header, header.clone()) == header;
         if is_repeated { String::new() } else { header }
     }
 
     /// Writes one line of a result.
     pub fn line(&mut self, line: impl Display) -> Result<(), Failure> {
-        self.result(&format!("{line}\n"))
+        self.write_result(&format!("{line}\n"))
     }
 
     /// Prints a progress message or warning to stderr, ignoring write errors.
@@ -169,7 +169,7 @@ impl Screen {
     /// Clears the terminal, or prints an empty line if stdout is not a terminal.
     pub fn clear(&mut self) -> Result<(), Failure> {
         match self.terminal.stdout_terminal {
-            true => self.bytes(b"\x1b[H\x1b[2J"),
+            true => self.write_bytes(b"\x1b[H\x1b[2J"),
             false => self.line(""),
         }
     }

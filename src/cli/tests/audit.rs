@@ -1,6 +1,6 @@
 //! Tests of listing, reporting, exporting and proving audit entries.
 
-use super::fixtures::{NOW, at, done, problem, promotion, promotion_status};
+use super::fixtures::{NOW, at, completed_promotion, problem, promotion, promotion_status};
 use super::harness::{CliOutput, MockCluster, run, run_offline, run_on, serve};
 use crate::commands::audit::file::ExportReader;
 use axum::Json;
@@ -35,7 +35,7 @@ pub fn entry(index: u64, ms: u64, actor: &str, texts: [&str; 3]) -> AuditEntry {
 /// Returns an audit log with promotion P-3 from request to completion, among unrelated entries.
 fn sample_log() -> (Vec<AuditEntry>, AuditHead) {
     let asked = RequestSummary::of(&promotion()).to_string();
-    let agreed = format_approval(&done(), Some("seen"));
+    let agreed = format_approval(&completed_promotion(), Some("seen"));
     let held = "w1.0000000000000001 token=0.3";
     let mut head = AuditHead::default();
     let lines: [(u64, &str, &str, &str, &str); 14] = [
@@ -68,7 +68,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> M
         let time = |name: &str| query.get(name).map(|text| WallTime::parse(text).unwrap());
         let filter = AuditFilter {
             by: query.get("by").map(|text| text.parse().unwrap()),
-            about: query.get("about").cloned(),
+            mentioned_object: query.get("about").cloned(),
             search: query.get("search").cloned(),
             since: time("since"),
             until: time("until"),
@@ -157,9 +157,9 @@ async fn report_works_from_audit_entries_alone() {
 }
 
 #[tokio::test]
-async fn report_includes_steps_and_bound_facts_from_the_record() {
+async fn report_includes_steps_and_approved_terms_from_the_promotion_record() {
     let (entries, head) = sample_log();
-    let cluster = node(entries, head, Some(done()));
+    let cluster = node(entries, head, Some(completed_promotion()));
     let ran = run(&cluster, "cryptorun audit report P-3").await;
     for part in ["bound     primary yes", "✓ drain 0.06 s", "lost      0 candles", "0.39 s without"]
     {
@@ -209,7 +209,7 @@ async fn audit_who_lists_actions_and_refusals() {
     ");
     let line = format!("cryptorun audit who ana --since {until} --until 2026-01-02T00:00:00Z");
     assert_eq!(run(&cluster, &line).await.exit, Exit::Usage);
-    let asked = cluster.sent();
+    let asked = cluster.sent_requests();
     assert!(asked[0].ends_with("/v1/audit?from=1&limit=1000&by=eve"), "{asked:?}");
 }
 

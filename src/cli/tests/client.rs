@@ -26,12 +26,12 @@ fn problem_response(status: u16, kind: &str, detail: &str) -> Response {
 }
 
 /// The mock cluster's idempotency keys and their outcomes, in order of arrival.
-type Log = Arc<Mutex<Vec<(String, CommandResult)>>>;
+type RequestLog = Arc<Mutex<Vec<(String, CommandResult)>>>;
 
 /// Returns a router that responds to promotion requests with `answer`, and records each idempotency key once.
-fn promotion_router(log: Log, answer: CommandResult) -> Router {
+fn promotion_router(log: RequestLog, answer: CommandResult) -> Router {
     let outcome = answer.clone();
-    let open = async move |State(log): State<Log>, headers: HeaderMap| {
+    let open = async move |State(log): State<RequestLog>, headers: HeaderMap| {
         let key = headers["idempotency-key"].to_str().unwrap().to_owned();
         let mut log = log.lock().unwrap();
         if !log.iter().any(|(known, _)| *known == key) {
@@ -44,7 +44,7 @@ fn promotion_router(log: Log, answer: CommandResult) -> Router {
             Err(refusal) => problem_response(409, refusal.kind(), &refusal.to_string()),
         }
     };
-    let known = async |State(log): State<Log>,
+    let known = async |State(log): State<RequestLog>,
                        axum::extract::Path(key): axum::extract::Path<String>| {
         match log.lock().unwrap().iter().find(|(k, _)| *k == key) {
             Some((_, answer)) => {
@@ -60,7 +60,7 @@ fn promotion_router(log: Log, answer: CommandResult) -> Router {
         .with_state(log)
 }
 
-fn opened_outcome() -> CommandResult {
+fn promotion_opened_result() -> CommandResult {
     Ok(Outcome::Promotion { id: PromotionId(3), people_missing: 1 })
 }
 
@@ -71,7 +71,7 @@ async fn endpoints_are_tried_in_order_and_each_failure_is_listed() {
         .node("b:1", Node::Up(status_router()))
         .node("c:1", Node::Up(status_router()));
     assert_eq!(run(&cluster, "cryptorun replication status").await.exit, Exit::Done);
-    assert_eq!(cluster.sent().len(), 2, "{:?}", cluster.sent());
+    assert_eq!(cluster.sent_requests().len(), 2, "{:?}", cluster.sent_requests());
 
     let busy = Router::new().route(
         "/v1/status",
@@ -94,7 +94,7 @@ async fn local_queries_only_the_first_endpoint() {
         MockCluster::default().node("a:1", Node::Down).node("b:1", Node::Up(status_router()));
     let ran = run(&cluster, "cryptorun replication status --local").await;
     assert_eq!(ran.exit, Exit::Unreachable);
-    assert_eq!(cluster.sent(), ["a:1 GET /v1/status?consistency=stale"]);
+    assert_eq!(cluster.sent_requests(), ["a:1 GET /v1/status?consistency=stale"]);
 }
 
 #[tokio::test]
@@ -106,12 +106,12 @@ async fn a_redirect_leads_to_the_leader() {
     let follower = Router::new()
         .route("/v1/promotions", post(elsewhere))
         .route("/v1/promotions/P-3", serve(promotion_status(promotion())));
-    let log = Log::default();
+    let log = RequestLog::default();
     let cluster = MockCluster::of(follower)
-        .unlisted_node("l:9", Node::Up(promotion_router(log.clone(), opened_outcome())));
+        .unlisted_node("l:9", Node::Up(promotion_router(log.clone(), promotion_opened_result())));
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
-    let sent = cluster.sent();
+    let sent = cluster.sent_requests();
     let posts: Vec<_> = sent.iter().filter(|it| it.contains(" POST ")).collect();
     assert_eq!(posts, ["a:1 POST /v1/promotions", "l:9 POST /v1/promotions"]);
     assert_eq!(log.lock().unwrap().len(), 1);
@@ -134,20 +134,22 @@ async fn redirect_loop_is_abandoned() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_response_is_recovered_by_idempotency_key() {
-    let log = Log::default();
-    let cluster = MockCluster::default()
-        .node("a:1", Node::LosesResponses(promotion_router(log.clone(), opened_outcome())));
+    let log = RequestLog::default();
+    let cluster = MockCluster::default().node(
+        "a:1",
+        Node::LosesResponses(promotion_router(log.clone(), promotion_opened_result())),
+    );
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
     assert_contains(&ran.out, "P-3 waits for 1 more person");
-    assert_eq!(cluster.sent().iter().filter(|line| line.contains("POST")).count(), 1);
+    assert_eq!(cluster.sent_requests().iter().filter(|line| line.contains("POST")).count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_refusal_is_still_a_refusal() {
+async fn refusal_is_reported_even_if_its_response_was_lost() {
     let refusal =
         cryptorun_core::model::refusal::Refusal::AlreadyAsked { promotion: PromotionId(2) };
-    let log = Log::default();
+    let log = RequestLog::default();
     let cluster = MockCluster::default()
         .node("a:1", Node::LosesResponses(promotion_router(log, Err(refusal))));
     let ran = run(&cluster, FAILOVER_COMMAND).await;
@@ -161,10 +163,10 @@ async fn a_lost_refusal_is_still_a_refusal() {
 async fn unreceived_request_is_resent_with_the_same_key() {
     let black_hole =
         Router::new().fallback(async || problem_response(503, "no_leader", "no leader"));
-    let log = Log::default();
+    let log = RequestLog::default();
     let cluster = MockCluster::default()
         .node("a:1", Node::LosesResponses(black_hole))
-        .node("b:1", Node::Up(promotion_router(log.clone(), opened_outcome())));
+        .node("b:1", Node::Up(promotion_router(log.clone(), promotion_opened_result())));
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
     let log = log.lock().unwrap();
@@ -184,7 +186,10 @@ async fn unknown_outcome_is_reported_with_its_idempotency_key() {
          leader\nhint: it may have taken effect; check with: cryptorun replication history\n      \
          the same command with --request my-key takes effect at most once\n"
     );
-    assert_eq!(cluster.sent().iter().filter(|l| l.ends_with("POST /v1/promotions")).count(), 1);
+    assert_eq!(
+        cluster.sent_requests().iter().filter(|l| l.ends_with("POST /v1/promotions")).count(),
+        1
+    );
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ async fn file_is_diffed_dry_run_and_submitted() {
          cryptorun config apply {file} --execute --reason \"…\"\n"
     );
     assert_eq!((ran.exit, ran.out), (Exit::Done, dry));
-    let asked = other.sent().iter().any(|line| line.contains("POST"));
+    let asked = other.sent_requests().iter().any(|line| line.contains("POST"));
     assert!(!asked, "a dry run must not submit a request");
     let ran =
         run(&other, &format!("cryptorun config apply {file} --execute --reason nights")).await;
@@ -65,7 +65,7 @@ async fn change_of_fixed_setting_is_refused_with_a_hint() {
 #[tokio::test]
 async fn explain_shows_timeline_or_lists_known_scopes() {
     let scoped = |config: &mut ClusterConfig| {
-        config.scopes.insert(fixtures::warm(), fixtures::policy());
+        config.scopes.insert(fixtures::warm_scope(), fixtures::policy());
     };
     let (cluster, _folder, _) = cluster(scoped);
     let ran = run(&cluster, "cryptorun config explain --tier warm").await;

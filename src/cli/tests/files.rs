@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// Returns a temporary folder and the paths of a valid and an invalid settings file in it.
-fn folder() -> (tempfile::TempDir, String, String) {
+fn write_settings_files() -> (tempfile::TempDir, String, String) {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let path = folder.path().join(name);
@@ -28,7 +28,7 @@ fn folder() -> (tempfile::TempDir, String, String) {
 
 #[tokio::test]
 async fn config_check_names_every_problem_of_every_file() {
-    let (folder, good, bad) = folder();
+    let (folder, good, bad) = write_settings_files();
     let no_cluster = MockCluster::default();
     let ran = run(&no_cluster, &format!("cryptorun config check {good} {bad}")).await;
     assert_eq!(ran.exit, Exit::CheckFailed);
@@ -48,7 +48,7 @@ async fn config_check_names_every_problem_of_every_file() {
 
 #[tokio::test]
 async fn init_sends_only_a_valid_configuration() {
-    let (_folder, good, bad) = folder();
+    let (_folder, good, bad) = write_settings_files();
     let got = Arc::new(Mutex::new(Vec::new()));
     let log = got.clone();
     let init = async move |Json(request): Json<InitRequest>| {
@@ -63,7 +63,7 @@ async fn init_sends_only_a_valid_configuration() {
     assert_eq!(*got.lock().unwrap(), [(3, "demo".to_owned())]);
 }
 
-fn chain(count: u64) -> (Vec<AuditEntry>, AuditHead) {
+fn build_audit_chain(count: u64) -> (Vec<AuditEntry>, AuditHead) {
     let mut head = AuditHead::default();
     let entries = (0..count).map(|n| {
         let subject = if n % 2 == 0 { "warm/global" } else { "P-3" };
@@ -89,7 +89,7 @@ pub fn node(entries: Vec<AuditEntry>, head: AuditHead) -> MockCluster {
 
 #[tokio::test]
 async fn edited_entry_is_detected_although_node_reports_ok() {
-    let (entries, head) = chain(1500);
+    let (entries, head) = build_audit_chain(1500);
     let whole = run(&node(entries.clone(), head.clone()), "cryptorun audit verify").await;
     assert_eq!(whole.exit, Exit::Done, "{whole:?}");
 
@@ -107,7 +107,7 @@ async fn edited_entry_is_detected_although_node_reports_ok() {
 
 #[tokio::test]
 async fn audit_list_filters_by_subject() {
-    let (entries, head) = chain(1500);
+    let (entries, head) = build_audit_chain(1500);
     let cluster = node(entries, head);
     let line = "cryptorun audit list --subject P-3 --limit 2 -o json";
     let page: AuditPage = serde_json::from_str(&run(&cluster, line).await.out).unwrap();

@@ -14,7 +14,7 @@ fn parse_error(line: &str) -> (i32, String) {
 }
 
 #[test]
-fn the_grammar_is_consistent() {
+fn clap_command_definition_is_valid() {
     Program::command().debug_assert();
 }
 
@@ -110,7 +110,7 @@ fn invalid_arguments_are_usage_errors_with_guidance() {
 }
 
 #[test]
-fn a_window_ends_after_it_starts() {
+fn time_window_must_end_after_it_starts() {
     let window: TimeWindow = "2025-01-01T00:00:00Z/2025-01-01T06:00:00Z".parse().unwrap();
     assert_eq!(window.end.since(window.start).0, 6 * 3_600_000);
     let backwards = "2025-01-01T06:00:00Z/2025-01-01T00:00:00Z".parse::<TimeWindow>();

@@ -65,8 +65,8 @@ pub enum Node {
 #[derive(Clone, Default)]
 pub struct MockCluster {
     nodes: BTreeMap<String, Node>,
-    order: Vec<String>,
-    sent: Arc<Mutex<Vec<String>>>,
+    endpoint_order: Vec<String>,
+    sent_requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl MockCluster {
@@ -85,7 +85,7 @@ impl MockCluster {
     /// Appends an endpoint to the client's list.
     pub fn node(self, at: &str, node: Node) -> Self {
         let mut more = self.unlisted_node(at, node);
-        more.order.push(at.to_owned());
+        more.endpoint_order.push(at.to_owned());
         more
     }
 
@@ -96,13 +96,13 @@ impl MockCluster {
     }
 
     /// Returns each request sent so far as `host METHOD path`, in order.
-    pub fn sent(&self) -> Vec<String> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn sent_requests(&self) -> Vec<String> {
+        self.sent_requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub fn client(&self) -> Client {
         let random = Arc::new(SeededRandom::new(7));
-        Client::new(self.order.clone(), Arc::new(self.clone()), random)
+        Client::new(self.endpoint_order.clone(), Arc::new(self.clone()), random)
             .with_hedged_reads(cryptorun_view::client::HEDGE_AFTER)
     }
 }
@@ -116,7 +116,7 @@ impl Transport for MockCluster {
         within: Duration,
     ) -> Result<Reply, SendError> {
         let line = format!("{at} {} {}", request.method.as_str(), request.path);
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+        self.sent_requests.lock().unwrap_or_else(PoisonError::into_inner).push(line);
         let (router, delivers_response) = match self.nodes.get(at) {
             None => return Err(SendError::NotSent(format!("{at} is no host"))),
             Some(Node::Down) => return Err(SendError::NotSent("connection refused".to_owned())),
@@ -232,7 +232,7 @@ pub async fn run_to(
 }
 
 pub fn host() -> Host {
-    Host { grammar: Program::command(), checker: Box::new(StubChecker) }
+    Host { command_definition: Program::command(), checker: Box::new(StubChecker) }
 }
 
 /// A [`Checker`] for files with a single key, `name`.

@@ -65,7 +65,7 @@ async fn import_follows_the_holder_and_unreadable_file_changes_nothing() {
     let ran = run(&cluster, &line).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
     assert_contains(&ran.err, "XBTUSD.csv:2: price 'x' is not a number");
-    assert!(cluster.sent().is_empty());
+    assert!(cluster.sent_requests().is_empty());
 
     let ran = run(&cluster, &format!("{line} --skip-unreadable")).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
@@ -73,7 +73,7 @@ async fn import_follows_the_holder_and_unreadable_file_changes_nothing() {
 
     std::fs::write(&file, "1767323045,45281.1,0.005\n1767323046.5,45282,1\n").unwrap();
     let ran = run(&cluster, &format!("{line} --dry-run")).await;
-    assert!(cluster.sent().last().unwrap().ends_with("&name=XBTUSD.csv&dry_run=true"));
+    assert!(cluster.sent_requests().last().unwrap().ends_with("&name=XBTUSD.csv&dry_run=true"));
     let shown = ran.out.replace(&folder.path().display().to_string(), "FOLDER");
     assert_snapshot!(shown, @r"
     FOLDER/XBTUSD.csv: 2 rows
@@ -112,7 +112,7 @@ async fn skip_unreadable_still_rejects_bad_files_and_reused_ids() {
         let ran = run(&cluster, &line).await;
         assert!(ran.exit == Exit::Usage && ran.err.contains(cause), "{ran:?}");
     }
-    assert!(cluster.sent().is_empty());
+    assert!(cluster.sent_requests().is_empty());
 }
 
 /// Imports a zip archive whose members each have one trade or none, and returns the sources that were sent.

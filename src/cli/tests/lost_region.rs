@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Each read command, with the worker route that it requests.
-const READS: [(&str, &str); 10] = [
+const READ_COMMANDS: [(&str, &str); 10] = [
     ("warm get --symbol BTC/USD", "/v1/warm/candles"),
     ("warm scan", "/v1/data/factors"),
     ("cold export", "/v1/data/trades"),
@@ -52,13 +52,16 @@ fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> MockCluster {
 }
 
 fn was_requested(cluster: &MockCluster, worker: &str, route: &str) -> bool {
-    cluster.sent().iter().any(|line| line.starts_with(&format!("{worker}:7410 GET {route}")))
+    cluster
+        .sent_requests()
+        .iter()
+        .any(|line| line.starts_with(&format!("{worker}:7410 GET {route}")))
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_read_falls_back_to_another_region_and_warns() {
     for (east, has_quorum) in [(Node::Frozen, true), (Node::Down, true), (Node::Frozen, false)] {
-        for (read, route) in READS {
+        for (read, route) in READ_COMMANDS {
             let (cluster, begun) = (cluster(&east, false, has_quorum), Instant::now());
             let ran = run(&cluster, &format!("cryptorun {read}")).await;
             assert!(
@@ -80,8 +83,8 @@ async fn a_vacant_scope_is_read_from_a_replica() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_named_region_is_never_replaced() {
-    for (read, _) in READS {
+async fn read_of_an_explicit_region_does_not_fall_back() {
+    for (read, _) in READ_COMMANDS {
         let cluster = cluster(&Node::Frozen, false, true);
         let ran = run(&cluster, &format!("cryptorun {read} --region us-east-1")).await;
         assert_eq!(ran.exit, Exit::Unreachable, "{read}: {ran:?}");

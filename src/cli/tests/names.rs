@@ -1,6 +1,6 @@
 //! Tests of name resolution: letter case, full names and typos.
 
-use super::fixtures::{config, promotion, promotion_status, status, warm};
+use super::fixtures::{config, promotion, promotion_status, status, warm_scope};
 use super::harness::{MockCluster, Node, run, serve};
 use axum::extract::Query;
 use axum::routing::get;
@@ -8,7 +8,7 @@ use axum::{Json, Router};
 use cryptorun_core::model::audit::AuditHead;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::wire::{AuditPage, Candles};
-use cryptorun_view::args::{TierOrScope, warm_group};
+use cryptorun_view::args::{TierOrScope, parse_warm_group};
 use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -69,9 +69,9 @@ async fn unknown_scope_error_lists_known_scopes() {
 fn full_scope_name_determines_the_group() {
     assert!("warm/global".parse::<TierOrScope>().is_ok());
     assert!("tepid/global".parse::<TierOrScope>().is_err());
-    assert_eq!(warm_group("warm/eu").unwrap(), "eu");
-    assert_eq!(warm_group("eu").unwrap(), "eu");
-    assert!(warm_group("cold/eu").is_err());
+    assert_eq!(parse_warm_group("warm/eu").unwrap(), "eu");
+    assert_eq!(parse_warm_group("eu").unwrap(), "eu");
+    assert!(parse_warm_group("cold/eu").is_err());
 }
 
 #[tokio::test]
@@ -105,8 +105,10 @@ async fn symbol_is_requested_by_its_canonical_name() {
     let worker = Node::Up(Router::new().route("/v1/warm/candles", get(candles)));
     let cluster = MockCluster::of(Router::new()).unlisted_node("w1:7410", worker);
     for symbol in ["btc/usd", "XBT/USD", "BTC-USD"] {
-        let line =
-            format!("cryptorun warm get --symbol {symbol} --group {} --worker w1:7410", warm());
+        let line = format!(
+            "cryptorun warm get --symbol {symbol} --group {} --worker w1:7410",
+            warm_scope()
+        );
         assert_eq!(run(&cluster, &line).await.exit, Exit::Done);
     }
     let name = ("BTC/USD".to_owned(), "global".to_owned());

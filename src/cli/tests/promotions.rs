@@ -1,6 +1,9 @@
 //! Tests of requesting, approving and following promotions.
 
-use super::fixtures::{at, done, dry_run, problem, promotion, promotion_status, running, status};
+use super::fixtures::{
+    at, completed_promotion, dry_run, problem, promotion, promotion_status, running_promotion,
+    status,
+};
 use super::harness::{MockCluster, assert_contains, run, run_on, serve};
 use axum::body::Bytes;
 use axum::extract::Query;
@@ -109,7 +112,7 @@ async fn execute_and_a_dry_run_contradict_each_other() {
 
 #[tokio::test]
 async fn scripted_approval_needs_yes_and_sends_its_reason() {
-    let (cluster, reasons) = promotion_cluster(promotion(), running());
+    let (cluster, reasons) = promotion_cluster(promotion(), running_promotion());
     let ran = run(&cluster, "cryptorun replication approve P-3").await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.err.contains("--yes") && reasons.lock().unwrap().is_empty(), "{}", ran.err);
@@ -130,15 +133,15 @@ async fn an_approval_that_is_not_enough_stays_pending() {
 #[tokio::test]
 async fn approving_a_request_without_a_reason_requires_one() {
     let unexplained = Promotion { reason: None, ..promotion() };
-    let (cluster, reasons) = promotion_cluster(unexplained, running());
+    let (cluster, reasons) = promotion_cluster(unexplained, running_promotion());
     let ran = run(&cluster, "cryptorun replication approve P-3 --yes").await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(reasons.lock().unwrap().is_empty() && ran.err.contains("--reason"), "{}", ran.err);
 }
 
 #[tokio::test(start_paused = true)]
-async fn interactive_approval_shows_bound_facts_and_prompts() {
-    let (cluster, reasons) = promotion_cluster(promotion(), done());
+async fn interactive_approval_shows_what_is_being_approved_and_prompts() {
+    let (cluster, reasons) = promotion_cluster(promotion(), completed_promotion());
     let no = run_on(&cluster, "cryptorun replication approve P-3", INTERACTIVE, "\n").await;
     assert_eq!(no.exit, Exit::Pending);
     assert!(
@@ -176,7 +179,7 @@ async fn each_outcome_maps_to_its_exit_code() {
         (End::Expired, Exit::Refused),
         (End::Void { differences: Vec::new() }, Exit::Refused),
     ] {
-        let after = Promotion { state: State::Ended(end), ..running() };
+        let after = Promotion { state: State::Ended(end), ..running_promotion() };
         let (cluster, _) = promotion_cluster(promotion(), after);
         let ran = run(&cluster, "cryptorun replication approve P-3 --yes --wait").await;
         assert_eq!(ran.exit, exit, "{ran:?}");

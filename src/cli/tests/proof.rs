@@ -15,7 +15,7 @@ use cryptorun_view::exit::Exit;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-fn chain(detail: &str) -> (Vec<AuditEntry>, AuditHead) {
+fn build_audit_chain(detail: &str) -> (Vec<AuditEntry>, AuditHead) {
     let mut head = AuditHead::default();
     let entries =
         (0..20).map(|n| head.append(entry(n, n, "ana", ["approve", &format!("P-{n}"), detail])));
@@ -23,7 +23,7 @@ fn chain(detail: &str) -> (Vec<AuditEntry>, AuditHead) {
 }
 
 /// Signs a checkpoint as a node of a new cluster, and writes its certificate and CA to `folder`.
-fn signed(head: &AuditHead, folder: &Path) -> Signed {
+fn sign_checkpoint(head: &AuditHead, folder: &Path) -> Signed {
     let authority = Authority::new("test.example", "demo").unwrap();
     let id = SpiffeId::new("test.example", "demo", Class::Node, "us-east-1", "n1").unwrap();
     let validity = Validity::from_now(Duration::from_secs(3600));
@@ -46,8 +46,8 @@ fn proof(entries: &[AuditEntry], seq: u64, under: Signed) -> Proof {
 #[tokio::test]
 async fn saved_proof_verifies_against_the_ca_certificate() {
     let folder = tempfile::tempdir().unwrap();
-    let (entries, head) = chain("seen");
-    let proof = proof(&entries, 7, signed(&head, folder.path()));
+    let (entries, head) = build_audit_chain("seen");
+    let proof = proof(&entries, 7, sign_checkpoint(&head, folder.path()));
     let file = folder.path().join("p.json").display().to_string();
     let ca = folder.path().join("ca.pem").display().to_string();
     let check = async |proof: &Proof, seq: u64, ca: &str| {
@@ -64,7 +64,7 @@ async fn saved_proof_verifies_against_the_ca_certificate() {
     let mut moved = proof.clone();
     moved.beside.swap(0, 1);
     let other = tempfile::tempdir().unwrap();
-    let strange = Proof { under: signed(&head, other.path()), ..proof.clone() };
+    let strange = Proof { under: sign_checkpoint(&head, other.path()), ..proof.clone() };
     for (proof, seq, expected) in [
         (&edited, 7, "the entry's content does not match its hash"),
         (&moved, 7, "the entry does not lead to the root that was signed"),
@@ -79,9 +79,9 @@ async fn saved_proof_verifies_against_the_ca_certificate() {
 #[tokio::test]
 async fn saved_checkpoint_detects_a_rewritten_audit_log() {
     let folder = tempfile::tempdir().unwrap();
-    let (_, head) = chain("seen");
+    let (_, head) = build_audit_chain("seen");
     let kept = folder.path().join("kept.json").display().to_string();
-    let signed = signed(&head, folder.path());
+    let signed = sign_checkpoint(&head, folder.path());
     std::fs::write(&kept, serde_json::to_string(&signed).unwrap()).unwrap();
     let line = format!(
         "cryptorun audit verify --checkpoint {kept} --ca {}",
@@ -92,7 +92,7 @@ async fn saved_checkpoint_detects_a_rewritten_audit_log() {
         // A rewritten chain is consistent in itself, but does not match the checkpoint.
         ("never", Exit::CheckFailed, "entry 20 IS NOT THE ONE that n1 on "),
     ] {
-        let (entries, head) = chain(detail);
+        let (entries, head) = build_audit_chain(detail);
         let ran = run(&super::files::node(entries, head), &line).await;
         assert!(ran.exit == exit && ran.err.contains(expected), "{ran:?}");
     }

@@ -1,6 +1,6 @@
 //! Tests of `reconcile plan` and `reconcile apply`.
 
-use super::fixtures::{NOW, at, fork, region, warm};
+use super::fixtures::{NOW, at, fork, region, warm_scope};
 use super::harness::{MockCluster, Node, assert_contains, run, serve};
 use super::rendering::sessions;
 use axum::{Json, Router};
@@ -40,10 +40,10 @@ fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>)
     let fates = Fates { merged: 2, duplicate: 1, superseded: 4, quarantined };
     let forks = Hash([0x4c; 32]);
     let plan = ReconciliationPlan {
-        scope: warm(),
+        scope: warm_scope(),
         region: region("us-east-1"),
         position: Position { seq: 812, ..Position::START },
-        forks: vec![ForkStatus { region: region("us-west-2"), scope: warm(), fork: fork() }],
+        forks: vec![ForkStatus { region: region("us-west-2"), scope: warm_scope(), fork: fork() }],
         digest: forks,
         fates,
         trades: 3,
@@ -57,7 +57,7 @@ fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>)
     let worker = Router::new().route("/v1/warm/reconciliation", serve(plan));
     let requests: Arc<Mutex<Vec<ReconcileRequest>>> = Arc::default();
     let known = Reconciliation {
-        scope: warm(),
+        scope: warm_scope(),
         order: Order { id: 900, forks },
         by: "ana".into(),
         reason: "looked".to_owned(),

@@ -2,7 +2,8 @@
 
 pub use super::fixtures::sessions;
 use super::fixtures::{
-    self, done, dry_run, explanation, promotion, promotion_status, region_lost_status, status,
+    self, completed_promotion, dry_run, explanation, promotion, promotion_status,
+    region_lost_status, status,
 };
 use super::harness::{CliOutput, MockCluster, Node, assert_contains, run, run_on, serve};
 use super::reconcile::row;
@@ -48,7 +49,7 @@ fn cluster_with_status(status: Status) -> MockCluster {
     MockCluster::with_routes([("/v1/status", serve(status)), ("/v1/regions", serve(regions()))])
 }
 
-async fn out(cluster: &MockCluster, line: &str) -> String {
+async fn run_for_stdout(cluster: &MockCluster, line: &str) -> String {
     let ran = run(cluster, line).await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""), "{line}: {}", ran.out);
     ran.out
@@ -56,7 +57,7 @@ async fn out(cluster: &MockCluster, line: &str) -> String {
 
 #[tokio::test]
 async fn status_starts_with_a_two_line_summary() {
-    assert_snapshot!(out(&cluster_with_status(status()), "cryptorun replication status").await, @r"
+    assert_snapshot!(run_for_stdout(&cluster_with_status(status()), "cryptorun replication status").await, @r"
     demo · leader us-east-1 · term 4 · index 10733 · 3/3 voters · read 2026-01-02T14:02:31Z, 0.1 s old, via us-east-1
     all within target · YOU: nothing to do
 
@@ -72,7 +73,7 @@ async fn unreported_copy_is_not_shown_as_catching_up() {
     let copy = status.scopes[1].regions.values_mut().next().unwrap();
     (copy.role, copy.reported, copy.age) = (Default::default(), None, None);
     copy.level = cryptorun_core::model::slo::Level::Crit;
-    let text = out(&cluster_with_status(status), "cryptorun replication status").await;
+    let text = run_for_stdout(&cluster_with_status(status), "cryptorun replication status").await;
     assert_eq!(text.matches("no report CRIT").count(), 2, "{text}");
     assert!(!text.contains("catching_up"), "{text}");
 }
@@ -80,7 +81,7 @@ async fn unreported_copy_is_not_shown_as_catching_up() {
 #[tokio::test]
 async fn status_of_one_region_shows_age_behind_and_state() {
     let line = "cryptorun replication status --tier warm --region us-east-1";
-    let text = out(&cluster_with_status(status()), line).await;
+    let text = run_for_stdout(&cluster_with_status(status()), line).await;
     assert_snapshot!(text, @r"
     demo · leader us-east-1 · term 4 · index 10733 · 3/3 voters · read 2026-01-02T14:02:31Z, 0.1 s old, via us-east-1
     all within target · YOU: nothing to do
@@ -89,12 +90,12 @@ async fn status_of_one_region_shows_age_behind_and_state() {
     warm/global  us-east-1  primary  ok     8.0 s  0       812       1.2 s ago  0       approve  active  us-east-1  3      8.1 s
     ");
     let alias = "cryptorun replication status --tier warm --region us-east";
-    assert_eq!(out(&cluster_with_status(status()), alias).await, text);
+    assert_eq!(run_for_stdout(&cluster_with_status(status()), alias).await, text);
 }
 
 #[tokio::test]
 async fn status_shows_a_lost_region() {
-    assert_snapshot!(out(&cluster_with_status(region_lost_status()), "cryptorun replication status").await, @r"
+    assert_snapshot!(run_for_stdout(&cluster_with_status(region_lost_status()), "cryptorun replication status").await, @r"
     demo · leader us-east-1 · term 4 · index 10733 · 3/3 voters · read 2026-01-02T14:02:31Z, 0.1 s old, via us-east-1
     LOST us-east-1 since 2026-01-02T13:59:31Z (180 s; us-west-2 and eu-west-1 agree; no data of it) · YOU: P-2 waits for 1 more person
     link_cut eu-west-1 ⇹ us-east-1 since 2026-01-02T14:02:11Z (20 s), relayed via us-west-2
@@ -183,16 +184,16 @@ async fn colour_is_used_only_on_a_terminal() {
     let line = "cryptorun replication status";
     let coloured = run_on(&cluster_with_status(region_lost_status()), line, terminal, "").await.out;
     assert_contains(&coloured, "\x1b[1;31mLOST us-east-1\x1b[0m");
-    let plain = out(&cluster_with_status(region_lost_status()), line).await;
+    let plain = run_for_stdout(&cluster_with_status(region_lost_status()), line).await;
     assert!(!plain.contains('\x1b'));
 }
 
 #[tokio::test]
 async fn json_and_yaml_output_match_the_api_types() {
     let cluster = cluster_with_status(region_lost_status());
-    let json = out(&cluster, "cryptorun replication status -o json").await;
+    let json = run_for_stdout(&cluster, "cryptorun replication status -o json").await;
     assert_eq!(serde_json::from_str::<Status>(&json).unwrap(), region_lost_status());
-    let yaml = out(&cluster, "cryptorun replication status -o yaml").await;
+    let yaml = run_for_stdout(&cluster, "cryptorun replication status -o yaml").await;
     assert_eq!(serde_yaml_ng::from_str::<Status>(&yaml).unwrap(), region_lost_status());
 }
 
@@ -200,7 +201,7 @@ async fn json_and_yaml_output_match_the_api_types() {
 async fn explain_prints_the_next_command() {
     let router = Router::new().route("/v1/explain", serve(explanation()));
     let line = "cryptorun replication explain --tier warm --target us-west-2";
-    assert_snapshot!(out(&MockCluster::of(router), line).await, @r"
+    assert_snapshot!(run_for_stdout(&MockCluster::of(router), line).await, @r"
     warm/global → us-west-2: a failover would proceed with 1 more person
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
@@ -218,7 +219,7 @@ async fn dry_run_prints_the_execute_command() {
     let ask = async || Json(dry_run(Kind::Switchover));
     let router = Router::new().route("/v1/promotions", post(ask));
     let line = "cryptorun replication switchover --tier warm --to us-west-2";
-    assert_snapshot!(out(&MockCluster::of(router), line).await, @r"
+    assert_snapshot!(run_for_stdout(&MockCluster::of(router), line).await, @r"
     dry run: nothing was changed
     plan b7993dee: switchover warm/global us-east-1 → us-west-2 · preflight PASS · drain · reserve · seal · fetch_tail · grant · activate · invalidate_caches · redirect · validate · report
     loss at most 14 candles, over 9.0 s · write pause about 520 ms · needs 2 sealed of 3 sinks · needs 2 approvals, including yours
@@ -233,15 +234,18 @@ async fn dry_run_prints_the_execute_command() {
 #[tokio::test]
 async fn history_lists_promotions_and_shows_details() {
     let cluster = MockCluster::with_routes([
-        ("/v1/promotions", serve([promotion_status(promotion()), promotion_status(done())])),
-        ("/v1/promotions/P-3", serve(promotion_status(done()))),
+        (
+            "/v1/promotions",
+            serve([promotion_status(promotion()), promotion_status(completed_promotion())]),
+        ),
+        ("/v1/promotions/P-3", serve(promotion_status(completed_promotion()))),
     ]);
-    assert_snapshot!(out(&cluster, "cryptorun replication history").await, @r"
+    assert_snapshot!(run_for_stdout(&cluster, "cryptorun replication history").await, @r"
     ID   ASKED                 KIND        SCOPE        FROM       TO         BY   STATE                    WRITE PAUSE  LOST  REASON
     P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  waits for 1 more person  –            –     kernel update
     P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  done                     0.39 s       0     kernel update
     ");
-    assert_snapshot!(out(&cluster, "cryptorun replication history P-3").await, @r"
+    assert_snapshot!(run_for_stdout(&cluster, "cryptorun replication history P-3").await, @r"
     P-3 switchover warm/global us-east-1 → us-west-2
       asked by  ana, 2026-01-02T14:02:31Z: kernel update
       expires   2026-01-02T14:32:31Z
@@ -287,7 +291,7 @@ fn simulation(reports: u64) -> Simulation {
         opened,
     };
     Simulation {
-        scope: fixtures::warm(),
+        scope: fixtures::warm_scope(),
         from: fixtures::region("eu-west-1"),
         to: fixtures::region("us-east-1"),
         reports,
@@ -335,7 +339,7 @@ async fn refusals_show_time_spans_and_unmet_conditions() {
     let line = "cryptorun replication refusals --tier warm";
     let answering =
         |refused: Refusals| MockCluster::with_routes([("/v1/refusals", serve(refused))]);
-    assert_snapshot!(out(&answering(refused), line).await, @r"
+    assert_snapshot!(run_for_stdout(&answering(refused), line).await, @r"
     warm/global: 2026-01-02T14:00:00Z to 2026-01-02T15:00:00Z
 
     2026-01-02T14:00:01Z to 2026-01-02T14:01:01Z  us-west-2: an emergency would be refused
@@ -348,13 +352,13 @@ async fn refusals_show_time_spans_and_unmet_conditions() {
     assert_eq!(ended.exit, Exit::CheckFailed);
 }
 
-const SIMULATE: &str = "cryptorun replication simulate --from eu-central --to us-east --tier warm \
+const SIMULATE_COMMAND: &str = "cryptorun replication simulate --from eu-central --to us-east --tier warm \
                         --window 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z";
 
 #[tokio::test]
 async fn simulate_without_reports_exits_1() {
     let router = Router::new().route("/v1/simulations", post(async || Json(simulation(0))));
-    let ran = run(&MockCluster::of(router), SIMULATE).await;
+    let ran = run(&MockCluster::of(router), SIMULATE_COMMAND).await;
     assert_eq!(ran.exit, Exit::CheckFailed);
     assert_eq!(
         ran.out,
@@ -363,9 +367,9 @@ async fn simulate_without_reports_exits_1() {
 }
 
 #[tokio::test]
-async fn simulate_shows_each_moment_with_its_predicates() {
+async fn simulate_shows_each_decision_with_its_predicates() {
     let router = Router::new().route("/v1/simulations", post(async || Json(simulation(90))));
-    assert_snapshot!(out(&MockCluster::of(router), SIMULATE).await, @r"
+    assert_snapshot!(run_for_stdout(&MockCluster::of(router), SIMULATE_COMMAND).await, @r"
     warm/global eu-west-1 → us-east-1 · 90 reports replayed · 2025-01-01T00:00:00Z to 2025-01-01T00:01:00Z · decisions c54e065f
 
     2025-01-01T00:01:01Z  a failover would proceed with 1 more person · P-2 was opened
@@ -390,7 +394,7 @@ fn policy_comparison() -> Simulation {
 #[tokio::test]
 async fn simulate_compares_requests_between_policies() {
     let router = Router::new().route("/v1/simulations", post(async || Json(policy_comparison())));
-    assert_snapshot!(out(&MockCluster::of(router), SIMULATE).await, @r"
+    assert_snapshot!(run_for_stdout(&MockCluster::of(router), SIMULATE_COMMAND).await, @r"
     warm/global eu-west-1 → us-east-1 · 90 reports replayed · 2025-01-01T00:00:00Z to 2025-01-01T00:01:00Z · decisions c54e065f
     the decision never changed
 
@@ -417,18 +421,19 @@ async fn simulate_fails_when_unnecessary_requests_exceed_max_false() {
         (&alone, 1, Exit::Done),
         (&alone, 0, Exit::CheckFailed),
     ] {
-        let line = format!("{SIMULATE} --max-false {most}");
+        let line = format!("{SIMULATE_COMMAND} --max-false {most}");
         assert_eq!(run(&MockCluster::of(router.clone()), &line).await.exit, exit, "{most}");
     }
 }
 
 #[tokio::test]
 async fn forks_are_listed_with_their_count() {
-    assert_snapshot!(out(&cluster_with_status(region_lost_status()), "cryptorun replication forks list").await, @r"
+    assert_snapshot!(run_for_stdout(&cluster_with_status(region_lost_status()), "cryptorun replication forks list").await, @r"
     NAME                       SCOPE        REGION     TOKEN  RECORDS  ROWS  BYTES
     warm-global-0.3-us-east-1  warm/global  us-east-1  0.3    813–814  14    2048
     ");
-    let none = out(&cluster_with_status(status()), "cryptorun replication forks list").await;
+    let none =
+        run_for_stdout(&cluster_with_status(status()), "cryptorun replication forks list").await;
     assert_eq!(none, "no forks\n");
 }
 
@@ -454,16 +459,16 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
         .unlisted_node("w1:7410", worker("primary"))
         .unlisted_node("w2:7410", worker("replica"));
     let line = "cryptorun warm get --symbol BTC/USD --since 2026-01-01T00:00:00Z --limit 5";
-    assert_snapshot!(out(&cluster, line).await, @r"
+    assert_snapshot!(run_for_stdout(&cluster, line).await, @r"
     primary · token 0.3 · position 812 · 8.0 s old · complete to 2026-01-02T14:02:31Z
     OPENED                VENUE   SYMBOL   OPEN     HIGH     LOW      CLOSE    VOLUME      TRADES  STATE
     2026-01-02T14:02:31Z  kraken  BTC/USD  91234.5  91240.0  91230.1  91239.9  1.25000000  17      revised (1)
     ");
-    let there = out(&cluster, &format!("{line} --region us-west -o json")).await;
+    let there = run_for_stdout(&cluster, &format!("{line} --region us-west -o json")).await;
     assert_eq!(serde_json::from_str::<Candles>(&there).unwrap().authority, "replica");
     let asked = "w1:7410 GET /v1/warm/candles?group=global&symbol=BTC%2FUSD&limit=5\
                  &since=2026-01-01T00:00:00Z";
-    assert_eq!(cluster.sent()[1..3], ["w1:7410 GET /v1/certs", asked]);
+    assert_eq!(cluster.sent_requests()[1..3], ["w1:7410 GET /v1/certs", asked]);
     let no_worker = run(&cluster, "cryptorun warm get --symbol BTC/USD --region eu-west").await;
     assert_eq!(no_worker.exit, Exit::CheckFailed);
     let expected = "error: no worker in eu-west-1 with a session serves warm/global";
@@ -474,7 +479,7 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
 async fn leases(Query(query): Query<BTreeMap<String, u64>>) -> Response {
     let event = |index: u64| {
         let mut lease = LeaseState {
-            scope: fixtures::warm(),
+            scope: fixtures::warm_scope(),
             phase: Phase::Active,
             holder: Some(fixtures::region("us-east-1")),
             session: None,
@@ -503,7 +508,7 @@ async fn watch_resumes_after_the_last_shown_index() {
     3         change  warm/global   active    us-east-1   token 0.3  assigned us-east-1
     ");
     let asked = ["a:1 GET /v1/leases", "a:1 GET /v1/leases?watch_from=2"];
-    assert_eq!(cluster.sent(), asked);
+    assert_eq!(cluster.sent_requests(), asked);
     let json = run(&cluster, "cryptorun replication watch --from-index 7 --count 1 -o json").await;
     assert_eq!(serde_json::from_str::<LeaseEvent>(&json.out).unwrap().index, 8);
 }

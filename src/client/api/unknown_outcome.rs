@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Number of passes over all endpoints. With the pauses between them, the passes outlast a leader election in every
 /// timing profile.
-const ROUNDS: u32 = 5;
+const LOOKUP_ROUNDS: u32 = 5;
 const ROUND_DELAY: Duration = Duration::from_secs(2);
 
 /// The response to `GET /v1/requests/{key}`.
@@ -33,7 +33,7 @@ impl<E: From<ApiError>> Client<E> {
         key: &str,
         mut tried: Vec<FailedEndpoint>,
     ) -> Result<Accepted, ApiError> {
-        for round in 0..ROUNDS {
+        for round in 0..LOOKUP_ROUNDS {
             if round > 0 {
                 tokio::time::sleep(ROUND_DELAY).await;
             }

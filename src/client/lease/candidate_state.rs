@@ -32,7 +32,7 @@ struct Work {
     is_running: bool,
     /// The highest fencing token that this process has worked under or has been told to fence with. No work starts
     /// under a lower token.
-    highest: Token,
+    highest_token: Token,
     started: Option<(Token, WallTime)>,
     stopped: Option<WallTime>,
     /// The cause of the reported failure, and whether the work keeps failing.
@@ -56,7 +56,7 @@ impl CandidateState {
     pub fn startable_token(&self) -> Option<Token> {
         let token = self.state.holds(&self.scope)?.token;
         let is_directed =
-            matches!(self.want()?, Want::Primary { token: told, .. } if told == token);
+            matches!(self.directed_state()?, Want::Primary { token: told, .. } if told == token);
         (is_directed && self.stop_reason(token).is_none()).then_some(token)
     }
 
@@ -64,9 +64,9 @@ impl CandidateState {
     /// process has already used or fenced with.
     pub fn begin(&self, token: Token) -> bool {
         self.work.send_if_modified(|work| {
-            let may_begin = !work.is_running && token >= work.highest;
+            let may_begin = !work.is_running && token >= work.highest_token;
             if may_begin {
-                (work.is_running, work.highest) = (true, token);
+                (work.is_running, work.highest_token) = (true, token);
             }
             may_begin
         })
@@ -128,7 +128,7 @@ impl CandidateState {
             return Some(StopReason::Expiring);
         }
         let may_continue =
-            matches!(self.want()?, Want::Primary { token: told, .. } if told == token);
+            matches!(self.directed_state()?, Want::Primary { token: told, .. } if told == token);
         (!may_continue).then_some(StopReason::Requested)
     }
 
@@ -151,12 +151,12 @@ impl CandidateState {
         };
         self.work.send_if_modified(|work| {
             let seal = seal.filter(|_| !work.is_running);
-            work.highest = work.highest.max(seal.unwrap_or_default());
+            work.highest_token = work.highest_token.max(seal.unwrap_or_default());
             // Clear this process's failure once another process holds the scope, so that the scope can move back here.
             work.failure.take_if(|_| followed.is_some() && held.is_none());
             let is_draining = matches!(want, Some(Want::Drain { .. } | Want::HandOver(_)));
-            report.token = held.or(followed).unwrap_or(work.highest);
-            report.highest = work.highest;
+            report.token = held.or(followed).unwrap_or(work.highest_token);
+            report.highest = work.highest_token;
             report.sealed = seal.map(|token| Sealed { token, end: Position::START });
             report.barrier = (is_draining && !work.is_running).then_some(Position::START);
             report.first_visible = work.started.filter(|it| Some(it.0) == held).map(|it| it.1);
@@ -172,7 +172,7 @@ impl CandidateState {
         report
     }
 
-    fn want(&self) -> Option<Want> {
+    fn directed_state(&self) -> Option<Want> {
         self.state.directive(&self.scope).map(|directive| directive.want)
     }
 }

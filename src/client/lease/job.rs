@@ -49,8 +49,8 @@ impl Candidate {
             {
                 return Ok(Turn::Unsupported);
             }
-            if let Some(region) = self.served_in(started, wait) {
-                candidate.set_job(JobState::Served);
+            if let Some(region) = self.region_that_ran_this_period(started, wait) {
+                candidate.set_job(JobState::Granted);
                 return Ok(Turn::Served(region));
             }
             if let Some(tenure) = granted {
@@ -69,7 +69,7 @@ impl Candidate {
     }
 
     /// Returns the region of another process that was granted the scope in this period.
-    fn served_in(&self, started: BootTime, wait: Duration) -> Option<RegionName> {
+    fn region_that_ran_this_period(&self, started: BootTime, wait: Duration) -> Option<RegionName> {
         let (candidate, state) = (&self.shared, &self.shared.state);
         let directive = state.directive(&candidate.scope)?;
         let period = Millis::from(candidate.clock.boot() - started + wait);

@@ -62,7 +62,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The error names with which the cluster permanently refuses an application's session, until its configuration
 /// changes.
-const APPLICATION_REJECTED: [&str; 3] = ["no_scope", "not_a_member", NOT_GRANTED];
+const PERMANENT_APPLICATION_REFUSALS: [&str; 3] = ["no_scope", "not_a_member", NOT_GRANTED];
 
 /// Builds the status report that is sent with each session renewal. It is called only once per renewal, not per
 /// attempt, because building the report may sync the event log.
@@ -97,7 +97,7 @@ pub struct SessionClient {
     /// need not repeat them.
     directives_index: Mutex<Option<u64>>,
     /// The scopes that this process has held since it last lost a session; `None` before the first loss.
-    held_since_loss: Mutex<Option<BTreeSet<ScopeId>>>,
+    scopes_held_since_session_loss: Mutex<Option<BTreeSet<ScopeId>>>,
     session_changed: watch::Sender<Option<SessionKey>>,
 }
 
@@ -143,7 +143,7 @@ impl SessionClient {
             rejection: watch::Sender::new(None),
             session: Mutex::default(),
             directives_index: Mutex::default(),
-            held_since_loss: Mutex::default(),
+            scopes_held_since_session_loss: Mutex::default(),
             session_changed: watch::Sender::new(None),
         })
     }
@@ -193,7 +193,7 @@ impl SessionClient {
             self.state.closed();
             self.set_session(None);
             self.reporter.stopped().await;
-            *lock(&self.held_since_loss) = Some(BTreeSet::new());
+            *lock(&self.scopes_held_since_session_loss) = Some(BTreeSet::new());
             // All work under the session has stopped, so end the session. Its leases are free as soon as this request
             // arrives.
             if matches!(lost, SessionLoss::Expired | SessionLoss::Suspended(_)) {
@@ -241,7 +241,7 @@ impl SessionClient {
                             is_first && problem.name() == DUPLICATE_WORKER
                         }
                         Participant::Application(_) => {
-                            APPLICATION_REJECTED.contains(&problem.name())
+                            PERMANENT_APPLICATION_REFUSALS.contains(&problem.name())
                         }
                     };
                     if is_final {
@@ -291,7 +291,7 @@ impl SessionClient {
     /// After a lost session, marks the scopes in `report` that this process has not held again as resumed. The cluster
     /// then knows that the process survived, and does not count the loss as a crash.
     fn mark_resumed(&self, report: &mut WorkerReport) {
-        let mut held = lock(&self.held_since_loss);
+        let mut held = lock(&self.scopes_held_since_session_loss);
         let is_understood = self.state.has_cluster_version(LIVENESS_SINCE);
         let Some(held) = held.as_mut().filter(|_| is_understood) else { return };
         for (scope, report) in &mut report.scopes {

@@ -73,11 +73,11 @@ mod tests {
     use cryptorun_core::model::scope::Tier;
     use cryptorun_core::types::position::Position;
 
-    fn warm() -> ScopeId {
+    fn warm_scope() -> ScopeId {
         ScopeId::new(Tier::Warm, "global")
     }
 
-    fn held(epoch: u64, deadline: BootNs) -> HeldLease {
+    fn held_lease(epoch: u64, deadline: BootNs) -> HeldLease {
         HeldLease { token: Token { incarnation: 0, epoch }, start: Position::START, deadline }
     }
 
@@ -89,29 +89,29 @@ mod tests {
     #[test]
     fn renewals_make_one_span_that_ends_with_the_last_deadline() {
         let mut history = LeaseHistory::default();
-        history.holds(10, &warm(), &held(1, 100));
-        history.holds(60, &warm(), &held(1, 150));
+        history.holds(10, &warm_scope(), &held_lease(1, 100));
+        history.holds(60, &warm_scope(), &held_lease(1, 150));
         assert_eq!(spans(&history), [(1, 10, 150, false)]);
         // After the deadline has passed, a renewal starts a new span even under the same token.
-        history.holds(160, &warm(), &held(1, 250));
+        history.holds(160, &warm_scope(), &held_lease(1, 250));
         assert_eq!(spans(&history), [(1, 10, 150, false), (1, 160, 250, false)]);
     }
 
     #[test]
     fn release_ends_a_span_and_a_renewal_starts_another() {
         let mut history = LeaseHistory::default();
-        history.holds(10, &warm(), &held(1, 100));
-        history.record_release(40, Some(&warm()));
+        history.holds(10, &warm_scope(), &held_lease(1, 100));
+        history.record_release(40, Some(&warm_scope()));
         history.record_release(50, None);
         assert_eq!(spans(&history), [(1, 10, 40, true)]);
-        history.holds(70, &warm(), &held(1, 170));
+        history.holds(70, &warm_scope(), &held_lease(1, 170));
         assert_eq!(spans(&history), [(1, 10, 40, true), (1, 70, 170, false)]);
     }
 
     #[test]
     fn response_after_its_deadline_records_no_span() {
         let mut history = LeaseHistory::default();
-        history.holds(100, &warm(), &held(1, 100));
+        history.holds(100, &warm_scope(), &held_lease(1, 100));
         assert_eq!(spans(&history), []);
     }
 }

@@ -37,7 +37,7 @@ pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Maximum number of distinct session errors that are remembered. Several can alternate, because different nodes may
 /// return different errors.
-const CAUSES_MAX: usize = 16;
+const SESSION_ERRORS_MAX: usize = 16;
 /// How long after process start a data read waits for the cluster's time to be known. After that, reads can use the
 /// time that a venue has reported.
 const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,20 +90,20 @@ struct LeaseTable {
     /// The leases of the current session.
     leases: Option<HeldLeases>,
     /// The reason why the clock is untrusted. While it is set, no lease is held.
-    suspended: Option<String>,
+    suspension_reason: Option<String>,
     timing: Option<Timing>,
     limits: Option<Limits>,
     /// The offset between the nodes' clock and this host's, measured by renewals.
-    clock: OffsetFilter,
+    clock_offset_filter: OffsetFilter,
     /// A node's wall clock in its last response, and when that response arrived.
     node_time: Option<(WallTime, BootTime)>,
     /// The newest time that a venue has reported, and when that report arrived.
     venue_time: Option<(WallTime, BootTime)>,
-    answered_at: Option<BootTime>,
+    last_response_at: Option<BootTime>,
     /// The reason why there is currently no session.
     session_error: Option<String>,
     /// The distinct errors since a session was last opened, up to [`SESSION_ERRORS_MAX`].
-    causes: BTreeSet<String>,
+    seen_session_errors: BTreeSet<String>,
     history: LeaseHistory,
 }
 
@@ -134,7 +134,7 @@ impl SessionState {
     /// Returns the lease on `scope`, if it is valid at this instant.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
         let table = self.table();
-        let leases = table.leases.as_ref().filter(|_| table.suspended.is_none())?;
+        let leases = table.leases.as_ref().filter(|_| table.suspension_reason.is_none())?;
         let token = leases.may_act(scope, self.clock.boot().0)?;
         leases.held(scope).filter(|held| held.token == token)
     }
@@ -171,14 +171,14 @@ impl SessionState {
     /// cleared.
     pub fn suspend(&self, why: Option<String>) {
         let mut table = self.table();
-        if table.suspended == why {
+        if table.suspension_reason == why {
             return;
         }
         if let Some(why) = &why {
             tracing::error!(why, "leases dropped");
             table.relinquish_all(&*self.clock);
         }
-        table.suspended = why;
+        table.suspension_reason = why;
         drop(table);
         self.notify_change();
         self.renew_now(); // The session client then ends the session, which frees its leases at once.
@@ -186,7 +186,7 @@ impl SessionState {
 
     /// Returns the reason why leases are suspended, if they are.
     pub fn suspended(&self) -> Option<String> {
-        self.table().suspended.clone()
+        self.table().suspension_reason.clone()
     }
 
     /// Waits until leases are not suspended.
@@ -211,8 +211,8 @@ impl SessionState {
         table.leases = Some(HeldLeases::new(timing, renewed));
         (table.timing, table.limits) = (Some(timing), Some(limits));
         table.session_error = None;
-        table.causes.clear();
-        table.answered_at = Some(self.clock.boot());
+        table.seen_session_errors.clear();
+        table.last_response_at = Some(self.clock.boot());
         drop(table);
         if before.is_some_and(|cluster| cluster != renewed.cluster) {
             self.directives.send_replace(Arc::default()); // Another cluster's directives do not apply.
@@ -238,7 +238,7 @@ impl SessionState {
         let counts = table.leases.as_mut().is_some_and(|leases| leases.apply_response(renewed));
         if counts {
             let now = self.clock.boot();
-            table.answered_at = Some(now);
+            table.last_response_at = Some(now);
             let LeaseTable { leases, history, .. } = &mut *table;
             for (scope, held) in leases.iter().flat_map(HeldLeases::all) {
                 history.holds(now.0, scope, held);
@@ -255,7 +255,7 @@ impl SessionState {
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
         let sent_at = answered.saturating_sub(took);
         let mut table = self.table();
-        table.clock.add_sample(node.0, (sent_at, answered), rtt_us);
+        table.clock_offset_filter.add_sample(node.0, (sent_at, answered), rtt_us);
         let before = table.node_time.replace((WallTime(node.0 + took / 2), self.clock.boot()));
         drop(table);
         if before.is_none() {
@@ -331,7 +331,7 @@ impl SessionState {
 
     /// Returns this host's wall clock minus the cluster's time.
     pub fn clock_offset(&self) -> Offset {
-        self.table().clock.best().unwrap_or_default().reversed()
+        self.table().clock_offset_filter.best().unwrap_or_default().reversed()
     }
 
     pub fn timing(&self) -> Option<Timing> {
@@ -340,7 +340,7 @@ impl SessionState {
 
     /// Returns how long ago the cluster last responded, or `None` if it never has.
     pub fn answered_ago(&self) -> Option<Duration> {
-        self.table().answered_at.map(|at| self.clock.boot() - at)
+        self.table().last_response_at.map(|at| self.clock.boot() - at)
     }
 
     /// Returns whether the cluster has never responded, or no renewal has committed for as long as a lease lasts.
@@ -366,7 +366,8 @@ impl SessionState {
     pub fn in_trouble(&self, why: String) -> bool {
         let mut table = self.table();
         table.session_error = Some(why.clone());
-        table.causes.len() < CAUSES_MAX && table.causes.insert(why)
+        table.seen_session_errors.len() < SESSION_ERRORS_MAX
+            && table.seen_session_errors.insert(why)
     }
 
     /// Returns the latest user table from the cluster, or `None` if there is none yet.

@@ -5,8 +5,8 @@ use crate::monitor::NodeSnapshot;
 use crate::page::PageAddress;
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
-use cryptorun_view::args::past_time;
-use cryptorun_view::audit::{AuditGap, find, period, verify_chain};
+use cryptorun_view::args::parse_time_or_age;
+use cryptorun_view::audit::{AuditGap, find, period_filter, verify_chain};
 use cryptorun_view::client::Client;
 use cryptorun_view::failure::Failure;
 use std::sync::Arc;
@@ -54,9 +54,9 @@ impl AuditSource {
 }
 
 async fn search(page: PageAddress, client: Client) -> Result<Results, Failure> {
-    let time = |name| page.get(name).map(past_time).transpose();
+    let time = |name| page.get(name).map(parse_time_or_age).transpose();
     let search = page.get("search").map(str::to_owned);
-    let filter = AuditFilter { search, ..period(time("since")?, time("until")?)? };
+    let filter = AuditFilter { search, ..period_filter(time("since")?, time("until")?)? };
     let AuditPage { start, end, .. } = client.get("/v1/audit?limit=1").await?;
     let before = page.get("before").and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
     let newest = end.seq.min(before.saturating_sub(1));

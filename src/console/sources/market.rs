@@ -10,7 +10,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{SessionStatus, SourceCoverage};
 use cryptorun_view::client::{Client, query};
 use cryptorun_view::failure::Failure;
-use cryptorun_view::workers::by_region;
+use cryptorun_view::workers::group_workers_by_region;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
@@ -75,7 +75,8 @@ impl MarketSource {
         region: &RegionName,
     ) -> Reading<Vec<SourceCoverage>> {
         let sessions = snapshot.sessions.iter().filter(|it| !it.barred && it.region == *region);
-        let workers = by_region(&sessions.cloned().collect::<Vec<_>>(), &snapshot.client).pop();
+        let workers =
+            group_workers_by_region(&sessions.cloned().collect::<Vec<_>>(), &snapshot.client).pop();
         let read = |_| async move {
             let absent =
                 || Failure::Check { message: "no worker has a session".to_owned(), hint: None };
@@ -101,7 +102,7 @@ impl MarketSource {
     }
 
     /// Returns the symbols, per venue, whose price rose or fell the most over a period such as `24h`.
-    pub async fn movers(
+    pub async fn top_movers(
         &self,
         copy: &ScopeCopy,
         period: &str,

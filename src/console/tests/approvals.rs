@@ -9,7 +9,7 @@ use serde_json::json;
 
 const DRY_RUN: &str = "approvals?scope=warm/global&to=us-west-2";
 
-async fn shown_facts(world: &TestConsole, page: &str) -> String {
+async fn displayed_evidence(world: &TestConsole, page: &str) -> String {
     let page = world.page(page).await;
     between(&page, "name=\"facts\" value=\"", "\"").last().unwrap().replace("&quot;", "\"")
 }
@@ -19,7 +19,7 @@ fn decision(script: &mut Script) -> &mut Decision {
 }
 
 #[tokio::test(start_paused = true)]
-async fn approval_and_request_are_refused_when_a_shown_fact_has_worsened() {
+async fn approval_and_request_are_refused_when_displayed_evidence_has_worsened() {
     type Change = fn(&mut Script);
     let changes: [(&str, Change); 5] = [
         ("loss was at most 14 candles", |it| decision(it).loss.rows += 1),
@@ -35,22 +35,22 @@ async fn approval_and_request_are_refused_when_a_shown_fact_has_worsened() {
     for (expected, change) in changes {
         for (page, action, id) in [("approvals", "approve", "P-3"), (DRY_RUN, "request", "")] {
             let world = TestConsole::start(|_| {}).await;
-            let facts = shown_facts(&world, page).await;
+            let facts = displayed_evidence(&world, page).await;
             world.script(change);
             let fields = [("action", action), ("id", id), ("facts", &facts), ("reason", "typed")];
             let response = world.submit(page, &fields).await;
             assert_eq!(response.status, 409);
             assert!(response.text.contains(expected), "{expected}: {}", response.text);
             assert!(response.text.contains("value=\"typed\""), "the reason is kept");
-            assert_eq!(world.script(|it| it.changes.len()), 0);
+            assert_eq!(world.script(|it| it.change_requests.len()), 0);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn approval_is_sent_when_the_facts_have_only_improved() {
+async fn approval_is_sent_when_the_evidence_has_only_improved() {
     let world = TestConsole::start(|_| {}).await;
-    let facts = shown_facts(&world, "approvals").await;
+    let facts = displayed_evidence(&world, "approvals").await;
     world.script(|it| {
         (decision(it).loss, decision(it).predicates[2].verdict) = (Loss::none(), Verdict::Yes)
     });
@@ -58,17 +58,17 @@ async fn approval_is_sent_when_the_facts_have_only_improved() {
     assert_eq!(world.submit("approvals", &fields[..3]).await.status, 400, "the facts are required");
     assert_eq!(world.submit("approvals", &fields).await.headers["location"], "./promotion?id=P-3");
     let sent = ("/v1/promotions/P-3/approve".to_owned(), json!({ "reason": "seen" }));
-    assert_eq!(world.script(|it| it.changes.clone()), [sent]);
+    assert_eq!(world.script(|it| it.change_requests.clone()), [sent]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn request_names_the_plan_of_its_dry_run() {
     let world = TestConsole::start(|_| {}).await;
     assert!(!world.page("approvals").await.contains("value=\"request\""));
-    let facts = shown_facts(&world, DRY_RUN).await;
+    let facts = displayed_evidence(&world, DRY_RUN).await;
     let fields = [("action", "request"), ("facts", &facts)];
     assert_eq!(world.submit(DRY_RUN, &fields).await.status, 303);
-    let (_, body) = world.script(|it| it.changes.remove(0));
+    let (_, body) = world.script(|it| it.change_requests.remove(0));
     let plan = fixtures::plan(Kind::Switchover).hash().to_string();
     assert_eq!(body["plan"], plan);
     assert_eq!(body["dry_run"], false);
@@ -111,11 +111,11 @@ async fn approve_all_ignores_lag_but_rejects_other_failed_checks() {
     for (check, status, sent) in [(Check::Coverage, 303, 1), (Check::Anomaly, 409, 0)] {
         let world = region_lost().await;
         assert!(world.page("").await.contains("us-east-1 is lost</h2><p>No new candles.</p>"));
-        let facts = shown_facts(&world, "").await;
+        let facts = displayed_evidence(&world, "").await;
         world.script(|it| fail_check(it, check));
         let fields = [("action", "approve_all"), ("id", "P-3"), ("facts", &facts)];
         assert_eq!(world.submit("approvals", &fields).await.status, status);
-        assert_eq!(world.script(|it| it.changes.len()), sent);
+        assert_eq!(world.script(|it| it.change_requests.len()), sent);
         super::world::wait(2).await;
         assert_eq!(world.page("approvals").await.contains("trades missing"), sent == 0);
         assert_eq!(world.page("").await.contains("approve_all"), sent == 1);

@@ -13,7 +13,7 @@ pub fn source(symbol: &str) -> SourceCoverage {
         quality: None,
         staleness: None,
         region: NODES[0].into(),
-        scope: fixtures::warm(),
+        scope: fixtures::warm_scope(),
         venue: "kraken".to_owned(),
         symbol: symbol.to_owned(),
         state: CoverageState::Complete,

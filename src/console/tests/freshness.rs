@@ -18,7 +18,7 @@ async fn stream_shows_a_lost_region_within_two_seconds_though_its_node_hangs() {
     assert!(next().await.contains("needs your approval"));
     assert!(next().await.starts_with("event: unchanged"));
     world.script(|it| {
-        it.frozen.insert(NODES[0]);
+        it.unresponsive_endpoints.insert(NODES[0]);
         it.status.diagnoses = fixtures::region_lost_status().diagnoses;
     });
     let lost = Instant::now();
@@ -35,7 +35,9 @@ async fn without_a_quorum_each_node_is_listed_and_nothing_looks_current() {
         page.contains("Live 14:02:31") && !page.contains("Old data") && !page.contains("No quorum")
     );
 
-    world.script(|it| (it.has_quorum, it.frozen) = (false, [NODES[0], NODES[1]].into()));
+    world.script(|it| {
+        (it.has_quorum, it.unresponsive_endpoints) = (false, [NODES[0], NODES[1]].into())
+    });
     wait(7).await;
     let page = world.page("").await;
     assert!(
@@ -47,7 +49,7 @@ async fn without_a_quorum_each_node_is_listed_and_nothing_looks_current() {
     assert!(states[0].contains("timed out") && states[2].contains("voters respond"), "{states:?}");
     assert!(world.page("approvals").await.contains("value=\"approve\" disabled"));
 
-    world.script(|it| it.frozen = NODES.into());
+    world.script(|it| it.unresponsive_endpoints = NODES.into());
     wait(60).await;
     let page = world.page("").await;
     assert!(
@@ -55,7 +57,7 @@ async fn without_a_quorum_each_node_is_listed_and_nothing_looks_current() {
         "{page}"
     );
 
-    world.script(|it| (it.has_quorum, it.frozen) = (true, [].into()));
+    world.script(|it| (it.has_quorum, it.unresponsive_endpoints) = (true, [].into()));
     wait(20).await;
     assert!(!world.page("").await.contains("Old data"));
 }
@@ -67,7 +69,7 @@ async fn hanging_worker_delays_no_page_and_its_data_is_marked_old() {
     })
     .await;
     assert!(!world.page("data").await.contains("Old data"));
-    world.script(|it| it.frozen.insert("worker"));
+    world.script(|it| it.unresponsive_endpoints.insert("worker"));
     wait(20).await;
     let started = Instant::now();
     let page = world.page("data").await;

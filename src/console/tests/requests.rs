@@ -37,14 +37,14 @@ async fn only_the_token_on_loopback_from_the_same_origin_is_admitted() {
 
 #[tokio::test(start_paused = true)]
 async fn markup_and_invisible_characters_stay_text_in_every_view() {
-    const HOSTILE: &str = "<i x=\"\u{202e}";
+    const HOSTILE_TEXT: &str = "<i x=\"\u{202e}";
     let world = TestConsole::start(|script| {
         let promotion = &mut script.promotion.promotion;
         (promotion.reason, promotion.requester) =
-            (Some(HOSTILE.to_owned()), Actor::Person(HOSTILE.into()));
-        script.status.todo.push(HOSTILE.to_owned());
-        script.audit(HOSTILE, HOSTILE);
-        super::data::serve(script, vec![super::data::source(HOSTILE)], Vec::new());
+            (Some(HOSTILE_TEXT.to_owned()), Actor::Person(HOSTILE_TEXT.into()));
+        script.status.todo.push(HOSTILE_TEXT.to_owned());
+        script.audit(HOSTILE_TEXT, HOSTILE_TEXT);
+        super::data::serve(script, vec![super::data::source(HOSTILE_TEXT)], Vec::new());
     })
     .await;
     let query =

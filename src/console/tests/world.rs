@@ -32,13 +32,13 @@ pub struct Script {
     pub role: Role,
     pub has_quorum: bool,
     /// Endpoints that never respond.
-    pub frozen: BTreeSet<&'static str>,
+    pub unresponsive_endpoints: BTreeSet<&'static str>,
     pub audit: Vec<AuditEntry>,
-    pub head: AuditHead,
+    pub audit_head: AuditHead,
     /// The worker's responses by route.
     pub data: BTreeMap<&'static str, Value>,
     /// The path and body of each change request received.
-    pub changes: Vec<(String, Value)>,
+    pub change_requests: Vec<(String, Value)>,
 }
 
 impl Script {
@@ -57,7 +57,7 @@ impl Script {
             detail,
             hash: Hash::ZERO,
         };
-        self.audit.push(self.head.append(entry));
+        self.audit.push(self.audit_head.append(entry));
     }
 
     fn respond(&mut self, endpoint: &str, request: &Request) -> (u16, Value) {
@@ -66,7 +66,7 @@ impl Script {
         let problem =
             |status, detail| (status, json!(fixtures::problem(status, "problem", detail)));
         let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
-        let (id, end) = (self.promotion.promotion.id, self.head.end);
+        let (id, end) = (self.promotion.promotion.id, self.audit_head.end);
         let value = match uri.path() {
             "/v1/status" if !self.has_quorum && !parameters.contains_key("consistency") => {
                 return problem(503, "no quorum");
@@ -87,7 +87,7 @@ impl Script {
                 return problem(403, "ben is not an approver");
             }
             path if request.method == Method::Post => {
-                self.changes.push((path.to_owned(), body));
+                self.change_requests.push((path.to_owned(), body));
                 json!({ "index": 1, "outcome": cryptorun_core::model::command::Outcome::Promotion { id, people_missing: 0 } })
             }
             "/v1/regions" => json!([]),
@@ -128,7 +128,7 @@ impl Transport for ScriptedTransport {
         request: &Request,
         timeout: Duration,
     ) -> Result<Reply, SendError> {
-        if self.0.lock().unwrap().frozen.contains(endpoint) {
+        if self.0.lock().unwrap().unresponsive_endpoints.contains(endpoint) {
             tokio::time::sleep(timeout).await;
             return Err(SendError::NoAnswer("timed out".to_owned()));
         }
@@ -164,11 +164,11 @@ impl TestConsole {
             promotion,
             role: Role::Approver,
             has_quorum: true,
-            frozen: BTreeSet::new(),
+            unresponsive_endpoints: BTreeSet::new(),
             audit: Vec::new(),
-            head: AuditHead::default(),
+            audit_head: AuditHead::default(),
             data: BTreeMap::new(),
-            changes: Vec::new(),
+            change_requests: Vec::new(),
         };
         edit(&mut script);
         let script = Arc::new(Mutex::new(script));

@@ -38,11 +38,14 @@ pub async fn render(source: &AuditSource, snapshot: &NodeSnapshot, page: &PageAd
         (render_reading("results", &results, |results| entries(results, page)))
         (command(format_args!("cryptorun audit list{options}")))
     };
-    let chain = html! { (render_reading("verdict", &verdict, |it| chain(it, verdict.age()))) (command("cryptorun audit verify")) };
+    let chain = html! { (render_reading("verdict", &verdict, |it| render_chain_verdict(it, verdict.age()))) (command("cryptorun audit verify")) };
     html! { (panel("chain", "Hash chain", chain)) (panel("entries", "Entries", search)) }
 }
 
-fn chain(AuditVerdict { checked, start, end, broken_at }: &AuditVerdict, age: Duration) -> Markup {
+fn render_chain_verdict(
+    AuditVerdict { checked, start, end, broken_at }: &AuditVerdict,
+    age: Duration,
+) -> Markup {
     html! {
         @match broken_at {
             Some(seq) => p role="alert" { (badge(DisplaySeverity::Bad, format_args!("BROKEN at entry {seq}"))) " It was edited, is missing or is out of order." },

@@ -4,7 +4,7 @@ use super::widgets::time_of_day;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataCandle;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_view::render::text::{format_time, price};
+use cryptorun_view::render::text::{format_price, format_time};
 use maud::{Markup, html};
 use std::time::Duration;
 
@@ -95,8 +95,12 @@ pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
     let width = 100.0 / axis.count as f64;
     let x = |place: u64, offset: f64| percent((place as f64 + offset) * width);
     let ticks = axis_ticks(low, high);
-    let summary =
-        format!("{} candles, with prices from {} to {}", rows.len(), price(low), price(high));
+    let summary = format!(
+        "{} candles, with prices from {} to {}",
+        rows.len(),
+        format_price(low),
+        format_price(high)
+    );
     html! {
         div.candles role="img" aria-label=(summary) {
             svg height=(CHART_HEIGHT) {
@@ -117,7 +121,7 @@ pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
                 }
             }
             svg.prices height=(CHART_HEIGHT) {
-                @for &tick in &ticks { text x="6" y=(y(tick) + 4.0) { (price(tick)) } }
+                @for &tick in &ticks { text x="6" y=(y(tick) + 4.0) { (format_price(tick)) } }
                 text x="6" y=(VOLUME_BOTTOM) { "volume" }
             }
         }

@@ -14,18 +14,18 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{CoverageState, SourceCoverage};
 use cryptorun_view::args::shell_quote;
-use cryptorun_view::render::text::{NONE, change, price};
+use cryptorun_view::render::text::{NONE, format_change, format_price};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SYMBOLS_PER_PAGE: usize = 15;
-const HEAT_INTERVALS: u64 = 24;
+const HEAT_MAP_INTERVALS: u64 = 24;
 const CHART_INTERVALS: u64 = 60;
 const MOVERS_SHOWN: usize = 10;
 /// The number of venues. A symbol can appear among the top movers once per venue.
 const VENUE_COUNT: usize = 4;
-const PERIODS: [&str; 4] = ["1h", "4h", "24h", "7d"];
+const TOP_MOVER_PERIODS: [&str; 4] = ["1h", "4h", "24h", "7d"];
 
 type Coverage = Reading<Vec<SourceCoverage>>;
 
@@ -108,7 +108,7 @@ impl Selection<'_> {
         coverage: &Coverage,
         symbols: &[SymbolCoverage<'_>],
     ) -> (Markup, bool) {
-        let (page, axis) = (self.page, self.axis(HEAT_INTERVALS));
+        let (page, axis) = (self.page, self.axis(HEAT_MAP_INTERVALS));
         let pages = symbols.len().div_ceil(SYMBOLS_PER_PAGE).max(1);
         let number = page.get("page").and_then(|it| it.parse().ok()).unwrap_or(1).clamp(1, pages);
         let shown = symbols.chunks(SYMBOLS_PER_PAGE).nth(number - 1).unwrap_or_default();
@@ -126,7 +126,7 @@ impl Selection<'_> {
             }
         };
         let intervals =
-            [Interval::Minute].into_iter().chain(Interval::LONGER).map(Interval::as_str);
+            [Interval::Minute].into_iter().chain(Interval::ABOVE_ONE_MINUTE).map(Interval::as_str);
         let turn = |number: usize, label: &str| html! { a.button id={ "page-" (label) } href={ (page.with("page", number).link()) "#coverage" } { (label) } };
         let body = html! {
             form.controls #data-form action="./data" {
@@ -178,13 +178,14 @@ impl Selection<'_> {
     /// Renders the symbols with the largest price moves. A worker needs seconds of CPU time to compute them for the
     /// first time, so the request is deferred until the heat map has loaded.
     async fn movers(&self, is_deferred: bool) -> Markup {
-        let period = self.page.get("period").filter(|it| PERIODS.contains(it)).unwrap_or("24h");
+        let period =
+            self.page.get("period").filter(|it| TOP_MOVER_PERIODS.contains(it)).unwrap_or("24h");
         let factors = match is_deferred {
             true => Reading::pending(),
-            false => self.source.movers(&self.copy, period, MOVERS_SHOWN * VENUE_COUNT).await,
+            false => self.source.top_movers(&self.copy, period, MOVERS_SHOWN * VENUE_COUNT).await,
         };
         let body = html! {
-            (choices(self.page, "movers", "period", &PERIODS, period))
+            (choices(self.page, "movers", "period", &TOP_MOVER_PERIODS, period))
             (render_reading("factors", &factors, |factors| self.movers_table(factors, period)))
             (self.command(&format!("scan --sort {period} --order abs")))
         };
@@ -193,7 +194,7 @@ impl Selection<'_> {
 
     fn movers_table(&self, factors: &DataFactors, period: &str) -> Markup {
         let (mut listed, place) =
-            (BTreeSet::new(), PERIODS.iter().position(|it| *it == period).unwrap_or(0));
+            (BTreeSet::new(), TOP_MOVER_PERIODS.iter().position(|it| *it == period).unwrap_or(0));
         let returns = factors.rows.iter().filter_map(|it| {
             Some((it, [it.return_1h, it.return_4h, it.return_24h, it.return_7d][place]?))
         });
@@ -212,8 +213,8 @@ impl Selection<'_> {
                                 " " span.muted { (it.venue) }
                                 @if !it.complete { " ~" span.unseen { " not proven complete" } }
                             }
-                            td { (price(it.price)) }
-                            td class=(if ratio < 0.0 { "down" } else { "up" }) { (change(ratio)) }
+                            td { (format_price(it.price)) }
+                            td class=(if ratio < 0.0 { "down" } else { "up" }) { (format_change(ratio)) }
                             td { (it.rsi.map_or(NONE.to_owned(), |rsi| format!("{rsi:.0}"))) }
                         }
                     } }

@@ -5,7 +5,7 @@ use super::widgets::{DisplaySeverity, badge, table};
 use crate::facts::{target_checks, verdict_label, waits_for_writer};
 use cryptorun_core::model::decision::{Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::wire::Status;
-use cryptorun_view::render::decision::value;
+use cryptorun_view::render::decision::format_predicate_value;
 use maud::{Markup, html};
 
 /// Renders the evidence. Checks and conditions that do not pass are shown in full; passing conditions are collapsed.
@@ -51,7 +51,8 @@ fn conditions_table(id: &str, conditions: &[&Predicate]) -> Markup {
             _ if it.hard => badge(DisplaySeverity::Bad, "blocks"),
             _ => badge(DisplaySeverity::Warn, "warning"),
         };
-        let observed = html! { (value(it)) " " span.muted { "(" (it.source) ")" } };
+        let observed =
+            html! { (format_predicate_value(it)) " " span.muted { "(" (it.source) ")" } };
         vec![html! { (it.name) }, result, observed, html! { (it.threshold) }]
     };
     table(id, &["Condition", "Result", "Observed", "Needs"], conditions.iter().map(row))

@@ -14,8 +14,8 @@ use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-const LABEL_EVERY: u64 = 6;
-const SHADES: u64 = 3;
+const COLUMNS_PER_LABEL: u64 = 6;
+const SHADE_COUNT: u64 = 3;
 
 /// The state of one symbol in one interval, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,7 +136,7 @@ pub fn render(
             thead { tr {
                 th.symbol scope="col" { "Symbol" }
                 @for (place, label) in (0..).zip(&labels) {
-                    th.slot scope="col" { span.unseen[place % LABEL_EVERY != 0] { (label) } }
+                    th.slot scope="col" { span.unseen[place % COLUMNS_PER_LABEL != 0] { (label) } }
                 }
                 th.now scope="col" { "Now" }
             } }
@@ -148,7 +148,7 @@ pub fn render(
                         th scope="row" { a href={ (page.with("symbol", symbol.name).link()) "#chart" } { (symbol.name) } }
                         @for ((state, trades), label) in cells.iter().zip(&labels) {
                             @let (class, sign, text) = state.appearance();
-                            td class={ "slot " (class) " shade-" ((trades * SHADES).div_ceil(most)) } title={ (label) ": " (text) ", " (trades) " trades" } { (sign) }
+                            td class={ "slot " (class) " shade-" ((trades * SHADE_COUNT).div_ceil(most)) } title={ (label) ": " (text) ", " (trades) " trades" } { (sign) }
                         }
                         td.now { (badge(coverage_severity(symbol.state), symbol.state)) }
                     }

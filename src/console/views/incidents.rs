@@ -26,8 +26,8 @@ pub fn render(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
     html! {
         div.incident id={ "incident-" (incident.subject.replace(' ', "-")) } {
             h2 aria-live="polite" { (incident.headline) }
-            p { (sentence(&incident.effect)) }
-            p { strong { (sentence(&incident.action)) } }
+            p { (format_as_sentence(&incident.effect)) }
+            p { strong { (format_as_sentence(&incident.action)) } }
             @if ready.is_empty() {
                 @if let Some(line) = &incident.command { (command(line)) }
             } @else {
@@ -74,7 +74,7 @@ fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &NodeSnapshot) -> Ma
     )
 }
 
-fn sentence(text: &str) -> String {
+fn format_as_sentence(text: &str) -> String {
     let (first, rest) = text.split_at(text.ceil_char_boundary(1));
     // Do not capitalize a scope name.
     let is_name = text.split(' ').next().is_some_and(|word| word.contains('/'));

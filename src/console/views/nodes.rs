@@ -40,7 +40,7 @@ pub fn render(cluster: &PolledCluster, is_overview: bool) -> Markup {
 fn row(node: &PolledNode) -> Vec<Markup> {
     let region = node.reading.value.as_ref().map(|it| &it.status.at.via);
     let name = html! { @if let Some(region) = region { strong { (region) } " " } span.muted { (node.endpoint) } };
-    let Some(status) = node.current().map(|it| &it.status) else {
+    let Some(status) = node.recent_snapshot().map(|it| &it.status) else {
         let state = html! { (badge(DisplaySeverity::Bad, "unavailable")) " " (node.reading.error.as_deref().unwrap_or_default()) };
         return [name, state].into_iter().chain(std::iter::repeat_n(html! { (NONE) }, 5)).collect();
     };

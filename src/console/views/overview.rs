@@ -89,7 +89,7 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
     for diagnosis in status::visible_diagnoses(&snapshot.status) {
         let title = status::title(diagnosis);
         let severity = if title.tone == Tone::Plain { Neutral } else { title.tone.into() };
-        let circumstances = status::circumstances(diagnosis, snapshot.status.at.wall);
+        let circumstances = status::describe_diagnosis_evidence(diagnosis, snapshot.status.at.wall);
         found.push(finding(severity, &title.text, circumstances));
     }
     let past_target = status::missed_targets(&snapshot.status);
@@ -98,14 +98,17 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
         found.push((Warn, html! { (badge(Warn, "outside target")) span { (items) } }));
     }
     let levels = trends.reading.value.iter().flat_map(|all| all.iter());
-    let missed: Vec<&SloStatus> = levels.filter(|it| it.verdict().tone != Tone::Plain).collect();
-    if let Some(severity) = missed.iter().map(|it| DisplaySeverity::from(it.verdict().tone)).max() {
+    let missed: Vec<&SloStatus> =
+        levels.filter(|it| it.verdict_cell().tone != Tone::Plain).collect();
+    if let Some(severity) =
+        missed.iter().map(|it| DisplaySeverity::from(it.verdict_cell().tone)).max()
+    {
         let (unmeasured, breached): (Vec<&SloStatus>, Vec<_>) =
             missed.iter().partition(|it| it.level.is_none());
         let mut phrases: Vec<String> =
-            breached.iter().map(|it| format!("{} {}", it.what, it.verdict().text)).collect();
+            breached.iter().map(|it| format!("{} {}", it.what, it.verdict_cell().text)).collect();
         phrases.extend(
-            unmeasured.first().map(|it| format!("{} {}", unmeasured.len(), it.verdict().text)),
+            unmeasured.first().map(|it| format!("{} {}", unmeasured.len(), it.verdict_cell().text)),
         );
         found.push(finding(severity, "service levels", phrases.join("; ")));
     }
@@ -128,7 +131,7 @@ fn next_steps(snapshot: &NodeSnapshot) -> Vec<Markup> {
 fn service_levels(trends: &Trends) -> Markup {
     let period = trends.samples.front().map(|(at, _)| at.elapsed()).unwrap_or_default();
     let level = |place: usize, it: &SloStatus| {
-        let verdict = it.verdict();
+        let verdict = it.verdict_cell();
         let severity = if it.level.is_none() && verdict.tone == Tone::Plain {
             Neutral
         } else {
@@ -149,7 +152,7 @@ fn service_levels(trends: &Trends) -> Markup {
                 p.value { strong { (it.value().as_deref().unwrap_or(NONE)) } (badge(severity, label)) }
                 (charts::sparkline(it.what, &points, it.objective.thresholds().target))
                 p.muted { "target " (it.target) @if let Some(at) = remark.or(it.at.as_ref()) { br; (at) } }
-                @if let Some(breach) = it.breach().filter(|_| it.breached_for_ms.is_some()) { p { (cell(&breach)) } }
+                @if let Some(breach) = it.breach_cell().filter(|_| it.breached_for_ms.is_some()) { p { (cell(&breach)) } }
             }
         }
     };
@@ -177,7 +180,10 @@ fn scopes(snapshot: &NodeSnapshot) -> Markup {
             html! { (status::mode(scope)) },
         ];
         let copy = |region| {
-            scope.regions.get(region).map_or(html! { (NONE) }, |it| cell(&status::copy(scope, it)))
+            scope
+                .regions
+                .get(region)
+                .map_or(html! { (NONE) }, |it| cell(&status::copy_status_cell(scope, it)))
         };
         row.extend(regions().map(copy));
         row.push(html! { span.muted { (targets(scope)) } });

@@ -54,7 +54,7 @@ impl Probes {
             match answer {
                 Some(PeerReply::Pong { wall, hears }) => {
                     let rtt = u64::try_from((received.0 - sent.0).as_micros()).unwrap_or(u64::MAX);
-                    probed.monitor.succeeded(received.0.millis(), rtt);
+                    probed.monitor.record_success(received.0.millis(), rtt);
                     probed.recent_probers = hears;
                     probed.clock.add_sample(wall.0, (sent.1.0, received.1.0), rtt);
                 }
@@ -108,7 +108,7 @@ impl Probes {
     }
 
     /// Returns the clock offset of each other region: its wall clock minus this node's wall clock.
-    pub fn offsets(
+    pub fn clock_offsets(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,
     ) -> BTreeMap<RegionName, Offset> {

@@ -25,7 +25,7 @@ pub(super) struct UnsentReports(BTreeMap<u64, VecDeque<OwnReport>>);
 
 impl UnsentReports {
     /// Buffers an uncommitted report for each of the other nodes.
-    pub fn keep(&mut self, others: impl Iterator<Item = u64>, report: &OwnReport) {
+    pub fn buffer(&mut self, others: impl Iterator<Item = u64>, report: &OwnReport) {
         for node in others {
             let waiting = self.0.entry(node).or_default();
             if waiting.len() == MAX_BUFFERED {

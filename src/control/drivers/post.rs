@@ -8,7 +8,7 @@ use hyper::Request;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 
 /// The maximum number of characters of a webhook's error response that an error message quotes.
-const QUOTED_MAX: usize = 200;
+const QUOTED_CHARS_MAX: usize = 200;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Posts JSON and expects a 2xx status. Errors do not name the path, which may be a secret.
@@ -32,7 +32,8 @@ pub(super) async fn post(
     if status.is_success() {
         return Ok(());
     }
-    let text: String = String::from_utf8_lossy(response.body()).chars().take(QUOTED_MAX).collect();
+    let text: String =
+        String::from_utf8_lossy(response.body()).chars().take(QUOTED_CHARS_MAX).collect();
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let why = format!("{to} answered {status}{}{text}", if text.is_empty() { "" } else { ": " });
     Err(match status {

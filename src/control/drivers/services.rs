@@ -128,7 +128,7 @@ mod tests {
     use super::*;
     use crate::drivers::tests::notice;
 
-    fn page() -> NoticeSent {
+    fn paging_notice() -> NoticeSent {
         NoticeSent {
             severity: Some(Severity::Page),
             alert: "app/a b".to_owned(),
@@ -136,14 +136,19 @@ mod tests {
         }
     }
 
-    fn resolve() -> NoticeSent {
-        NoticeSent { resolves: true, urgent: false, severity: Some(Severity::Info), ..page() }
+    fn resolving_notice() -> NoticeSent {
+        NoticeSent {
+            resolves: true,
+            urgent: false,
+            severity: Some(Severity::Info),
+            ..paging_notice()
+        }
     }
 
     #[test]
     fn pagerduty_resolves_the_key_that_it_triggered() {
-        let [opened, closed] =
-            [page(), resolve()].map(|it| pagerduty("u", "key", &it).unwrap().body);
+        let [opened, closed] = [paging_notice(), resolving_notice()]
+            .map(|it| pagerduty("u", "key", &it).unwrap().body);
         assert_eq!(opened["event_action"], "trigger");
         assert_eq!(closed["event_action"], "resolve");
         assert_eq!(opened["routing_key"], "key");
@@ -154,12 +159,12 @@ mod tests {
 
     #[test]
     fn opsgenie_closes_the_alias_that_it_created_and_keeps_its_limit() {
-        let long = NoticeSent { text: "é".repeat(500), ..page() };
+        let long = NoticeSent { text: "é".repeat(500), ..paging_notice() };
         let opened = opsgenie("https://o/v2/alerts", "key", &long).unwrap();
         assert_eq!(opened.body["message"].as_str().unwrap().chars().count(), 130);
         assert_eq!(opened.authorization.as_deref(), Some("GenieKey key"));
         assert_eq!(opened.body["alias"], "cryptorun.prod.app_a_b");
-        let closed = opsgenie("https://o/v2/alerts/", "key", &resolve()).unwrap();
+        let closed = opsgenie("https://o/v2/alerts/", "key", &resolving_notice()).unwrap();
         assert_eq!(
             closed.url,
             "https://o/v2/alerts/cryptorun.prod.app_a_b/close?identifierType=alias"
@@ -174,8 +179,9 @@ mod tests {
     }
 
     #[test]
-    fn slack_shows_the_command_and_no_markup_of_users() {
-        let sent = slack("u", &NoticeSent { text: "<!channel> & co".to_owned(), ..page() });
+    fn slack_shows_the_command_and_escapes_user_text() {
+        let sent =
+            slack("u", &NoticeSent { text: "<!channel> & co".to_owned(), ..paging_notice() });
         let expected = "prod: &lt;!channel&gt; &amp; co\nPossible loss: 0\nRun: cryptorun replication approve P-3";
         assert_eq!(sent.body["text"], expected);
     }

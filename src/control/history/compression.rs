@@ -10,27 +10,27 @@ use std::path::Path;
 /// Adapts a [`DiskFile`] to sequential [`Read`] and [`Write`].
 struct SequentialFile {
     file: Box<dyn DiskFile>,
-    at: u64,
+    offset: u64,
 }
 
 impl SequentialFile {
     fn open(disk: &dyn Disk, path: &Path, open: OpenMode) -> io::Result<Self> {
-        Ok(Self { file: disk.open(path, open)?, at: 0 })
+        Ok(Self { file: disk.open(path, open)?, offset: 0 })
     }
 }
 
 impl Read for SequentialFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(buffer, self.at)?;
-        self.at += read as u64;
+        let read = self.file.read_at(buffer, self.offset)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
 
 impl Write for SequentialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(bytes, self.at)?;
-        self.at += bytes.len() as u64;
+        self.file.write_at(bytes, self.offset)?;
+        self.offset += bytes.len() as u64;
         Ok(bytes.len())
     }
 

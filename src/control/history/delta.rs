@@ -67,7 +67,7 @@ impl DeltaBase {
                 let before = self.last_report.replace(now.clone());
                 match before.filter(|before| before.get("region") == now.get("region")) {
                     Some(before) => {
-                        let delta = difference::between(&before, &now);
+                        let delta = difference::diff_values(&before, &now);
                         serde_json::to_vec(&delta_line(Some(delta), None))
                     }
                     None => serde_json::to_vec(line),
@@ -186,7 +186,7 @@ impl<K: Ord + Clone> RecordBases<K> {
             let before = self.0.remove(key);
             self.update_base(key, record);
             let Some((before, now)) = before.zip(self.0.get(key)) else { return true };
-            deltas.insert(key.clone(), difference::between(&before, now));
+            deltas.insert(key.clone(), difference::diff_values(&before, now));
             false
         });
         deltas
@@ -206,7 +206,7 @@ impl<K: Ord + Clone> RecordBases<K> {
 fn is_delta_line(line: &[u8]) -> bool {
     let rest = line.strip_prefix(b"{\"at\":").unwrap_or_default();
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let keys: [&[u8]; 2] = [super::REPORT_CHANGES, super::CHANGES];
+    let keys: [&[u8]; 2] = [super::REPORT_CHANGES_KEY, super::RECORD_CHANGES_KEY];
     keys.iter().any(|key| rest[digits..].starts_with(key))
 }
 

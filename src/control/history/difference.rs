@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 const REMOVED_KEY: &str = "";
 
 /// Returns the diff that turns `before` into `now`.
-pub(super) fn between(before: &Value, now: &Value) -> Value {
+pub(super) fn diff_values(before: &Value, now: &Value) -> Value {
     let (Value::Object(before), Value::Object(now)) = (before, now) else { return now.clone() };
     let gone = before.keys().filter(|name| !now.contains_key(*name));
     let gone: Vec<Value> = gone.map(|name| Value::from(name.as_str())).collect();
@@ -20,7 +20,7 @@ pub(super) fn between(before: &Value, now: &Value) -> Value {
     for (name, value) in now {
         match before.get(name) {
             Some(known) if known == value => continue,
-            Some(known) => differing.insert(name.clone(), between(known, value)),
+            Some(known) => differing.insert(name.clone(), diff_values(known, value)),
             None => differing.insert(name.clone(), value.clone()),
         };
     }
@@ -70,7 +70,7 @@ mod tests {
         #[test]
         fn applying_a_difference_yields_the_new_value(before in any_object(), now in any_object()) {
             let mut made = before.clone();
-            apply(&mut made, between(&before, &now));
+            apply(&mut made, diff_values(&before, &now));
             prop_assert_eq!(made, now);
         }
     }
@@ -81,6 +81,6 @@ mod tests {
         let now = json!({"rtt": 70, "usual": 72, "feeds": {"kraken": {"live": true, "frames": 9}}, "at": null});
         let differing =
             json!({"": ["since"], "usual": 72, "feeds": {"kraken": {"frames": 9}}, "at": null});
-        assert_eq!(between(&before, &now), differing);
+        assert_eq!(diff_values(&before, &now), differing);
     }
 }

@@ -24,10 +24,10 @@ struct PageQuery {
 }
 
 pub(super) async fn page(call: ApiCall) -> JsonResult<AuditPage> {
-    let (query, read): (PageQuery, _) = (call.query()?, call.read()?);
+    let (query, read): (PageQuery, _) = (call.query()?, call.read_options()?);
     let filter = AuditFilter {
         by: query.by.map(|by| by.parse()).transpose().map_err(ApiError::bad_request)?,
-        about: query.about,
+        mentioned_object: query.about,
         search: query.search.map(check_search_length).transpose()?,
         since: parse_optional_time(query.since)?,
         until: parse_optional_time(query.until)?,
@@ -37,15 +37,15 @@ pub(super) async fn page(call: ApiCall) -> JsonResult<AuditPage> {
 }
 
 pub(super) async fn verify(call: ApiCall) -> JsonResult<AuditVerdict> {
-    call.service.audit_verify(call.read()?).await.map(Json)
+    call.service.audit_verify(call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn checkpoint(call: ApiCall) -> JsonResult<Signed> {
-    call.service.audit_checkpoint(call.read()?).await.map(Json)
+    call.service.audit_checkpoint(call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn proof(call: ApiCall) -> JsonResult<Proof> {
-    call.service.audit_proof(call.number()?, call.read()?).await.map(Json)
+    call.service.audit_proof(call.number()?, call.read_options()?).await.map(Json)
 }
 
 fn check_search_length(search: String) -> ApiResult<String> {

@@ -7,7 +7,7 @@ use cryptorun_core::wire::{
 use serde::Deserialize;
 
 pub(super) async fn status(call: ApiCall) -> JsonResult<ClusterStatus> {
-    call.service.cluster(call.read()?).await.map(Json)
+    call.service.cluster(call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn init(call: ApiCall) -> JsonResult<Accepted> {
@@ -39,7 +39,7 @@ pub(super) async fn snapshot(call: ApiCall) -> JsonResult<Accepted> {
 }
 
 pub(super) async fn prefer(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.prefer_leader(&call.caller, call.key()?, call.body()?).await.map(Json)
+    call.service.prefer_leader(&call.caller, call.idempotency_key()?, call.body()?).await.map(Json)
 }
 
 #[derive(Deserialize)]

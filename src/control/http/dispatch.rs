@@ -50,7 +50,7 @@ impl<'a> FastRoute<'a> {
 }
 
 impl Dispatcher {
-    async fn fast(&self, request: Request<RequestBody>, from: Peer) -> Response {
+    async fn dispatch_fast_route(&self, request: Request<RequestBody>, from: Peer) -> Response {
         let (head, body) = request.into_parts();
         let identity = from.id.clone();
         let answer = async {
@@ -107,7 +107,7 @@ impl Handler<Peer> for Dispatcher {
         let fast = FastRoute::of(request.method(), request.uri().path()).is_some();
         async move {
             match fast {
-                true => self.fast(request, from).await,
+                true => self.dispatch_fast_route(request, from).await,
                 false => self.router.handle(request, from).await,
             }
         }

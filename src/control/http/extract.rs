@@ -49,7 +49,7 @@ impl FromRequest<HttpState> for ApiCall {
 
 impl ApiCall {
     /// Returns the optional `Idempotency-Key` header.
-    pub fn key(&self) -> ApiResult<Option<&str>> {
+    pub fn idempotency_key(&self) -> ApiResult<Option<&str>> {
         let key = self.head.headers.get("idempotency-key").map(|value| value.to_str()).transpose();
         key.map_err(|_| ApiError::bad_request("Idempotency-Key is not printable text"))
     }
@@ -75,7 +75,7 @@ impl ApiCall {
     }
 
     /// Parses the consistency options of a read.
-    pub fn read(&self) -> ApiResult<ReadQuery> {
+    pub fn read_options(&self) -> ApiResult<ReadQuery> {
         self.query()
     }
 

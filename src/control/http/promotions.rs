@@ -10,7 +10,8 @@ use cryptorun_core::wire::{Accepted, PromotionRequest, PromotionStatus, ReasonRe
 
 /// Responds with 200 and the plan for a dry run, or with 202 and the promotion's `Location` for a real request.
 pub(super) async fn create(call: ApiCall) -> ApiResult<Response> {
-    let (key, read, request) = (call.key()?, call.read()?, call.body::<PromotionRequest>()?);
+    let (key, read, request) =
+        (call.idempotency_key()?, call.read_options()?, call.body::<PromotionRequest>()?);
     if request.dry_run {
         let plan = call.service.promotion_dry_run(&call.caller, &request, read).await?;
         return Ok(Json(plan).into_response());
@@ -26,39 +27,51 @@ pub(super) async fn create(call: ApiCall) -> ApiResult<Response> {
 }
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<PromotionStatus>> {
-    call.service.promotions(&call.caller, call.read()?).await.map(Json)
+    call.service.promotions(&call.caller, call.read_options()?).await.map(Json)
 }
 
-pub(super) async fn one(call: ApiCall) -> JsonResult<PromotionStatus> {
-    call.service.promotion(&call.caller, call.id()?, call.read()?).await.map(Json)
+pub(super) async fn get_by_id(call: ApiCall) -> JsonResult<PromotionStatus> {
+    call.service.promotion(&call.caller, call.id()?, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn approve(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.approve(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service
+        .approve(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn break_glass(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.break_glass(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service
+        .break_glass(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn review(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.review(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service
+        .review(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn deny(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.deny(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service
+        .deny(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn cancel(call: ApiCall) -> JsonResult<Accepted> {
-    let (key, id, _) = (call.key()?, call.id()?, call.body::<ReasonRequest>()?);
+    let (key, id, _) = (call.idempotency_key()?, call.id()?, call.body::<ReasonRequest>()?);
     call.service.cancel(&call.caller, key, id).await.map(Json)
 }
 
 pub(super) async fn pause(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.pause(&call.caller, call.key()?, call.body()?).await.map(Json)
+    call.service.pause(&call.caller, call.idempotency_key()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn unpause(call: ApiCall) -> JsonResult<Accepted> {
-    let (key, ScopeQuery { tier, group }) = (call.key()?, call.query()?);
+    let (key, ScopeQuery { tier, group }) = (call.idempotency_key()?, call.query()?);
     call.service.unpause(&call.caller, key, (tier, &group)).await.map(Json)
 }

@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 pub(super) async fn status(call: ApiCall) -> JsonResult<Status> {
-    call.service.status(&call.caller, call.read()?).await.map(Json)
+    call.service.status(&call.caller, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn scopes(call: ApiCall) -> JsonResult<Vec<ScopeStatus>> {
-    call.service.scopes(&call.caller, call.read()?).await.map(Json)
+    call.service.scopes(&call.caller, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn scope(
@@ -32,7 +32,7 @@ pub(super) async fn scope(
     Path((tier, group)): Path<(String, String)>,
     call: ApiCall,
 ) -> ApiResult<Response> {
-    scope_response(&web, &call.caller, &tier, &group, call.read()?).await
+    scope_response(&web, &call.caller, &tier, &group, call.read_options()?).await
 }
 
 /// Responds with one scope's status. Shared by the router and the fast path.
@@ -57,7 +57,7 @@ pub(crate) struct ScopeCache(Mutex<CachedResponses>);
 /// The cached responses for one log index and wall time, by scope and user.
 #[derive(Default)]
 struct CachedResponses {
-    at: (u64, WallTime),
+    index_and_time: (u64, WallTime),
     texts: BTreeMap<(ScopeId, Option<OperatorId>), Bytes>,
 }
 
@@ -66,8 +66,10 @@ const CACHED_RESPONSES_MAX: usize = 256;
 impl ScopeCache {
     fn json(&self, inputs: StatusInputs, status: &dyn Fn() -> ScopeStatus) -> ApiResult<Bytes> {
         let mut cache = lock(&self.0);
-        if cache.at != inputs.moment || cache.texts.len() >= CACHED_RESPONSES_MAX {
-            cache.at = inputs.moment;
+        if cache.index_and_time != inputs.index_and_time
+            || cache.texts.len() >= CACHED_RESPONSES_MAX
+        {
+            cache.index_and_time = inputs.index_and_time;
             cache.texts.clear();
         }
         if let Some(text) = cache.texts.get(&inputs.scope_and_user) {
@@ -81,11 +83,11 @@ impl ScopeCache {
 }
 
 pub(super) async fn regions(call: ApiCall) -> JsonResult<Vec<RegionStatus>> {
-    call.service.regions(call.read()?).await.map(Json)
+    call.service.regions(call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn request(Path(key): Path<String>, call: ApiCall) -> JsonResult<Request> {
-    call.service.request(&call.caller, &key, call.read()?).await.map(Json)
+    call.service.request(&call.caller, &key, call.read_options()?).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -95,7 +97,10 @@ struct ExplainQuery {
 
 pub(super) async fn explain(call: ApiCall) -> JsonResult<Explanation> {
     let (ScopeQuery { tier, group }, ExplainQuery { target }) = (call.query()?, call.query()?);
-    call.service.explain(&call.caller, (tier, &group), &target, call.read()?).await.map(Json)
+    call.service
+        .explain(&call.caller, (tier, &group), &target, call.read_options()?)
+        .await
+        .map(Json)
 }
 
 #[derive(Deserialize)]

@@ -5,22 +5,22 @@ use axum::extract::Path;
 use cryptorun_core::wire::{Accepted, DrainStatus, RegionFailover};
 
 pub(super) async fn drain_status(region: Path<String>, call: ApiCall) -> JsonResult<DrainStatus> {
-    call.service.drain_status(&call.caller, &region, call.read()?).await.map(Json)
+    call.service.drain_status(&call.caller, &region, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn drain(region: Path<String>, call: ApiCall) -> JsonResult<Accepted> {
-    call.service.drain(&call.caller, call.key()?, &region, call.body()?).await.map(Json)
+    call.service.drain(&call.caller, call.idempotency_key()?, &region, call.body()?).await.map(Json)
 }
 
 pub(super) async fn restore(region: Path<String>, call: ApiCall) -> JsonResult<Accepted> {
-    call.service.restore_region(&call.caller, call.key()?, &region).await.map(Json)
+    call.service.restore_region(&call.caller, call.idempotency_key()?, &region).await.map(Json)
 }
 
 pub(super) async fn failover_plan(
     region: Path<String>,
     call: ApiCall,
 ) -> JsonResult<RegionFailover> {
-    call.service.region_failover(&call.caller, &region, call.read()?).await.map(Json)
+    call.service.region_failover(&call.caller, &region, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn failover(region: Path<String>, call: ApiCall) -> JsonResult<Accepted> {

@@ -28,12 +28,12 @@ pub struct Route {
     /// The path template, with `{parameters}`.
     pub path: &'static str,
     /// The required permission. Operations on one scope also check that the role covers that scope.
-    pub need: Permission,
+    pub permission: Permission,
     /// Whether the route affects the whole cluster, so that a role limited to a tier or region is not enough.
-    pub everywhere: bool,
+    pub is_cluster_wide: bool,
     /// Whether only the leader serves the route, because only the leader is sure to know the latest roles. Other nodes
     /// redirect to the leader.
-    pub at_leader: bool,
+    pub is_leader_only: bool,
     /// The one-line summary in the OpenAPI document.
     pub summary: &'static str,
     handler: fn() -> MethodRouter<HttpState>,
@@ -62,9 +62,9 @@ macro_rules! routes {
         pub const ROUTES: &[Route] = &[$(Route {
             method: stringify!($method),
             path: $path,
-            need: $need,
-            everywhere: is_present(&[$(stringify!($reach))?]),
-            at_leader: is_present(&[$(stringify!($leader))?]),
+            permission: $need,
+            is_cluster_wide: is_present(&[$(stringify!($reach))?]),
+            is_leader_only: is_present(&[$(stringify!($leader))?]),
             summary: $what,
             handler: || $method($handler),
         }),*];
@@ -115,7 +115,7 @@ routes! {
     "List promotions, newest first"
     get "/v1/promotions" READER => promotions::list;
     "Get a promotion"
-    get "/v1/promotions/{id}" READER => promotions::one;
+    get "/v1/promotions/{id}" READER => promotions::get_by_id;
     "Approve a promotion; leader only"
     post "/v1/promotions/{id}/approve" APPROVER at leader => promotions::approve;
     "Proceed with a promotion without the missing approvals; leader only"
@@ -201,7 +201,7 @@ routes! {
     "List rule changes, newest first"
     get "/v1/rules" READER => rules::list;
     "Get a rule change"
-    get "/v1/rules/{id}" READER => rules::one;
+    get "/v1/rules/{id}" READER => rules::get_by_id;
     "Request a rule change; leader only"
     post "/v1/rules" ADMIN over everything at leader => rules::create;
     "Approve a rule change; leader only"
@@ -240,7 +240,7 @@ impl HttpState {
     /// Checks that the peer may call `route`, and returns it as a caller. Every API request passes this check.
     pub(super) fn admit(&self, peer: &Peer, route: &Route) -> ApiResult<Caller> {
         let caller = Caller::new(peer.id.clone(), peer.serial.clone())?;
-        if route.at_leader {
+        if route.is_leader_only {
             self.service.require_leader()?;
         }
         self.service.read_machine(|machine, _| check_route(machine, &caller.actor, route))?;

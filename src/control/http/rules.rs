@@ -6,7 +6,7 @@ use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
 
 pub(super) async fn config(call: ApiCall) -> JsonResult<ClusterConfig> {
-    call.service.config(call.read()?).await.map(Json)
+    call.service.config(call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn config_diff(call: ApiCall) -> JsonResult<Vec<Edit>> {
@@ -14,26 +14,32 @@ pub(super) async fn config_diff(call: ApiCall) -> JsonResult<Vec<Edit>> {
 }
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<RuleStatus>> {
-    call.service.rules(&call.caller, call.read()?).await.map(Json)
+    call.service.rules(&call.caller, call.read_options()?).await.map(Json)
 }
 
-pub(super) async fn one(call: ApiCall) -> JsonResult<RuleStatus> {
-    call.service.rule(&call.caller, call.id()?, call.read()?).await.map(Json)
+pub(super) async fn get_by_id(call: ApiCall) -> JsonResult<RuleStatus> {
+    call.service.rule(&call.caller, call.id()?, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn create(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.propose_rule(&call.caller, call.key()?, call.body()?).await.map(Json)
+    call.service.propose_rule(&call.caller, call.idempotency_key()?, call.body()?).await.map(Json)
 }
 
 pub(super) async fn approve(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.approve_rule(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service
+        .approve_rule(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn deny(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.deny_rule(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service
+        .deny_rule(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn cancel(call: ApiCall) -> JsonResult<Accepted> {
-    let (key, id, _) = (call.key()?, call.id()?, call.body::<ReasonRequest>()?);
+    let (key, id, _) = (call.idempotency_key()?, call.id()?, call.body::<ReasonRequest>()?);
     call.service.cancel_rule(&call.caller, key, id).await.map(Json)
 }

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<SessionStatus>> {
-    call.service.sessions(call.read()?).await.map(Json)
+    call.service.sessions(call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn open(call: ApiCall) -> JsonResult<SessionOpened> {
@@ -38,12 +38,15 @@ pub(super) async fn handover(call: ApiCall) -> JsonResult<Accepted> {
 }
 
 pub(super) async fn record_comparison(call: ApiCall) -> JsonResult<Accepted> {
-    let (key, session, comparison) = (call.key()?, call.id()?, call.body()?);
+    let (key, session, comparison) = (call.idempotency_key()?, call.id()?, call.body()?);
     call.service.compared_trades(&call.caller, key, session, comparison).await.map(Json)
 }
 
 pub(super) async fn audit_data_act(call: ApiCall) -> JsonResult<Accepted> {
-    call.service.audit_data_act(&call.caller, call.key()?, call.id()?, call.body()?).await.map(Json)
+    call.service
+        .audit_data_act(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn end(call: ApiCall) -> JsonResult<Accepted> {

@@ -40,7 +40,7 @@ pub(super) async fn deliver(
     }
     // A node that is unavailable now gets the notice when it is next repeated.
     let results = deliver_everywhere(service, driver, notice).await;
-    failures(&results, None).map_or(Ok(()), |why| Err(DeliveryError::Failed(why)))
+    describe_failures(&results, None).map_or(Ok(()), |why| Err(DeliveryError::Failed(why)))
 }
 
 pub(crate) async fn deliver_here(
@@ -62,7 +62,7 @@ pub(crate) async fn deliver_everywhere(
 ) -> Vec<(RegionName, NodeResult)> {
     let request = PeerRequest::Deliver { driver: driver.clone(), notice: Box::new(notice.clone()) };
     let ask = async |member: MemberView| {
-        let reply = match member.answered {
+        let reply = match member.since_last_response {
             Some(_) => peer_rpc::ask(service.log(), member.node, &request, REMOTE_DELIVERY_TIMEOUT)
                 .await
                 .ok(),
@@ -73,7 +73,7 @@ pub(crate) async fn deliver_everywhere(
             Some(PeerReply::Delivered { failed: Some(why) }) => NodeResult::Failed(why),
             _ => NodeResult::Unavailable,
         };
-        (member.at.region, result)
+        (member.member.region, result)
     };
     let others = service.log().members().into_iter().filter(|it| it.node != service.log().node());
     let (own, others) =
@@ -85,7 +85,7 @@ pub(crate) async fn deliver_everywhere(
 
 /// Describes the failed deliveries by region, or gives a single cause if all deliveries failed in the same way. An
 /// unavailable node counts as a failure only if `unavailable` is set, which is then used as the cause.
-pub(crate) fn failures(
+pub(crate) fn describe_failures(
     results: &[(RegionName, NodeResult)],
     unavailable: Option<&str>,
 ) -> Option<String> {

@@ -8,7 +8,7 @@
 use crate::service::Service;
 use crate::views::diagnoses;
 use cryptorun_core::controller::incident::incidents;
-use cryptorun_core::machine::notify::incidents::{page, resolve};
+use cryptorun_core::machine::notify::incidents::{incident_page, resolution_notice};
 use cryptorun_core::model::incident::{IncidentRecord, OpenIncident};
 use cryptorun_core::model::notify::Notice;
 use cryptorun_core::types::feature::INCIDENTS_SINCE;
@@ -41,7 +41,7 @@ pub(super) async fn run(service: &Service) {
         });
         for driver in paged.iter().filter(|_| !is_known) {
             for _ in 0..RESOLVE_ATTEMPTS {
-                if send(service, driver, &resolve(&record, ended)).await {
+                if send(service, driver, &resolution_notice(&record, ended)).await {
                     break;
                 }
                 tokio::time::sleep(REPEAT_INTERVAL).await;
@@ -66,7 +66,8 @@ fn confirmed_quorum_loss(service: &Service) -> Option<IncidentRecord> {
 
 /// Pages each escalation level in turn until the quorum is back. Returns the drivers that delivered the alert.
 async fn page_until_quorum_returns(service: &Service, record: &IncidentRecord) -> BTreeSet<Name> {
-    let (notice, clock) = (page(&record.opening, record.opened), &service.deps().platform.clock);
+    let (notice, clock) =
+        (incident_page(&record.opening, record.opened), &service.deps().platform.clock);
     let (begun, mut paged) = (clock.boot(), BTreeSet::new());
     let mut next_round = begun;
     while service.log().quorum_lost_for().is_some() {

@@ -8,7 +8,7 @@ use crate::drivers::DeliveryError;
 use crate::log::read_machine;
 use crate::service::Service;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::notify::firing::firing;
+use cryptorun_core::machine::notify::firing::firing_alerts;
 use cryptorun_core::machine::traffic;
 use cryptorun_core::model::notify::{Driver, NoticeKey, PendingDelivery};
 use cryptorun_core::types::name::Name;
@@ -139,7 +139,7 @@ fn drivers_needing_reminders(
     if found.is_empty() {
         return found;
     }
-    for call in firing(machine) {
+    for call in firing_alerts(machine) {
         if let Some((_, firing)) = found.get_mut(&call.driver) {
             let sent = NoticeSent::of(&call.notice, cluster);
             firing.insert(call.notice.key, sent);

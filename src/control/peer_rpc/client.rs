@@ -22,7 +22,7 @@ pub async fn propose(
         true => propose.encode()?,
         false => encode(&PeerRequest::Propose(Box::new(propose)))?,
     };
-    send(log, leader, body, PROPOSE_TIMEOUT).await?.committed()
+    send(log, leader, body, PROPOSE_TIMEOUT).await?.into_committed()
 }
 
 /// Sends a request to another node. The error tells whether the node may still have handled it.

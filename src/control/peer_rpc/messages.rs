@@ -164,7 +164,7 @@ pub struct Hello {
 
 impl PeerReply {
     /// Converts the reply to a forwarded proposal into its result.
-    pub fn committed(self) -> ApiResult<Committed> {
+    pub fn into_committed(self) -> ApiResult<Committed> {
         match self {
             Self::Committed { index, stamp, answer } => Ok(Committed { index, stamp, answer }),
             Self::Failed(failed) => Err(match failed {

@@ -97,9 +97,14 @@ impl PeerHandler {
                 PeerReply::Delivered { failed: failed.map(|why| why.to_string()) }
             }
             PeerRequest::Members => {
-                let progress = |MemberView { node, matched, answered, .. }: MemberView| {
-                    MemberProgress { node, matched, answered }
-                };
+                let progress =
+                    |MemberView { node, matched_index, since_last_response, .. }: MemberView| {
+                        MemberProgress {
+                            node,
+                            matched: matched_index,
+                            answered: since_last_response,
+                        }
+                    };
                 PeerReply::Members(deps.log.members().into_iter().map(progress).collect())
             }
             PeerRequest::Propose(propose) => match self.admit(from, &propose) {

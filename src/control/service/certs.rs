@@ -22,7 +22,7 @@ impl Service {
         let certificates =
             members.into_iter().zip(answers).map(|(member, answer)| NodeCredentials {
                 node: member.node,
-                region: member.at.region,
+                region: member.member.region,
                 cause: answer.as_ref().err().map(ToString::to_string),
                 credentials: answer.ok(),
             });

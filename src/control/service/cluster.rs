@@ -62,10 +62,12 @@ impl Service {
         let Ok(PeerReply::Members(progress)) = reply else { return members };
         for member in &mut members {
             if let Some(known) = progress.iter().find(|known| known.node == member.node) {
-                (member.matched, member.answered) = (known.matched, known.answered);
+                (member.matched_index, member.since_last_response) =
+                    (known.matched, known.answered);
             }
         }
-        let responding = members.iter().filter(|m| m.voter && m.answered.is_some()).count();
+        let responding =
+            members.iter().filter(|m| m.voter && m.since_last_response.is_some()).count();
         if responding > 0 {
             context.voters.up = u32::try_from(responding).unwrap_or(u32::MAX);
         }
@@ -143,7 +145,7 @@ fn member(view: &MemberView, leader: Option<u64>, config: Option<&ClusterConfig>
         region: region.cloned().unwrap_or_else(|| RegionName::from("unknown")),
         voter: view.voter,
         leader: leader == Some(view.node),
-        matched: view.matched,
-        answered: view.answered,
+        matched: view.matched_index,
+        answered: view.since_last_response,
     }
 }

@@ -24,7 +24,7 @@ const INCIDENT_BYTES_MAX: usize = 64 << 20;
 impl Service {
     /// Handles `POST /v1/simulations`: replays this node's history to show what would have been decided.
     pub async fn simulate(&self, request: &SimulationRequest) -> ApiResult<Simulation> {
-        let window = self.read_machine(|machine, _| window(machine, request))?;
+        let window = self.read_machine(|machine, _| resolve_simulation_window(machine, request))?;
         self.read_history(move |history| simulate::replay(history, &window)).await
     }
 
@@ -33,7 +33,7 @@ impl Service {
         check_window(start, end)?;
         let (mut days, mut bytes) = (BTreeMap::<String, Vec<String>>::new(), 0);
         let days = self.read_history(move |history| {
-            replay::incident(history, (start, end), |line| {
+            replay::export_window(history, (start, end), |line| {
                 // Serializing cannot fail for a line that was just parsed.
                 let text = serde_json::to_string(line).unwrap_or_default();
                 bytes += text.len();
@@ -79,7 +79,10 @@ impl Service {
 }
 
 /// Validates a simulation request and resolves its names against `machine`.
-fn window(machine: &Machine, request: &SimulationRequest) -> ApiResult<SimulationWindow> {
+fn resolve_simulation_window(
+    machine: &Machine,
+    request: &SimulationRequest,
+) -> ApiResult<SimulationWindow> {
     let scope = resolve_scope(machine, request.tier, &request.group)?;
     let from = resolve_region(machine, &request.from)?;
     let to = resolve_region(machine, &request.to)?;
@@ -115,7 +118,8 @@ pub fn simulate_offline(
     let unreadable = |error| Read(folder.to_owned(), error);
     let machine = replay::machine_at(&history, request.start).map_err(unreadable)?;
     let machine = machine.ok_or_else(|| NotCovered(folder.to_owned(), request.start))?;
-    let window = window(&machine, request).map_err(|error| InvalidRequest(error.into()))?;
+    let window = resolve_simulation_window(&machine, request)
+        .map_err(|error| InvalidRequest(error.into()))?;
     simulate::replay(&history, &window).map_err(unreadable)
 }
 

@@ -196,7 +196,7 @@ impl Service {
             name: self.deps().name.clone(),
             empty: self.log().is_empty(),
             cluster: self.cluster_id(),
-            disk: self.log().disk(),
+            disk: self.log().disk_id(),
             versions: Versions::OWN,
         }
     }

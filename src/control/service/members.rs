@@ -41,7 +41,7 @@ impl Service {
                 return Ok(());
             }
             self.check_one_node_per_region(&address, replaces)?;
-            let joined_disk = member.and_then(|member| member.at.disk).map(DiskId::number);
+            let joined_disk = member.and_then(|member| member.member.disk).map(DiskId::number);
             self.join_as_learner(&address, joined_disk).await?;
             // Catching up is slow, so the caller may have lost the admin role in the meantime.
             self.check_membership_command(caller, &Command::SetNodeAddress(address.clone()))?;
@@ -96,14 +96,15 @@ impl Service {
                 let reason = format!("node {old} is not a member, so it cannot be replaced");
                 return Err(ApiError::bad_request(reason));
             };
-            let old_region = &member.at.region;
+            let old_region = &member.member.region;
             if old_region != region {
                 let reason =
                     format!("node {old} is in {old_region}, but the new node is in {region}");
                 return Err(ApiError::bad_request(reason));
             }
         }
-        let mut in_region = members.iter().filter(|it| it.at.region == *region).map(|it| it.node);
+        let mut in_region =
+            members.iter().filter(|it| it.member.region == *region).map(|it| it.node);
         match in_region.find(|other| other != node && Some(*other) != replaces) {
             None => Ok(()),
             Some(other) => Err(ApiError::conflict(format!(
@@ -172,7 +173,7 @@ impl Service {
         let target = *self.log().applied().borrow();
         let matched = || {
             let members = self.log().members();
-            members.iter().find(|m| m.node == node).and_then(|m| m.matched)
+            members.iter().find(|m| m.node == node).and_then(|m| m.matched_index)
         };
         let catching = async {
             while matched().is_none_or(|at| at < target) {
@@ -206,7 +207,8 @@ impl Service {
             }
             self.log().remove(node).await.map_err(ApiError::from)
         };
-        let command = Command::RemoveNode(RemoveNode { region: member.at.region.clone(), node });
+        let command =
+            Command::RemoveNode(RemoveNode { region: member.member.region.clone(), node });
         let accepted = self.change_members(caller, command, leave).await?;
         tracing::info!(actor = %caller.actor, node, "a member was removed");
         Ok(accepted)
@@ -217,7 +219,8 @@ impl Service {
         let members = self.log().members();
         let staying: Vec<_> = members.iter().filter(|m| m.voter && m.node != node).collect();
         let own = self.log().node();
-        let answering = staying.iter().filter(|m| m.node == own || m.answered.is_some()).count();
+        let answering =
+            staying.iter().filter(|m| m.node == own || m.since_last_response.is_some()).count();
         if answering * 2 > staying.len() {
             return Ok(());
         }

@@ -36,7 +36,7 @@ impl Service {
             region: deps.region.clone(),
             program: env!("CARGO_PKG_VERSION").to_owned(),
             versions: Versions::OWN,
-            disk: log.disk().map(|disk| format!("{disk:016x}")),
+            disk: log.disk_id().map(|disk| format!("{disk:016x}")),
             cluster: self.cluster_id(),
             empty: log.is_empty(),
             leads: log.leadership().borrow().may_propose,
@@ -46,8 +46,8 @@ impl Service {
             last: positions.last.1,
             last_term: positions.last.0,
             quorum_lost: log.quorum_lost_for(),
-            no_space: log.no_space(),
-            condition: log.conditions().remove(&log.node()),
+            no_space: log.disk_full_message(),
+            condition: log.node_conditions().remove(&log.node()),
             unusable_drivers: self.unusable_drivers(),
             wall: deps.platform.clock.wall(),
         }
@@ -69,7 +69,7 @@ impl Service {
     /// Handles `GET /v1/cluster/nodes`: collects every member's status and compares their state hashes.
     pub async fn nodes(&self) -> ApiResult<Vec<NodeSeen>> {
         self.ensure_current()?;
-        let (members, conditions) = (self.log().members(), self.log().conditions());
+        let (members, conditions) = (self.log().members(), self.log().node_conditions());
         let requests = members.iter().map(|member| self.fetch_node_status(member.node, None));
         let answers = join_all(requests).await;
         let min_applied = answers.iter().flatten().map(|(standing, _)| standing.applied).min();
@@ -93,7 +93,7 @@ impl Service {
             };
             seen.push(NodeSeen {
                 node: member.node,
-                region: member.at.region.clone(),
+                region: member.member.region.clone(),
                 standing,
                 cause,
                 agrees,
@@ -106,7 +106,7 @@ impl Service {
     /// Fails if this node's log is empty or the node does not count as a voter, so that the client asks another node
     /// about the cluster.
     pub(super) fn ensure_current(&self) -> ApiResult<()> {
-        match self.log().conditions().get(&self.log().node()) {
+        match self.log().node_conditions().get(&self.log().node()) {
             Some(condition) => Err(ApiError::not_ready(format!("this node {condition}"))),
             None if self.log().is_empty() => Err(ApiError::no_local_state()),
             None => Ok(()),
@@ -183,7 +183,7 @@ impl Service {
                 Some(Versions { min, max }) => format!("supports versions {min} to {max}"),
                 None => "does not answer".to_owned(),
             };
-            problems.push(format!("node {} in {} {problem}", member.node, member.at.region));
+            problems.push(format!("node {} in {} {problem}", member.node, member.member.region));
         }
         if problems.is_empty() {
             return Ok(());

@@ -4,11 +4,11 @@ use super::{ReadQuery, Service};
 use crate::authz::check_global_role;
 use crate::caller::Caller;
 use crate::drivers::redacted_destination;
-use crate::notifier::every_node::{NodeResult, deliver_everywhere, failures};
+use crate::notifier::every_node::{NodeResult, deliver_everywhere, describe_failures};
 use crate::problem::{ApiError, ApiResult};
 use crate::views;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::notify::due::calls;
+use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::{Command, NotificationResult};
 use cryptorun_core::model::notify::{CallKey, Driver, Notice, Receipt};
 use cryptorun_core::model::users::Role;
@@ -46,7 +46,7 @@ impl Service {
                 at: views::read_at(machine, index, &context),
                 drivers,
                 ladder: notify.ladder.clone(),
-                due: due(machine),
+                due: pending_notifications(machine),
                 receipts,
             })
         })
@@ -79,8 +79,10 @@ impl Service {
                 let results = deliver_everywhere(self, &name, sent).await;
                 let took = Millis::from(clock.boot() - begun);
                 let call = CallKey { notice: notice.key.clone(), driver: name.clone() };
-                let failed =
-                    failures(&results, Some("the node does not respond, or runs an older program"));
+                let failed = describe_failures(
+                    &results,
+                    Some("the node does not respond, or runs an older program"),
+                );
                 let delivered =
                     results.into_iter().filter(|(_, it)| matches!(it, NodeResult::Delivered));
                 let delivered_by = delivered.map(|(region, _)| region).collect();
@@ -113,9 +115,9 @@ fn select_drivers(machine: &Machine, named: Option<&str>) -> ApiResult<Vec<(Name
     Ok(found)
 }
 
-fn due(machine: &Machine) -> Vec<CallDue> {
+fn pending_notifications(machine: &Machine) -> Vec<CallDue> {
     let now = machine.now().log;
-    let due = calls(machine).into_iter().map(|call| CallDue {
+    let due = due_deliveries(machine).into_iter().map(|call| CallDue {
         lasting: now.since(call.notice.at.log),
         text: call.notice.summary,
         driver: call.driver.to_string(),

@@ -36,7 +36,7 @@ impl Default for ReadQuery {
 /// The inputs that determine a scope's status, used as a cache key.
 pub(crate) struct StatusInputs {
     /// The applied index and the wall time. The age of each sink's data depends on the time.
-    pub moment: (u64, WallTime),
+    pub index_and_time: (u64, WallTime),
     /// The scope and the calling user. The status depends on the user, because the cooldown between moves applies only
     /// to the controller and not to users.
     pub scope_and_user: (ScopeId, Option<OperatorId>),
@@ -83,7 +83,7 @@ impl Service {
         Ok(ReadContext {
             info,
             voters: self.log().voters(),
-            via: deps.region.clone(),
+            responding_region: deps.region.clone(),
             wall: self.cluster_time(),
             consistency: query.consistency,
             quorum_lost: self.log().quorum_lost_for(),
@@ -93,7 +93,7 @@ impl Service {
     /// Returns the inputs to incident detection that are not in the replicated state: this node's region, the time, and
     /// the nodes that do not count as voters.
     pub(crate) fn local_view(&self) -> LocalView {
-        let (region, conditions) = (self.region().clone(), self.log().conditions());
+        let (region, conditions) = (self.region().clone(), self.log().node_conditions());
         LocalView { region, wall: self.cluster_time(), conditions }
     }
 
@@ -145,7 +145,8 @@ impl Service {
             let status = || {
                 views::scope_status((machine, index), scope, wall, by, &self.state.candidate_cache)
             };
-            let inputs = StatusInputs { moment: (index, wall), scope_and_user: (id, by.cloned()) };
+            let inputs =
+                StatusInputs { index_and_time: (index, wall), scope_and_user: (id, by.cloned()) };
             Ok(show(inputs, &status))
         })
     }
@@ -192,7 +193,7 @@ impl Service {
             Ok(Explanation {
                 at: views::read_at(machine, index, &context),
                 decision: explained.decision,
-                waiting: explained.waiting,
+                waiting: explained.waiting_promotion,
                 command: explained.command,
                 opens_in: explained.time_until_allowed,
                 silence: explained.silence,

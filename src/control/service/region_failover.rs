@@ -24,7 +24,7 @@ impl Service {
         self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let region = resolve_region(machine, region)?;
-            Ok(RegionFailover { scopes: plan(machine, &region, &user(caller)), region })
+            Ok(RegionFailover { scopes: plan(machine, &region, &user_id_or_empty(caller)), region })
         })
     }
 
@@ -39,7 +39,7 @@ impl Service {
         check_required_reason(&request.reason, "a region's failover")?;
         let mut index = self.prepare_read(ReadQuery::default()).await?.index;
         let commands = self.read_machine(|machine, _| {
-            commands(machine, caller, &resolve_region(machine, region)?, &request)
+            failover_commands(machine, caller, &resolve_region(machine, region)?, &request)
         })?;
         for command in commands {
             index = self.submit(caller, None, command).await?.index;
@@ -48,19 +48,19 @@ impl Service {
     }
 }
 
-fn user(caller: &Caller) -> OperatorId {
+fn user_id_or_empty(caller: &Caller) -> OperatorId {
     caller.operator().cloned().unwrap_or_else(|| OperatorId::from(""))
 }
 
 /// Returns a command that requests or approves each scope's failover, for the failovers that the caller has seen and
 /// may approve. Every command is first tested in a dry run, so that nothing changes if one of them would be refused.
-fn commands(
+fn failover_commands(
     machine: &Machine,
     caller: &Caller,
     region: &RegionName,
     request: &RegionFailoverRequest,
 ) -> ApiResult<Vec<Command>> {
-    let (user, reason) = (user(caller), Some(request.reason.clone()));
+    let (user, reason) = (user_id_or_empty(caller), Some(request.reason.clone()));
     let (mut commands, mut forbidden) = (Vec::new(), None);
     for current in plan(machine, region, &user) {
         let seen =

@@ -168,7 +168,7 @@ impl Service {
     /// Refuses to remove a region whose node is still a Raft member.
     fn check_removed_regions(&self, edits: &[Edit]) -> ApiResult<()> {
         for member in self.log().members() {
-            let (node, region) = (member.node, &member.at.region);
+            let (node, region) = (member.node, &member.member.region);
             let removes = |edit: &Edit| match edit {
                 Edit::Region { name, becomes: None, .. } => name == region,
                 _ => false,

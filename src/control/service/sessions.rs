@@ -5,7 +5,7 @@ use super::{ReadQuery, Service};
 use crate::caller::Caller;
 use crate::log::{read_machine, wait_applied};
 use crate::problem::{ApiError, ApiResult};
-use cryptorun_core::controller::directive::{Directive, for_session};
+use cryptorun_core::controller::directive::{Directive, directives_for_session};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, OpenSession, Outcome, Release,
@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 /// How long opening a session waits for this node to apply the committed entry.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of directive lists buffered for a client that reads slowly. Each list replaces the previous list.
-const DIRECTIVES_BOUND: usize = 4;
+const DIRECTIVES_CHANNEL_CAPACITY: usize = 4;
 
 /// The versions that a renewing worker already has, so that unchanged data is not sent again.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -86,7 +86,7 @@ impl Service {
                 renewed,
                 timing: config.timing,
                 limits: config.limits,
-                directives: for_session(machine, &session),
+                directives: directives_for_session(machine, &session),
                 people: users_since(machine, caller, None),
                 assignment: assignment_since(machine, caller, None),
             })
@@ -120,7 +120,7 @@ impl Service {
             directed: Some(at),
             directives: match known.directives_index {
                 Some(known) if machine.last_change() <= known => Vec::new(),
-                _ => for_session(machine, &session),
+                _ => directives_for_session(machine, &session),
             },
             people: users_since(machine, caller, known.users_version),
             assignment: assignment_since(machine, caller, known.users_version),
@@ -223,14 +223,16 @@ impl Service {
             }
             None => return Err(Refusal::NoSession { session: session.to_string() }.into()),
         }
-        let (tx, rx) = mpsc::channel(DIRECTIVES_BOUND);
+        let (tx, rx) = mpsc::channel(DIRECTIVES_CHANNEL_CAPACITY);
         let log = Arc::clone(&self.deps().log);
         let task = async move {
             let mut last_change = log.last_change();
             let mut last: Option<Vec<Directive>> = None;
             loop {
                 let now = read_machine(&*log, |machine, _| {
-                    machine.live_session(&session).map(|_| for_session(machine, &session))
+                    machine
+                        .live_session(&session)
+                        .map(|_| directives_for_session(machine, &session))
                 });
                 let Some(now) = now else { return };
                 if last.as_ref() != Some(&now) {

@@ -27,7 +27,7 @@ const DETECTION_MIN: Millis = Millis::secs(5);
 /// reporting intervals, or every report would be stale half of the time.
 const REPORT_FRESH_MIN: Millis = Millis::secs(2);
 /// Audit entries must be retained for two years.
-const AUDIT_KEPT_MIN: Millis = Millis::days(730);
+const AUDIT_RETENTION_MIN: Millis = Millis::days(730);
 
 /// The optional file next to `cluster.yaml` that describes the data sources.
 const SOURCES_FILE: &str = "data_sources.yaml";
@@ -134,7 +134,7 @@ fn regions(r: &Reader) -> BTreeMap<RegionName, RegionConfig> {
         let api = entry.address("api").example("10.0.1.1:7400").required();
         let aliases = match entry.has("aliases") {
             true => entry.strings("aliases"),
-            false => shipped_aliases(&name),
+            false => builtin_region_aliases(&name),
         };
         if !is_name(&name) {
             entry.problem("", "a region's name may contain only A-Z a-z 0-9 . _ -", "us-east-1");
@@ -165,7 +165,7 @@ fn regions(r: &Reader) -> BTreeMap<RegionName, RegionConfig> {
     regions
 }
 
-fn shipped_aliases(name: &str) -> Vec<String> {
+fn builtin_region_aliases(name: &str) -> Vec<String> {
     SHIPPED_ALIASES
         .iter()
         .find(|(region, _)| *region == name)
@@ -436,7 +436,7 @@ fn limits(r: &Reader, sources: Option<&DataSources>) -> Limits {
         );
         limits.problem("report_fresh", reason, "10s");
     }
-    if limits_read.audit_kept < AUDIT_KEPT_MIN {
+    if limits_read.audit_kept < AUDIT_RETENTION_MIN {
         let reason = "must be at least 730d, the required retention";
         limits.problem("audit_kept", reason, "730d");
     }

@@ -18,7 +18,7 @@ const DRIVER_KINDS: [&str; 6] =
     ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command"];
 /// The minimum time before an approval request counts as unanswered. With a shorter time, the notification could still
 /// be on its way to the approvers.
-const SILENCE_MIN: Millis = Millis::mins(1);
+const UNANSWERED_AFTER_MIN: Millis = Millis::mins(1);
 
 /// Reads the notification drivers and the escalation levels (`ladder`). Without escalation levels, all drivers are
 /// notified at once.
@@ -26,7 +26,7 @@ pub(super) fn notify(r: &Reader) -> Notify {
     let map = r.map("notify");
     let drivers = drivers(&map, "drivers");
     let ladder = match map.has("ladder") {
-        true => ladder(&map, &drivers),
+        true => read_escalation_levels(&map, &drivers),
         false if drivers.is_empty() => Vec::new(),
         false => {
             vec![EscalationLevel { after: Millis::ZERO, ring: drivers.keys().cloned().collect() }]
@@ -127,7 +127,7 @@ fn driver(entry: &Reader) -> Option<Driver> {
     Some(Driver { way, bearer_file, may_refuse: false })
 }
 
-fn ladder(map: &Reader, drivers: &BTreeMap<Name, Driver>) -> Vec<EscalationLevel> {
+fn read_escalation_levels(map: &Reader, drivers: &BTreeMap<Name, Driver>) -> Vec<EscalationLevel> {
     let mut ladder: Vec<EscalationLevel> = Vec::new();
     for entry in map.maps("ladder") {
         let after = entry.duration("after").example("5m").optional().map(Millis::from);
@@ -187,8 +187,12 @@ pub(super) fn on_silence(entry: &Reader, people: u32) -> Option<OnSilence> {
         let reason = format!("must be fewer than the scope's usual {people}");
         map.problem("people", reason, "1");
     }
-    if after < SILENCE_MIN {
-        map.problem("after", format!("must be at least {}", format_duration(SILENCE_MIN)), "10m");
+    if after < UNANSWERED_AFTER_MIN {
+        map.problem(
+            "after",
+            format!("must be at least {}", format_duration(UNANSWERED_AFTER_MIN)),
+            "10m",
+        );
     }
     let max_loss_rows = map.integer("max_loss_rows").example("1000").required()?;
     Some(OnSilence { after, kinds, people: enough, max_loss_rows })

@@ -73,7 +73,7 @@ pub fn read_sources_text(file: &str, text: &str) -> Result<DataSources, Settings
 }
 
 /// The valid values of `conflict_resolution`.
-const RESOLUTIONS: [&str; 3] = ["timestamp_wins", "primary_region_wins", "manual_review"];
+const CONFLICT_RESOLUTIONS: [&str; 3] = ["timestamp_wins", "primary_region_wins", "manual_review"];
 
 fn sources(r: &Reader) -> Option<DataSources> {
     let replication = r.map("cold").map("streaming").map("replication");
@@ -92,8 +92,8 @@ fn sources(r: &Reader) -> Option<DataSources> {
         .example("timestamp_wins")
         .map(|text| Ok::<_, Infallible>(text.to_lowercase()))
         .check(|text| {
-            (!RESOLUTIONS.contains(&text.as_str()))
-                .then(|| format!("must be one of {}", RESOLUTIONS.join(", ")))
+            (!CONFLICT_RESOLUTIONS.contains(&text.as_str()))
+                .then(|| format!("must be one of {}", CONFLICT_RESOLUTIONS.join(", ")))
         })
         .optional();
     let policies = replication.map("policies");

@@ -33,7 +33,7 @@ fn shipped_config_files_are_valid() {
 }
 
 #[test]
-fn all_problems_of_a_node_file_are_named_at_once() {
+fn all_problems_in_a_node_file_are_reported_together() {
     let text = "node: 0\nregion: us/east\nlisten: {api: nowhere, raft: 127.0.0.1:7402}\n\
                 peers: [{node: 2, region: us-west-2, raft: host, api: 'host:1'}]\ndate: /x\n\
                 set_clock: [chronyc]\n";

@@ -18,13 +18,13 @@ pub(super) struct RequestTracker<'w> {
     alternative_config: Option<&'w ClusterConfig>,
     /// The scope's assignment version at the time of the last request in `found`, or `None` if that request is no
     /// longer open. A different version means that the scope has moved.
-    open: Option<u64>,
+    open_request_version: Option<u64>,
     found: Vec<SimulatedAsk>,
 }
 
 impl<'w> RequestTracker<'w> {
     pub fn new(scope: &'w ScopeId, alternative_config: Option<&'w ClusterConfig>) -> Self {
-        Self { scope, alternative_config, open: None, found: Vec::new() }
+        Self { scope, alternative_config, open_request_version: None, found: Vec::new() }
     }
 
     pub fn observe(&mut self, at: WallTime, machine: &Machine) {
@@ -40,7 +40,7 @@ impl<'w> RequestTracker<'w> {
 
     fn track(&mut self, at: WallTime, machine: &Machine) {
         let Some(scope) = machine.scopes().get(self.scope) else { return };
-        if let (Some(version), Some(last)) = (self.open, self.found.last_mut()) {
+        if let (Some(version), Some(last)) = (self.open_request_version, self.found.last_mut()) {
             last.until = at;
             let moved = scope.assignment_version != version;
             last.then = match (moved, failover_cause(machine, scope)) {
@@ -48,16 +48,21 @@ impl<'w> RequestTracker<'w> {
                 (false, None) => Afterwards::CameBack,
                 (false, Some(_)) => return,
             };
-            self.open = None;
+            self.open_request_version = None;
         }
         if let Some(wanted) = suggest_move(machine, scope) {
-            self.open = Some(scope.assignment_version);
-            self.found.push(ask(at, machine, scope, wanted));
+            self.open_request_version = Some(scope.assignment_version);
+            self.found.push(simulate_request(at, machine, scope, wanted));
         }
     }
 }
 
-fn ask(at: WallTime, machine: &Machine, scope: &Scope, wanted: SuggestedMove) -> SimulatedAsk {
+fn simulate_request(
+    at: WallTime,
+    machine: &Machine,
+    scope: &Scope,
+    wanted: SuggestedMove,
+) -> SimulatedAsk {
     let SuggestedMove { kind, to, cause } = wanted;
     let ask = MoveRequest {
         kind,
@@ -72,7 +77,7 @@ fn ask(at: WallTime, machine: &Machine, scope: &Scope, wanted: SuggestedMove) ->
         kind,
         to,
         alone: scope.mode == Mode::Auto,
-        reason: cause.sentence(),
+        reason: cause.to_summary_line(),
         loss: decide(machine, &ask).map_or_else(|_| Loss::unknown(), |decision| decision.loss),
         then: Afterwards::Open,
     }

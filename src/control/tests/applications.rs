@@ -5,7 +5,7 @@ use crate::caller::Caller;
 use crate::log::ReplicatedLog;
 use crate::problem::ApiResult;
 use crate::service::ReadQuery;
-use cryptorun_core::controller::steps::advance;
+use cryptorun_core::controller::steps::due_commands;
 use cryptorun_core::model::command::{Command, Found, Initialize};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
 use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
@@ -20,7 +20,7 @@ use cryptorun_core::wire::{
 use futures_util::StreamExt;
 use std::time::Duration;
 
-fn scanner() -> ScopeId {
+fn scanner_scope() -> ScopeId {
     "app/scanner".parse().unwrap()
 }
 
@@ -32,8 +32,8 @@ async fn world() -> World {
     let mut config = config();
     let warm = config.scopes[&"warm/global".parse().unwrap()].clone();
     let members = vec![EAST.into(), WEST.into()];
-    config.scopes.insert(scanner(), ScopePolicy { members, on_silence: None, ..warm });
-    config.services.insert(scanner(), ["scanner".to_owned()].into());
+    config.scopes.insert(scanner_scope(), ScopePolicy { members, on_silence: None, ..warm });
+    config.services.insert(scanner_scope(), ["scanner".to_owned()].into());
     let world = World::empty();
     world.log.initialize(Default::default()).await.unwrap();
     let cluster = Found { id: ClusterId(1), config };
@@ -58,19 +58,21 @@ async fn renew(
 }
 
 async fn run_controller(world: &World) {
-    for command in world.service.read_machine(|machine, _| advance(machine)) {
+    for command in world.service.read_machine(|machine, _| due_commands(machine)) {
         world.service.propose(Actor::Controller, None, command).await.unwrap().answer.unwrap();
     }
 }
 
 /// Opens a session in us-east-1 and renews it twice, so that it gets the first lease.
-async fn holder(world: &World) -> SessionKey {
+async fn open_holder_session(world: &World) -> SessionKey {
     let east = service("scanner", EAST);
     let session = open(world, &east, "app/scanner", 1).await.unwrap().renewed.session;
     let sealed = Some(Sealed { token: "0.1".parse().unwrap(), end: Position::START });
     for (seq, sealed) in [(1, None), (2, sealed)] {
-        let report =
-            WorkerReport::of_application(scanner(), ScopeReport { sealed, ..Default::default() });
+        let report = WorkerReport::of_application(
+            scanner_scope(),
+            ScopeReport { sealed, ..Default::default() },
+        );
         renew(world, &east, (&session, seq), report).await.unwrap();
         run_controller(world).await;
     }
@@ -98,15 +100,18 @@ async fn session_without_a_grant_is_rejected_before_the_log() {
 #[tokio::test(start_paused = true)]
 async fn an_application_sees_and_affects_only_its_own_scope() {
     let world = world().await;
-    let (east, session) = (service("scanner", EAST), holder(&world).await);
+    let (east, session) = (service("scanner", EAST), open_holder_session(&world).await);
     let opened = open(&world, &east, "app/scanner", 2).await.unwrap();
-    assert_eq!(opened.directives.iter().map(|it| &it.scope).collect::<Vec<_>>(), [&scanner()]);
+    assert_eq!(
+        opened.directives.iter().map(|it| &it.scope).collect::<Vec<_>>(),
+        [&scanner_scope()]
+    );
     assert_eq!((opened.people, opened.assignment), (None, None));
     assert_eq!(world.service.sessions(ReadQuery::default()).await.unwrap(), []);
     for path in ["/v1/status", "/v1/config", "/v1/audit", "/v1/sessions"] {
         assert_eq!(world.send(&east, "GET", path, "").await.status(), 403, "{path}");
     }
-    let own = WorkerReport::of_application(scanner(), ScopeReport::default());
+    let own = WorkerReport::of_application(scanner_scope(), ScopeReport::default());
     let of_warm =
         WorkerReport::of_application("warm/global".parse().unwrap(), ScopeReport::default());
     let refused = renew(&world, &east, (&session, 3), of_warm).await.unwrap_err();
@@ -120,16 +125,16 @@ async fn an_application_sees_and_affects_only_its_own_scope() {
 #[tokio::test(start_paused = true)]
 async fn a_failing_program_shows_in_status_and_its_data_is_not_tracked() {
     let world = world().await;
-    let (session, mut report) = (holder(&world).await, ScopeReport::default());
+    let (session, mut report) = (open_holder_session(&world).await, ScopeReport::default());
     report.set_program_failure("the program exited with code 3", false);
-    let report = WorkerReport::of_application(scanner(), report);
+    let report = WorkerReport::of_application(scanner_scope(), report);
     renew(&world, &service("scanner", EAST), (&session, 3), report).await.unwrap();
     let status = world.service.status(&person("ana"), ReadQuery::default()).await.unwrap();
     let line =
         "app/scanner in us-east-1: the program exited with code 3; read the program's log there";
     assert!(status.todo.iter().any(|it| it == line), "{:#?}", status.todo);
     assert_eq!(status.diagnoses, [], "one crash causes no move and no page");
-    let scope = (scanner().tier, "scanner");
+    let scope = (scanner_scope().tier, "scanner");
     let explained =
         world.service.explain(&person("ana"), scope, WEST, ReadQuery::default()).await.unwrap();
     let untracked = explained.decision.predicates.iter().filter(|it| it.value == "not tracked");
@@ -139,7 +144,7 @@ async fn a_failing_program_shows_in_status_and_its_data_is_not_tracked() {
 #[tokio::test(start_paused = true)]
 async fn watch_counts_validity_down_and_ends_without_a_quorum() {
     let world = world().await;
-    holder(&world).await;
+    open_holder_session(&world).await;
     let east = service("scanner", EAST);
     let mut body = world.send(&east, "GET", "/v1/leases", "").await.into_body().into_data_stream();
     let mut next = async || loop {

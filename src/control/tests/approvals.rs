@@ -73,7 +73,7 @@ impl Scenario {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_identity_counts_once() {
+async fn second_approval_by_the_same_user_is_refused() {
     let scenario = healthy_cluster().await;
     let id = scenario.request_switchover(WEST).await;
     let (status, kind, _) = scenario.approve_expecting_refusal("ana", id).await;
@@ -134,9 +134,9 @@ async fn blocked_approval_names_the_failing_condition() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn continued_reports_of_a_lost_primary_void_no_request() {
+async fn repeated_reports_of_a_lost_primary_keep_the_failover_request_valid() {
     let mut scenario = healthy_cluster().await;
-    scenario.silent = Some(EAST);
+    scenario.down_region = Some(EAST);
     let mut asked = None;
     for _ in 0..29 * 60 {
         scenario.advance(1).await;

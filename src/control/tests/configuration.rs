@@ -12,7 +12,7 @@ async fn config(world: &World) -> ClusterConfig {
     world.get("oncall", "/v1/config").await
 }
 
-fn request(was: &ClusterConfig, change: impl FnOnce(&mut ClusterConfig)) -> String {
+fn config_change_body(was: &ClusterConfig, change: impl FnOnce(&mut ClusterConfig)) -> String {
     let mut becomes = was.clone();
     change(&mut becomes);
     let change = RuleAsked::Configuration { edits: was.edits_to(&becomes).unwrap() };
@@ -25,12 +25,12 @@ async fn limit_change_is_validated_and_needs_two_users() {
     let world = World::initialized().await;
     world.raise_version().await;
     let was = config(&world).await;
-    let wrong = request(&was, |config| config.limits.detection = Millis::secs(1));
+    let wrong = config_change_body(&was, |config| config.limits.detection = Millis::secs(1));
     let (status, problem) = world.post::<Problem>("eve", "/v1/rules", &wrong).await;
     assert_eq!(status, 400);
     assert!(problem.detail.contains("limits.detection: '1s': must be at least"), "{problem:?}");
 
-    let right = request(&was, |config| config.limits.detection = Millis::secs(30));
+    let right = config_change_body(&was, |config| config.limits.detection = Millis::secs(30));
     let (status, asked) = world.post::<Accepted>("eve", "/v1/rules", &right).await;
     let Outcome::Rule { id, people_missing: 1 } = asked.outcome else { panic!("{asked:?}") };
     assert_eq!((status, config(&world).await), (200, was.clone()));
@@ -49,7 +49,7 @@ fn with_pager(config: &mut ClusterConfig, url: &str) {
 async fn secrets_are_redacted_and_compared_only_for_admins() {
     let world = World::initialized().await;
     world.raise_version().await;
-    let asked = request(&config(&world).await, |config| {
+    let asked = config_change_body(&config(&world).await, |config| {
         with_pager(config, "https://hooks.example/s3cret");
     });
     let (_, asked) = world.post::<Accepted>("eve", "/v1/rules", &asked).await;

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Returns a leader and a follower that forwards to it and has the same state.
-async fn pair() -> (World, World) {
+async fn leader_and_follower() -> (World, World) {
     let leader = World::initialized().await;
     let follower = World::node(2, WEST, leader.clock.clone(), 10_000);
     follower.log.connect(&leader.log, true);
@@ -42,7 +42,7 @@ async fn forward(follower: &World, actor: Actor, command: Command) -> PeerReply 
 
 #[tokio::test(start_paused = true)]
 async fn forwarded_approval_is_rejected_counted_and_audited() {
-    let (leader, follower) = pair().await;
+    let (leader, follower) = leader_and_follower().await;
     leader.raise_version().await;
     let index = leader.log.machine().1;
     let approve =
@@ -61,7 +61,7 @@ async fn forwarded_approval_is_rejected_counted_and_audited() {
 
 #[tokio::test(start_paused = true)]
 async fn follower_fetches_member_progress_unless_the_read_is_stale() {
-    let (leader, follower) = pair().await;
+    let (leader, follower) = leader_and_follower().await;
     leader.log.connect(&follower.log, false);
     let status = async |consistency: &str| {
         follower
@@ -80,7 +80,7 @@ async fn follower_fetches_member_progress_unless_the_read_is_stale() {
 
 #[tokio::test(start_paused = true)]
 async fn node_cannot_impersonate_the_controller_or_another_node() {
-    let (leader, follower) = pair().await;
+    let (leader, follower) = leader_and_follower().await;
     let report = |region: &str| {
         Command::Report(Report { region: region.into(), report: RegionReport::default() })
     };
@@ -99,7 +99,7 @@ async fn node_cannot_impersonate_the_controller_or_another_node() {
 
 #[tokio::test(start_paused = true)]
 async fn leader_rechecks_roles_of_forwarded_commands() {
-    let (leader, follower) = pair().await;
+    let (leader, follower) = leader_and_follower().await;
     let scope = "warm/global".parse().unwrap();
     let pause = Command::Pause(PauseScope { scope, reason: "x".into(), span: Millis::mins(1) });
     let reply = forward(&follower, person("stranger").actor, pause).await;
@@ -109,7 +109,7 @@ async fn leader_rechecks_roles_of_forwarded_commands() {
 
 #[tokio::test(start_paused = true)]
 async fn forwarded_command_records_the_forwarding_node() {
-    let (leader, follower) = pair().await;
+    let (leader, follower) = leader_and_follower().await;
     let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     let response = follower.send(&person("ana"), "POST", "/v1/pauses", body).await;
     assert_eq!(response.status(), 200);
@@ -124,8 +124,9 @@ async fn forwarded_command_records_the_forwarding_node() {
 
 #[tokio::test(start_paused = true)]
 async fn pending_renewal_is_resubmitted_when_the_leader_changes() {
-    let (leader, follower) = pair().await;
-    let opened = follower.service.open_session(&worker(WEST), sessions::open()).await.unwrap();
+    let (leader, follower) = leader_and_follower().await;
+    let opened =
+        follower.service.open_session(&worker(WEST), sessions::open_request()).await.unwrap();
     catch_up(&leader, &follower);
     let next = World::node(3, "eu-west-1", leader.clock.clone(), 10_000);
     next.log.initialize(BTreeMap::new()).await.unwrap();
@@ -146,7 +147,7 @@ async fn pending_renewal_is_resubmitted_when_the_leader_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn approvals_are_redirected_to_the_leader() {
-    let (_leader, follower) = pair().await;
+    let (_leader, follower) = leader_and_follower().await;
     let response =
         follower.send(&person("ana"), "POST", "/v1/promotions/P-1/approve?x=1", "{}").await;
     assert_eq!(response.status(), 307);
@@ -167,7 +168,7 @@ async fn approvals_are_redirected_to_the_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn outcome_is_unknown_only_if_the_proposal_was_sent() {
-    let (leader, follower) = pair().await;
+    let (leader, follower) = leader_and_follower().await;
     let pause = async |key: &str| {
         let (group, reason) = ("global".into(), "x".into());
         let body = PauseRequest { tier: Tier::Warm, group, reason, for_ms: 1000 };
@@ -181,7 +182,7 @@ async fn outcome_is_unknown_only_if_the_proposal_was_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn late_reports_are_recorded_only_for_the_senders_region() {
-    let (leader, follower) = pair().await;
+    let (leader, follower) = leader_and_follower().await;
     let start = leader.clock.wall();
     let cut = |region: &str, secs: u64| OwnReport {
         region: region.into(),
@@ -221,7 +222,7 @@ async fn late_reports_are_recorded_only_for_the_senders_region() {
 #[tokio::test(start_paused = true)]
 async fn proposals_are_forwarded_in_both_encodings() {
     for version in [1, 3] {
-        let (leader, follower) = pair().await;
+        let (leader, follower) = leader_and_follower().await;
         if version == 3 {
             leader.raise_version().await;
             catch_up(&leader, &follower);

@@ -36,7 +36,7 @@ async fn a_lost_region_with_several_scopes_sends_one_page() {
     assert!(request.promotion.rung.is_some(), "the page starts the time of `on_silence`");
 }
 
-fn asked(scenario: &Scenario) -> Vec<(String, String)> {
+fn sent_approval_requests(scenario: &Scenario) -> Vec<(String, String)> {
     let sent = scenario.world.sent_notices();
     let asked = sent.iter().filter(|(_, notice)| notice.event == "asked");
     asked.map(|(driver, notice)| (driver.clone(), notice.subject.clone())).collect()
@@ -44,10 +44,10 @@ fn asked(scenario: &Scenario) -> Vec<(String, String)> {
 
 #[tokio::test(start_paused = true)]
 async fn unanswered_request_notifies_each_escalation_level_once() {
-    let mut scenario = Scenario::on(one_scope_to_approve()).await;
+    let mut scenario = Scenario::start_in(one_scope_to_approve()).await;
     lose_holder_region(&mut scenario, 20).await;
     let pager = ("/bin/pager".to_owned(), "P-1".to_owned());
-    assert_eq!(asked(&scenario), std::slice::from_ref(&pager));
+    assert_eq!(sent_approval_requests(&scenario), std::slice::from_ref(&pager));
     let notice = scenario.world.sent_notices()[0].1.clone();
     assert_eq!(notice.command.as_deref(), Some("cryptorun replication approve P-1"));
     assert!(notice.text.contains("waits for 2 more people"), "{}", notice.text);
@@ -55,7 +55,10 @@ async fn unanswered_request_notifies_each_escalation_level_once() {
     let pages: Vec<_> = sent.iter().filter(|(_, it)| it.urgent).map(|(_, it)| &it.alert).collect();
     assert_eq!(pages, [&notice.alert], "the request belongs to the region's page");
     scenario.advance(300).await;
-    assert_eq!(asked(&scenario), [pager, ("/bin/phone".to_owned(), "P-1".to_owned())]);
+    assert_eq!(
+        sent_approval_requests(&scenario),
+        [pager, ("/bin/phone".to_owned(), "P-1".to_owned())]
+    );
     let seen: PromotionStatus = scenario.world.get("ana", "/v1/promotions/P-1").await;
     let rung: Vec<_> = seen.rung.iter().map(|receipt| receipt.call.driver.as_str()).collect();
     assert_eq!(rung, ["pager", "phone"]);
@@ -73,7 +76,7 @@ async fn alertmanager_reminders_repeat_without_audit_entries() {
     let way = Way::Alertmanager { url: "http://alerts.example".to_owned() };
     world.config.notify.drivers.insert("alerts".into(), driver(way));
     world.config.notify.ladder[0].ring.push("alerts".into());
-    let mut scenario = Scenario::on(world).await;
+    let mut scenario = Scenario::start_in(world).await;
     lose_holder_region(&mut scenario, 20).await;
     let notifications = |scenario: &Scenario| {
         let (machine, _) = scenario.world.log.machine();
@@ -81,16 +84,16 @@ async fn alertmanager_reminders_repeat_without_audit_entries() {
     };
     let before = notifications(&scenario);
     assert!(before > 0, "the first notification is audited as for any driver");
-    scenario.world.notification_sender.reminded.lock().unwrap().clear();
+    scenario.world.notification_sender.reminders.lock().unwrap().clear();
     scenario.advance(180).await;
     let waits = "P-1 asked".to_owned();
-    let sent = std::mem::take(&mut *scenario.world.notification_sender.reminded.lock().unwrap());
+    let sent = std::mem::take(&mut *scenario.world.notification_sender.reminders.lock().unwrap());
     assert!((2..=4).contains(&sent.len()), "once a minute: {sent:?}");
     assert!(sent.iter().all(|(active, _)| active.contains(&waits)), "{sent:?}");
     assert_eq!(notifications(&scenario), before, "a reminder is not audited");
     scenario.approve_as_two_users(PromotionId(1)).await;
     scenario.advance(90).await;
-    let sent = std::mem::take(&mut *scenario.world.notification_sender.reminded.lock().unwrap());
+    let sent = std::mem::take(&mut *scenario.world.notification_sender.reminders.lock().unwrap());
     let (active, over) = sent.last().unwrap();
     assert!(!active.contains(&waits) && over.contains(&waits), "{sent:?}");
 }
@@ -100,7 +103,7 @@ async fn traffic_driver_is_reminded_every_minute() {
     let mut world = World::empty();
     let way = Way::Command { argv: vec!["/bin/balancer".to_owned()] };
     world.config.traffic.insert("balancer".into(), driver(way));
-    let mut scenario = Scenario::on(world).await;
+    let mut scenario = Scenario::start_in(world).await;
     tokio::spawn(notifier::run(scenario.world.service.clone()));
     scenario.advance(200).await;
     let sent = scenario.world.sent_notices();
@@ -118,7 +121,7 @@ async fn traffic_driver_is_reminded_every_minute() {
 
 #[tokio::test(start_paused = true)]
 async fn status_and_metrics_report_failed_notifications() {
-    let mut scenario = Scenario::on(one_scope_to_approve()).await;
+    let mut scenario = Scenario::start_in(one_scope_to_approve()).await;
     *scenario.world.notification_sender.failing.lock().unwrap() =
         Some("connection refused".to_owned());
     lose_holder_region(&mut scenario, 20).await;
@@ -129,7 +132,7 @@ async fn status_and_metrics_report_failed_notifications() {
     let asked_of = notify.due.iter().filter(|due| due.notice.subject == "P-1").count();
     assert_eq!(asked_of, 2, "the next one is notified at once: {notify:?}");
     assert!(notify.receipts.iter().all(|receipt| receipt.failed.is_some()));
-    let tries = asked(&scenario).len();
+    let tries = sent_approval_requests(&scenario).len();
     assert!((4..=8).contains(&tries), "{tries} tries in twenty seconds by two drivers");
     crate::metrics::export(&scenario.world.service, &scenario.world.metrics);
     let page = scenario.world.metrics.render();

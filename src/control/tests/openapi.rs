@@ -48,7 +48,7 @@ impl RouteSchema {
 }
 
 /// Adds the schema of `T` to `schemas`, and returns a `$ref` to it.
-fn of<T: ToSchema>(schemas: &mut Schemas) -> Value {
+fn add_schema<T: ToSchema>(schemas: &mut Schemas) -> Value {
     let name = T::name().into_owned();
     if !schemas.iter().any(|(known, _)| *known == name) {
         schemas.push((name.clone(), T::schema()));
@@ -58,7 +58,7 @@ fn of<T: ToSchema>(schemas: &mut Schemas) -> Value {
 }
 
 fn list<T: ToSchema>(schemas: &mut Schemas) -> Value {
-    json!({ "type": "array", "items": of::<T>(schemas) })
+    json!({ "type": "array", "items": add_schema::<T>(schemas) })
 }
 
 fn events(_: &mut Schemas) -> Value {
@@ -70,48 +70,48 @@ fn any_object(_: &mut Schemas) -> Value {
 }
 
 fn dry_run_or_accepted(schemas: &mut Schemas) -> Value {
-    json!({ "oneOf": [of::<wire::DryRun>(schemas), of::<wire::Accepted>(schemas)] })
+    json!({ "oneOf": [add_schema::<wire::DryRun>(schemas), add_schema::<wire::Accepted>(schemas)] })
 }
 
-const READ: &[QueryParameter] = &[
+const READ_PARAMETERS: &[QueryParameter] = &[
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
     ("wait_index", false, "wait until this node has applied this log index"),
 ];
-const EXPLAIN: &[QueryParameter] = &[
+const EXPLAIN_PARAMETERS: &[QueryParameter] = &[
     ("tier", true, "`hot`, `warm` or `cold`"),
     ("group", false, "default: `global`"),
     ("target", true, "a region, by name or alias"),
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
     ("wait_index", false, "wait until this node has applied this log index"),
 ];
-const REFUSALS: &[QueryParameter] = &[
+const REFUSALS_PARAMETERS: &[QueryParameter] = &[
     ("tier", true, "`hot`, `warm` or `cold`"),
     ("group", false, "default: `global`"),
     ("since", false, "as `2025-01-01T00:00:00Z`; default: one day before `until`"),
     ("until", false, "the end of the window; default: now"),
 ];
-const WINDOW: &[QueryParameter] = &[
+const WINDOW_PARAMETERS: &[QueryParameter] = &[
     ("since", true, "the earliest time, as `2025-01-01T00:00:00Z`"),
     ("until", true, "the latest time"),
 ];
-const RENEW: &[QueryParameter] = &[
+const RENEW_PARAMETERS: &[QueryParameter] = &[
     ("directed", false, "`directed` from the previous response; unchanged directives are omitted"),
     ("people", false, "the version of `people` from the previous response"),
 ];
 const SCOPE: &[QueryParameter] =
     &[("tier", true, "`hot`, `warm` or `cold`"), ("group", false, "default: `global`")];
-const WATCH: &[QueryParameter] = &[(
+const WATCH_PARAMETERS: &[QueryParameter] = &[(
     "watch_from",
     false,
     "resume after this index; without it, the stream starts with the full state",
 )];
-const JOURNAL: &[QueryParameter] = &[
+const JOURNAL_PARAMETERS: &[QueryParameter] = &[
     ("scope", true, "such as `warm/global`"),
     ("region", false, "the sink's region; default: this node's"),
 ];
 const BACKUP: &[QueryParameter] =
     &[("alone", false, "back up this node alone, including uncommitted entries; needs no quorum")];
-const AUDIT: &[QueryParameter] = &[
+const AUDIT_PARAMETERS: &[QueryParameter] = &[
     ("from", false, "the first sequence number; default: the newest page"),
     ("limit", false, "the page size, at most 1000"),
     ("by", false, "filter by actor: `ana`, `worker w1`, `the controller`"),
@@ -123,37 +123,43 @@ const AUDIT: &[QueryParameter] = &[
 ];
 
 fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
-    let read = |response| RouteSchema { query: READ, body: None, response, status: "200" };
-    let no_body = || read(of::<wire::Accepted>).with_query(&[]);
+    let read =
+        |response| RouteSchema { query: READ_PARAMETERS, body: None, response, status: "200" };
+    let no_body = || read(add_schema::<wire::Accepted>).with_query(&[]);
     let change = |body: AddSchema| RouteSchema { body: Some(body), ..no_body() };
     let exchange = |body: AddSchema, response| RouteSchema { response, ..change(body) };
     Some(match (method, path) {
-        ("get", "/v1/status") => read(of::<wire::Status>),
+        ("get", "/v1/status") => read(add_schema::<wire::Status>),
         ("get", "/v1/scopes") => read(list::<wire::ScopeStatus>),
-        ("get", "/v1/scopes/{tier}/{group}") => read(of::<wire::ScopeStatus>),
+        ("get", "/v1/scopes/{tier}/{group}") => read(add_schema::<wire::ScopeStatus>),
         ("get", "/v1/regions") => read(list::<wire::RegionStatus>),
-        ("get", "/v1/regions/{region}/drain") => read(of::<wire::DrainStatus>),
-        ("post", "/v1/regions/{region}/drain") => change(of::<wire::DrainRequest>),
+        ("get", "/v1/regions/{region}/drain") => read(add_schema::<wire::DrainStatus>),
+        ("post", "/v1/regions/{region}/drain") => change(add_schema::<wire::DrainRequest>),
         ("delete", "/v1/regions/{region}/drain") => no_body(),
-        ("get", "/v1/regions/{region}/failover") => read(of::<wire::RegionFailover>),
-        ("post", "/v1/regions/{region}/failover") => change(of::<wire::RegionFailoverRequest>),
+        ("get", "/v1/regions/{region}/failover") => read(add_schema::<wire::RegionFailover>),
+        ("post", "/v1/regions/{region}/failover") => {
+            change(add_schema::<wire::RegionFailoverRequest>)
+        }
         ("get", "/v1/sessions") => read(list::<wire::SessionStatus>),
         ("post", "/v1/sessions") => {
-            exchange(of::<wire::OpenSessionRequest>, of::<wire::SessionOpened>)
+            exchange(add_schema::<wire::OpenSessionRequest>, add_schema::<wire::SessionOpened>)
         }
         ("post", "/v1/sessions/{id}/renew") => {
-            exchange(of::<wire::RenewRequest>, of::<wire::RenewAnswer>).with_query(RENEW)
+            exchange(add_schema::<wire::RenewRequest>, add_schema::<wire::RenewAnswer>)
+                .with_query(RENEW_PARAMETERS)
         }
-        ("post", "/v1/sessions/{id}/comparisons") => change(of::<ComparedTrades>),
-        ("post", "/v1/sessions/{id}/acts") => change(of::<DataAct>),
-        ("post", "/v1/sessions/{id}/release") => change(of::<wire::ReleaseRequest>),
-        ("post", "/v1/sessions/{id}/handover") => change(of::<wire::HandoverRequest>),
+        ("post", "/v1/sessions/{id}/comparisons") => change(add_schema::<ComparedTrades>),
+        ("post", "/v1/sessions/{id}/acts") => change(add_schema::<DataAct>),
+        ("post", "/v1/sessions/{id}/release") => change(add_schema::<wire::ReleaseRequest>),
+        ("post", "/v1/sessions/{id}/handover") => change(add_schema::<wire::HandoverRequest>),
         ("delete", "/v1/sessions/{id}") => no_body(),
         ("get", "/v1/sessions/{id}/directives") => read(events).with_query(&[]),
-        ("get", "/v1/leases") => read(events).with_query(WATCH),
-        ("post", "/v1/promotions") => exchange(of::<wire::PromotionRequest>, dry_run_or_accepted),
+        ("get", "/v1/leases") => read(events).with_query(WATCH_PARAMETERS),
+        ("post", "/v1/promotions") => {
+            exchange(add_schema::<wire::PromotionRequest>, dry_run_or_accepted)
+        }
         ("get", "/v1/promotions") => read(list::<wire::PromotionStatus>),
-        ("get", "/v1/promotions/{id}") => read(of::<wire::PromotionStatus>),
+        ("get", "/v1/promotions/{id}") => read(add_schema::<wire::PromotionStatus>),
         (
             "post",
             "/v1/promotions/{id}/approve"
@@ -166,51 +172,58 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
             | "/v1/rules/{id}/approve"
             | "/v1/rules/{id}/deny"
             | "/v1/rules/{id}/cancel",
-        ) => change(of::<wire::ReasonRequest>),
-        ("post", "/v1/pauses") => change(of::<wire::PauseRequest>),
+        ) => change(add_schema::<wire::ReasonRequest>),
+        ("post", "/v1/pauses") => change(add_schema::<wire::PauseRequest>),
         ("delete", "/v1/pauses") => no_body().with_query(SCOPE),
         ("post", "/v1/simulations") => {
-            exchange(of::<wire::SimulationRequest>, of::<wire::Simulation>)
+            exchange(add_schema::<wire::SimulationRequest>, add_schema::<wire::Simulation>)
         }
-        ("get", "/v1/incident") => read(of::<wire::Incident>).with_query(WINDOW),
-        ("get", "/v1/requests/{key}") => read(of::<Request>),
-        ("get", "/v1/refusals") => read(of::<wire::Refusals>).with_query(REFUSALS),
-        ("get", "/v1/explain") => read(of::<wire::Explanation>).with_query(EXPLAIN),
-        ("get", "/v1/notify") => read(of::<wire::NotifyStatus>),
+        ("get", "/v1/incident") => read(add_schema::<wire::Incident>).with_query(WINDOW_PARAMETERS),
+        ("get", "/v1/requests/{key}") => read(add_schema::<Request>),
+        ("get", "/v1/refusals") => {
+            read(add_schema::<wire::Refusals>).with_query(REFUSALS_PARAMETERS)
+        }
+        ("get", "/v1/explain") => {
+            read(add_schema::<wire::Explanation>).with_query(EXPLAIN_PARAMETERS)
+        }
+        ("get", "/v1/notify") => read(add_schema::<wire::NotifyStatus>),
         ("post", "/v1/notify/test") => {
-            exchange(of::<wire::NotifyTestRequest>, list::<wire::DriverTried>)
+            exchange(add_schema::<wire::NotifyTestRequest>, list::<wire::DriverTried>)
         }
-        ("get", "/v1/audit") => read(of::<wire::AuditPage>).with_query(AUDIT),
-        ("get", "/v1/audit/verify") => read(of::<wire::AuditVerdict>),
-        ("get", "/v1/audit/checkpoint") => read(of::<Signed>),
-        ("get", "/v1/audit/{seq}/proof") => read(of::<Proof>),
-        ("get", "/v1/journal") => {
-            RouteSchema { query: JOURNAL, body: None, response: of::<wire::Problem>, status: "307" }
-        }
-        ("get", "/v1/cluster") => read(of::<wire::ClusterStatus>),
-        ("post", "/v1/cluster/init") => change(of::<wire::InitRequest>),
-        ("post", "/v1/cluster/transfer-leader") => change(of::<wire::TransferRequest>),
-        ("post", "/v1/cluster/members") => change(of::<wire::AddMemberRequest>),
+        ("get", "/v1/audit") => read(add_schema::<wire::AuditPage>).with_query(AUDIT_PARAMETERS),
+        ("get", "/v1/audit/verify") => read(add_schema::<wire::AuditVerdict>),
+        ("get", "/v1/audit/checkpoint") => read(add_schema::<Signed>),
+        ("get", "/v1/audit/{seq}/proof") => read(add_schema::<Proof>),
+        ("get", "/v1/journal") => RouteSchema {
+            query: JOURNAL_PARAMETERS,
+            body: None,
+            response: add_schema::<wire::Problem>,
+            status: "307",
+        },
+        ("get", "/v1/cluster") => read(add_schema::<wire::ClusterStatus>),
+        ("post", "/v1/cluster/init") => change(add_schema::<wire::InitRequest>),
+        ("post", "/v1/cluster/transfer-leader") => change(add_schema::<wire::TransferRequest>),
+        ("post", "/v1/cluster/members") => change(add_schema::<wire::AddMemberRequest>),
         ("delete", "/v1/cluster/members/{node}") => no_body(),
-        ("get", "/v1/cluster/node") => read(of::<wire::NodeStatus>).with_query(&[]),
+        ("get", "/v1/cluster/node") => read(add_schema::<wire::NodeStatus>).with_query(&[]),
         ("get", "/v1/cluster/certs") => read(list::<wire::NodeCredentials>).with_query(&[]),
-        ("get", "/v1/certs") => read(of::<wire::Credentials>).with_query(&[]),
+        ("get", "/v1/certs") => read(add_schema::<wire::Credentials>).with_query(&[]),
         ("get", "/v1/cluster/nodes") => read(list::<wire::NodeSeen>).with_query(&[]),
         ("post", "/v1/cluster/snapshot") => no_body(),
-        ("post", "/v1/cluster/preference") => change(of::<wire::PreferenceRequest>),
-        ("get", "/v1/cluster/backup") => read(of::<wire::Backup>).with_query(BACKUP),
-        ("post", "/v1/cluster/restore") => change(of::<wire::RestoreRequest>),
-        ("post", "/v1/cluster/restore/parts") => change(of::<wire::RestorePartRequest>),
-        ("post", "/v1/cluster/restore/finish") => change(of::<wire::RestoreFinishRequest>),
+        ("post", "/v1/cluster/preference") => change(add_schema::<wire::PreferenceRequest>),
+        ("get", "/v1/cluster/backup") => read(add_schema::<wire::Backup>).with_query(BACKUP),
+        ("post", "/v1/cluster/restore") => change(add_schema::<wire::RestoreRequest>),
+        ("post", "/v1/cluster/restore/parts") => change(add_schema::<wire::RestorePartRequest>),
+        ("post", "/v1/cluster/restore/finish") => change(add_schema::<wire::RestoreFinishRequest>),
         ("get", "/v1/reviews") => read(list::<Review>),
         ("get", "/v1/reconciliations") => read(list::<Reconciliation>),
-        ("post", "/v1/reconciliations") => change(of::<wire::ReconcileRequest>),
-        ("get", "/v1/config") => read(of::<ClusterConfig>),
-        ("post", "/v1/config/diff") => exchange(of::<ClusterConfig>, list::<Edit>),
+        ("post", "/v1/reconciliations") => change(add_schema::<wire::ReconcileRequest>),
+        ("get", "/v1/config") => read(add_schema::<ClusterConfig>),
+        ("post", "/v1/config/diff") => exchange(add_schema::<ClusterConfig>, list::<Edit>),
         ("get", "/v1/rules") => read(list::<wire::RuleStatus>),
-        ("get", "/v1/rules/{id}") => read(of::<wire::RuleStatus>),
-        ("post", "/v1/rules") => change(of::<wire::RuleRequest>),
-        ("get", "/v1/whoami") => read(of::<wire::WhoAmI>).with_query(&[]),
+        ("get", "/v1/rules/{id}") => read(add_schema::<wire::RuleStatus>),
+        ("post", "/v1/rules") => change(add_schema::<wire::RuleRequest>),
+        ("get", "/v1/whoami") => read(add_schema::<wire::WhoAmI>).with_query(&[]),
         ("get", "/v1/openapi.json") => read(any_object).with_query(&[]),
         _ => return None,
     })
@@ -219,8 +232,8 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
 fn build() -> Value {
     let mut schemas = Schemas::new();
     let mut paths: Map<String, Value> = Map::new();
-    let problem = of::<wire::Problem>(&mut schemas);
-    of::<wire::LeaseEvent>(&mut schemas);
+    let problem = add_schema::<wire::Problem>(&mut schemas);
+    add_schema::<wire::LeaseEvent>(&mut schemas);
     for route in ROUTES {
         let Some(route_schema) = route_schema(route.method, route.path) else { continue };
         let item = paths.entry(route.path.to_owned()).or_insert_with(|| json!({}));
@@ -252,7 +265,7 @@ fn operation(
     problem: &Value,
     schemas: &mut Schemas,
 ) -> Value {
-    let need = match route.need {
+    let need = match route.permission {
         Permission::Any => "any certificate of this cluster".to_owned(),
         Permission::Role(role) => format!("role {role}"),
         Permission::RoleOrWorker(role) => {
@@ -283,7 +296,7 @@ fn operation(
         })
     }));
     let mutates = route.method != "get"
-        && !matches!(route.need, Permission::Worker | Permission::SessionOwner);
+        && !matches!(route.permission, Permission::Worker | Permission::SessionOwner);
     if mutates && !READ_ONLY_POSTS.contains(&route.path) {
         parameters.push(json!({
             "name": "Idempotency-Key", "in": "header", "required": false,
@@ -333,7 +346,7 @@ fn operation_id(route: &Route) -> String {
 }
 
 #[test]
-fn every_route_has_a_shape_and_every_reference_a_schema() {
+fn every_route_and_every_reference_has_a_schema() {
     for route in ROUTES {
         assert!(
             route_schema(route.method, route.path).is_some(),

@@ -103,7 +103,7 @@ async fn explain_lists_blocking_conditions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_audit_pages_and_verifies() {
+async fn audit_log_can_be_paged_and_verified() {
     let world = World::initialized().await;
     let ana = person("ana");
     for _ in 0..3 {

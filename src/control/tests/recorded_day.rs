@@ -16,8 +16,8 @@ use std::time::Instant;
 
 const DAY_S: u64 = 24 * 60 * 60;
 /// The time at which the holder's region fails.
-const DIES_AT_S: u64 = 6 * 60 * 60;
-const BACK_AFTER_S: u64 = 20 * 60;
+const REGION_FAILS_AT_S: u64 = 6 * 60 * 60;
+const OUTAGE_DURATION_S: u64 = 20 * 60;
 
 /// Returns a history line with a node's health report of realistic size.
 fn own_report(scenario: &Scenario) -> HistoryLine {
@@ -33,16 +33,16 @@ fn own_report(scenario: &Scenario) -> HistoryLine {
 async fn full_day_of_history_is_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-    let mut scenario = Scenario::on(World::empty_on(disk)).await;
+    let mut scenario = Scenario::start_in(World::empty_on(disk)).await;
     let start = scenario.world.clock.wall();
     for second in 0..DAY_S {
-        if second == DIES_AT_S {
-            scenario.silent = Some(EAST);
+        if second == REGION_FAILS_AT_S {
+            scenario.down_region = Some(EAST);
         }
-        if second == DIES_AT_S + BACK_AFTER_S {
+        if second == REGION_FAILS_AT_S + OUTAGE_DURATION_S {
             scenario.restart_region(EAST).await;
         }
-        if second == DIES_AT_S + 90 {
+        if second == REGION_FAILS_AT_S + 90 {
             scenario.approve_as_two_users(PromotionId(1)).await;
         }
         if second % 2 == 0 {

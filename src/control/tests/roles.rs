@@ -73,7 +73,7 @@ async fn every_route_admits_exactly_its_required_role() {
         for route in ROUTES {
             // Skip the user `oncall`, whose approver role covers only moves of warm scopes to us-west-2.
             if who.spiffe.id == "oncall"
-                && matches!(route.need, Permission::Role(least) if least > Role::Reader)
+                && matches!(route.permission, Permission::Role(least) if least > Role::Reader)
             {
                 continue;
             }
@@ -81,7 +81,7 @@ async fn every_route_admits_exactly_its_required_role() {
             let path = example_path(route.path);
             let response =
                 world.send(&who, &route.method.to_uppercase(), &path, &body(route.path)).await;
-            let (status, usual) = (response.status(), is_permitted(&who, role, route.need));
+            let (status, usual) = (response.status(), is_permitted(&who, role, route.permission));
             let permitted = bootstrap_route_access(&who, route.path).unwrap_or(usual);
             let request = format!("{} {path} as {}", route.method, who.spiffe);
             assert_eq!(status != 403, permitted, "{request} gave {status}");
@@ -160,7 +160,7 @@ async fn with_a_limited_admin() -> World {
 async fn limited_admin_cannot_use_cluster_wide_routes() {
     let world = with_a_limited_admin().await;
     let ben = person("ben");
-    let cluster_wide = ROUTES.iter().filter(|route| route.everywhere);
+    let cluster_wide = ROUTES.iter().filter(|route| route.is_cluster_wide);
     let mut checked = 0;
     for route in cluster_wide.chain([route("post", "/v1/notify/test")]) {
         let (method, path) = (route.method.to_uppercase(), example_path(route.path));

@@ -81,15 +81,15 @@ pub(super) struct Scenario {
     workers: Vec<FakeWorker>,
     /// The region that is down, if any. Its worker does not renew its session, its node sends no health reports, and
     /// the other regions cannot reach it.
-    pub silent: Option<&'static str>,
-    silent_for: u64,
+    pub down_region: Option<&'static str>,
+    down_for: u64,
     /// How far ahead the other regions measure the clock of us-east-1 to be.
     pub east_ahead_ms: i64,
 }
 
 impl Scenario {
     pub async fn start() -> Self {
-        Self::on(World::empty()).await
+        Self::start_in(World::empty()).await
     }
 
     /// Starts a cluster and runs it until `warm/global` has a holder.
@@ -100,24 +100,24 @@ impl Scenario {
     }
 
     /// Initializes the cluster in `world`, and starts the controller, the recorder and one worker per region.
-    pub async fn on(world: World) -> Self {
+    pub async fn start_in(world: World) -> Self {
         world.initialize().await;
         world.raise_version().await;
         let (log, platform) = (world.log.clone(), world.service.deps().platform.clone());
         let log: Arc<dyn ReplicatedLog> = log;
-        tokio::spawn(controller::control(log.clone(), platform.clone()));
+        tokio::spawn(controller::run_controller_loop(log.clone(), platform.clone()));
         tokio::spawn(recorder::record(log, platform, world.service.deps().history.clone()));
         let mut workers = Vec::new();
         for (_, region) in REGIONS {
             workers.push(FakeWorker::start(&world, region).await);
         }
-        Self { world, workers, silent: None, silent_for: 0, east_ahead_ms: 0 }
+        Self { world, workers, down_region: None, down_for: 0, east_ahead_ms: 0 }
     }
 
     /// Brings a region back: its worker opens a new session and keeps its existing sink.
     pub async fn restart_region(&mut self, region: &str) {
-        self.silent = None;
-        self.silent_for = 0;
+        self.down_region = None;
+        self.down_for = 0;
         if let Some(fake) = self.workers.iter_mut().find(|fake| fake.region == region) {
             let mut had = std::mem::take(&mut fake.report.scopes);
             *fake = FakeWorker::start(&self.world, fake.region).await;
@@ -131,7 +131,7 @@ impl Scenario {
     pub async fn advance(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.world.clock.advance(Duration::from_secs(1));
-            self.silent_for += u64::from(self.silent.is_some());
+            self.down_for += u64::from(self.down_region.is_some());
             self.renew_all().await;
             self.report_all().await;
             self.propose(Actor::Node(1), Command::Tick).await;
@@ -141,14 +141,14 @@ impl Scenario {
 
     /// Takes a region down, and advances the clock by `seconds`.
     pub async fn lose_region(&mut self, region: &'static str, seconds: u64) {
-        self.silent = Some(region);
+        self.down_region = Some(region);
         self.advance(seconds).await;
     }
 
     /// Renews the session of each live worker in turn.
     async fn renew_all(&mut self) {
         for at in 0..self.workers.len() {
-            if Some(self.workers[at].region) != self.silent {
+            if Some(self.workers[at].region) != self.down_region {
                 self.renew_worker(at).await;
             }
         }
@@ -163,7 +163,8 @@ impl Scenario {
         });
         let fake = &mut self.workers[at];
         let sink = fake.report.scopes.get_mut(&warm()).unwrap();
-        if let (Role::Replica, Some((end, rows, at)), None) = (sink.role, primary, self.silent) {
+        if let (Role::Replica, Some((end, rows, at)), None) = (sink.role, primary, self.down_region)
+        {
             (sink.end, sink.rows, sink.sealed_at) = (end, rows, at);
         }
         fake.seq += 1;
@@ -176,9 +177,9 @@ impl Scenario {
 
     /// Proposes each live node's report of the regions that it reaches.
     async fn report_all(&self) {
-        let (wall, silent) = (self.world.clock.wall(), self.silent);
+        let (wall, silent) = (self.world.clock.wall(), self.down_region);
         for (node, region) in REGIONS.iter().filter(|(_, region)| Some(*region) != silent) {
-            let down = Path::down(Millis::secs(self.silent_for));
+            let down = Path::down(Millis::secs(self.down_for));
             let path = |to: &str| if Some(to) == silent { down } else { Path::up(70_000) };
             let others = REGIONS.iter().filter(|(_, other)| other != region);
             let paths: BTreeMap<RegionName, Path> =
@@ -374,7 +375,7 @@ async fn simulation_counts_unnecessary_requests_under_both_policies() {
 
 #[tokio::test(start_paused = true)]
 async fn report_and_the_steps_it_enables_share_one_commit() {
-    const COMMIT: Duration = Duration::from_millis(400);
+    const COMMIT_DELAY: Duration = Duration::from_millis(400);
     let mut scenario = Scenario::healthy().await;
     scenario.lose_region(EAST, 75).await;
     scenario.approve_as_two_users(PromotionId(1)).await;
@@ -384,7 +385,7 @@ async fn report_and_the_steps_it_enables_share_one_commit() {
     scenario.advance(1).await; // The sinks receive the `Seal` directive and carry it out.
     scenario.renew_worker(1).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller process the renewal.
-    scenario.world.log.set_commit_delay(COMMIT);
+    scenario.world.log.set_commit_delay(COMMIT_DELAY);
     let log = scenario.world.log.clone();
     let (mut applied, asked) = (log.applied(), tokio::time::Instant::now());
     let granted = async {
@@ -394,7 +395,7 @@ async fn report_and_the_steps_it_enables_share_one_commit() {
         asked.elapsed()
     };
     let (took, ()) = tokio::join!(granted, scenario.renew_worker(2));
-    assert_eq!(took, COMMIT, "the last report and the steps it enables share a commit");
+    assert_eq!(took, COMMIT_DELAY, "the last report and the steps it enables share a commit");
 }
 
 #[tokio::test(start_paused = true)]

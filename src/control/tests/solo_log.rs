@@ -35,7 +35,7 @@ pub struct SoloLog {
     state: Mutex<State>,
     applied: watch::Sender<u64>,
     last_change: watch::Sender<u64>,
-    followers: Subscribers,
+    change_subscribers: Subscribers,
     appended: watch::Sender<u64>,
     leadership: watch::Sender<Leadership>,
 }
@@ -61,7 +61,7 @@ impl SoloLog {
             state: Mutex::default(),
             applied: watch::Sender::new(0),
             last_change: watch::Sender::new(0),
-            followers: Subscribers::default(),
+            change_subscribers: Subscribers::default(),
             appended: watch::Sender::new(0),
             leadership: watch::Sender::new(Leadership::default()),
         })
@@ -95,7 +95,7 @@ impl SoloLog {
         state.machine = machine;
         state.index = index;
         state.started = true;
-        self.followers.record_all();
+        self.change_subscribers.record_full_replacement();
         drop(state);
         self.applied.send_replace(index);
         self.last_change.send_replace(index);
@@ -158,7 +158,7 @@ impl ReplicatedLog for SoloLog {
             state.index += 1;
             let index = state.index;
             let applied = state.machine.apply(index, &entry);
-            self.followers.record(&applied.changed);
+            self.change_subscribers.record(&applied.changed_records);
             (index, applied.answer, state.machine.last_change() == index)
         };
         self.applied.send_replace(index);
@@ -183,7 +183,7 @@ impl ReplicatedLog for SoloLog {
     }
 
     fn voters(&self) -> Voters {
-        Voters { up: 3, all: 3 }
+        Voters { up: 3, total: 3 }
     }
 
     fn with_machine(&self, read: &mut dyn FnMut(&Machine, u64)) {
@@ -200,7 +200,7 @@ impl ReplicatedLog for SoloLog {
     }
 
     fn changes(&self, of: fn(&RecordKey) -> bool) -> ChangeFeed {
-        self.followers.add(of)
+        self.change_subscribers.add(of)
     }
 
     fn in_flight(&self) -> InFlight {
@@ -236,9 +236,9 @@ impl ReplicatedLog for SoloLog {
             MemberView {
                 node,
                 voter: true,
-                matched: leads.then_some(state.index),
-                answered: leads.then_some(Millis::ZERO),
-                at: Member::from(&here),
+                matched_index: leads.then_some(state.index),
+                since_last_response: leads.then_some(Millis::ZERO),
+                member: Member::from(&here),
             }
         };
         state.peers.keys().copied().chain([self.node]).map(seen).collect()
@@ -248,15 +248,15 @@ impl ReplicatedLog for SoloLog {
         false
     }
 
-    fn disk(&self) -> Option<u64> {
+    fn disk_id(&self) -> Option<u64> {
         None
     }
 
-    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+    fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
         BTreeMap::new()
     }
 
-    fn no_space(&self) -> Option<String> {
+    fn disk_full_message(&self) -> Option<String> {
         None
     }
 

@@ -96,7 +96,7 @@ pub(crate) struct FakeSender {
     pub sent: Mutex<Vec<(String, NoticeSent)>>,
     pub failing: Mutex<Option<String>>,
     /// The active and the resolved alerts of each call to `remind`.
-    pub reminded: Mutex<Vec<(Vec<String>, Vec<String>)>>,
+    pub reminders: Mutex<Vec<(Vec<String>, Vec<String>)>>,
 }
 
 #[async_trait::async_trait]
@@ -115,7 +115,7 @@ impl NotificationSender for FakeSender {
         let named = |notices: &[NoticeSent]| {
             notices.iter().map(|notice| format!("{} {}", notice.subject, notice.event)).collect()
         };
-        self.reminded.lock().unwrap().push((named(active), named(resolved)));
+        self.reminders.lock().unwrap().push((named(active), named(resolved)));
         Ok(())
     }
 }
@@ -128,14 +128,20 @@ impl World {
 
     /// Like [`Self::empty`], but stores the history on `disk`.
     pub fn empty_on(disk: Arc<dyn Disk>) -> Self {
-        Self::on(disk, 1, EAST, Arc::new(ManualClock::new(WallTime(1_735_689_600_000))), 10_000)
+        Self::node_on_disk(
+            disk,
+            1,
+            EAST,
+            Arc::new(ManualClock::new(WallTime(1_735_689_600_000))),
+            10_000,
+        )
     }
 
     pub fn node(node: u64, region: &str, clock: Arc<ManualClock>, per_second: u32) -> Self {
-        Self::on(Arc::new(SimDisk::new()), node, region, clock, per_second)
+        Self::node_on_disk(Arc::new(SimDisk::new()), node, region, clock, per_second)
     }
 
-    pub fn on(
+    pub fn node_on_disk(
         disk: Arc<dyn Disk>,
         node: u64,
         region: &str,
@@ -189,17 +195,17 @@ impl World {
     pub async fn initialize(&self) {
         self.log.initialize(BTreeMap::new()).await.unwrap();
         let config = self.config.clone();
-        self.as_eve(Command::Found(Found { id: ClusterId(7), config })).await;
+        self.propose_as_eve(Command::Found(Found { id: ClusterId(7), config })).await;
         self.service.deps().leases.follow(self.log.clone(), &TokioSpawn);
     }
 
     /// Raises the cluster version to this build's, which the initializing admin may do without approval.
     pub async fn raise_version(&self) {
         let version = SetClusterVersion { version: CLUSTER_VERSION };
-        self.as_eve(Command::SetClusterVersion(version)).await;
+        self.propose_as_eve(Command::SetClusterVersion(version)).await;
     }
 
-    async fn as_eve(&self, command: Command) {
+    async fn propose_as_eve(&self, command: Command) {
         let actor = person("eve").actor;
         self.log.propose(Proposal::new(actor, command)).await.unwrap().answer.unwrap();
     }

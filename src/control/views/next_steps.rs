@@ -21,7 +21,7 @@ pub fn next_steps(
     caller: Option<&OperatorId>,
 ) -> Vec<String> {
     let scopes = || machine.scopes().values().map(|scope| Advice { machine, scope, caller });
-    let mut lines: Vec<String> = scopes().filter_map(|it| it.vacancy()).collect();
+    let mut lines: Vec<String> = scopes().filter_map(|it| it.no_holder_advice()).collect();
     lines.extend(scopes().filter_map(|it| it.withheld_candles()));
     let needs_operator = |found: &&Diagnosis| {
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
@@ -31,7 +31,7 @@ pub fn next_steps(
     lines.extend(diagnoses.iter().filter(needs_operator).filter_map(with_remedy));
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
     lines.extend(scopes().filter_map(|it| it.failing_program()));
-    lines.extend(scopes().filter_map(|it| it.hand_back()));
+    lines.extend(scopes().filter_map(|it| it.hand_back_advice()));
     lines
 }
 
@@ -42,7 +42,7 @@ struct Advice<'a> {
 }
 
 impl Advice<'_> {
-    fn vacancy(&self) -> Option<String> {
+    fn no_holder_advice(&self) -> Option<String> {
         let Self { machine, scope, .. } = *self;
         let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
         // Say nothing if the scope has a holder, or if a promotion is waiting for approval, because `status` already
@@ -105,7 +105,7 @@ impl Advice<'_> {
                  (limits.regrant_max)",
                 limits.regrant_window
             );
-            return (cause, self.command(region));
+            return (cause, self.move_command(region));
         }
         let cause = format!("the copy in {region} ends at record {} and is behind", report.end.seq);
         (cause, self.move_elsewhere_advice())
@@ -128,7 +128,7 @@ impl Advice<'_> {
             true => self.how_to_start(),
             false => "start the worker: systemctl start cryptorun-worker".to_owned(),
         };
-        let detection = machine.detection(&scope.id);
+        let detection = machine.detection_time(&scope.id);
         let next = match region_or_holder_lost(machine, scope)
             .filter(|_| scope.policy.members.len() > 1)
         {
@@ -190,14 +190,14 @@ impl Advice<'_> {
         .to_owned()
     }
 
-    fn hand_back(&self) -> Option<String> {
+    fn hand_back_advice(&self) -> Option<String> {
         let (home, reason) = hand_back_blocker(self.machine, self.scope)?;
         let held = format!("{} is served by {}", self.scope.id, self.scope.assigned);
         Some(match reason {
             HandBackBlocker::NotAutomatic => {
-                format!("{held}; to hand it back, {}", self.command(home))
+                format!("{held}; to hand it back, {}", self.move_command(home))
             }
-            HandBackBlocker::Waits(why) => {
+            HandBackBlocker::WaitsFor(why) => {
                 format!("{held} and returns to {home} by itself; for now, {why}")
             }
         })
@@ -209,10 +209,10 @@ impl Advice<'_> {
         let (members, assigned) = (&self.scope.policy.members, &self.scope.assigned);
         let others = || members.iter().filter(|region| *region != assigned);
         let open = others().chain([assigned]).find(|to| self.allowed_move_command(to).is_some());
-        self.command(open.or_else(|| others().next()).unwrap_or(assigned))
+        self.move_command(open.or_else(|| others().next()).unwrap_or(assigned))
     }
 
-    fn command(&self, to: &RegionName) -> String {
+    fn move_command(&self, to: &RegionName) -> String {
         let id = &self.scope.id;
         match self.allowed_move_command(to) {
             Some(command) => format!("run: {command}"),

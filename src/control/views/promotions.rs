@@ -98,7 +98,7 @@ pub fn dry_run(machine: &Machine, decision: Decision, refusal: Option<Refusal>) 
 /// barrier and handover steps), plus a few fsyncs. Returns zero for other kinds of promotion, where writes have already
 /// stopped.
 fn write_pause(machine: &Machine, decision: &Decision) -> Millis {
-    const SYNCS: Millis = Millis(100);
+    const FSYNC_ALLOWANCE: Millis = Millis(100);
     if decision.kind != Kind::Switchover {
         return Millis::ZERO;
     }
@@ -110,5 +110,5 @@ fn write_pause(machine: &Machine, decision: &Decision) -> Millis {
         Some(Reach::Up { rtt_us }) => rtt_us.div_ceil(1000),
         Some(Reach::Down { .. }) | None => 0,
     };
-    Millis(SYNCS.0 + rtt_ms * 3)
+    Millis(FSYNC_ALLOWANCE.0 + rtt_ms * 3)
 }

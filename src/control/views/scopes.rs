@@ -1,7 +1,9 @@
 //! Builds a scope's status: its holder, its sinks and the regions that it could move to.
 
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::decide::{MoveRequest, age, applicable_kind, behind, decide};
+use cryptorun_core::machine::decide::{
+    MoveRequest, applicable_kind, decide, missing_data, newest_data_age,
+};
 use cryptorun_core::model::application::PROGRAM_CHECK;
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::decision::{Predicate, Verdict};
@@ -123,7 +125,7 @@ fn sink(
 ) -> SinkStatus {
     let reported = machine.now().log.since(session.renewed_at);
     // `age` keeps growing while the sink applies nothing new, whatever the cause.
-    let age = age(machine, scope, report, wall).map(|of_record| match scope.id.tier {
+    let age = newest_data_age(machine, scope, report, wall).map(|of_record| match scope.id.tier {
         // From this cluster version on, the watermark is the latest time up to which the copy is known to have all
         // trades of at least one source, so the age is measured from the watermark.
         Tier::Warm | Tier::Cold
@@ -136,14 +138,14 @@ fn sink(
     let fresh = machine.cluster().map(|c| c.config.limits.report_fresh).unwrap_or_default();
     let level = match age {
         _ if reported > fresh => Level::Crit,
-        Some(age) => level_of(scope.id.tier, age),
+        Some(age) => severity_of_age(scope.id.tier, age),
         // The scope has no data yet, so an empty sink is healthy.
         None if scope.last_known.as_ref().is_none_or(|known| known.end.seq == 0) => Level::Ok,
         None => Level::Crit,
     };
     let uncovered: Vec<String> = report.uncovered_symbols().map(str::to_owned).collect();
     let (holds, program) = (holder == Some(&session.key), report.program_failure());
-    let level = level.max(level_of_feeds(holds, &uncovered));
+    let level = level.max(severity_of_feeds(holds, &uncovered));
     let level = match report.failures().any(|(check, _)| check.is_about_integrity()) {
         _ if holds && report.read_only_cause().is_some() => Level::Crit,
         true => level.max(Level::Warn),
@@ -163,7 +165,7 @@ fn sink(
         behind: match holds {
             _ if scope.id.is_application() => None,
             true => Some(Loss::none()),
-            false => Some(behind(machine, scope, &session.region)).filter(|loss| loss.known),
+            false => Some(missing_data(machine, scope, &session.region)).filter(|loss| loss.known),
         },
         level,
         reported: Some(reported),
@@ -174,7 +176,7 @@ fn sink(
 }
 
 /// Classifies the age of a sink's data by its tier's warning and critical thresholds.
-fn level_of(tier: Tier, age: Millis) -> Level {
+fn severity_of_age(tier: Tier, age: Millis) -> Level {
     let (warn, crit) = match tier {
         // For a hot scope, the age is measured from its last heartbeat, not from its last trade.
         Tier::Hot | Tier::Warm | Tier::App => (Millis::secs(90), Millis::secs(300)),
@@ -189,7 +191,7 @@ fn level_of(tier: Tier, age: Millis) -> Level {
 
 /// Returns the warning level if the holder receives no trades for some symbols. The age of its data would not show
 /// this, because the other symbols keep its batches recent.
-fn level_of_feeds(holds: bool, uncovered: &[String]) -> Level {
+fn severity_of_feeds(holds: bool, uncovered: &[String]) -> Level {
     if holds && !uncovered.is_empty() { Level::Warn } else { Level::Ok }
 }
 

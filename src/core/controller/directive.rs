@@ -177,7 +177,7 @@ pub struct HandOver {
 }
 
 /// Returns a session's directive for each scope that it may serve in its region.
-pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
+pub fn directives_for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
     let Some(session) = machine.live_session(key) else { return Vec::new() };
     machine
         .scopes()
@@ -217,7 +217,7 @@ fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Op
         machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
     let round = |promotion: &Promotion| {
         let step = promotion.current_step()?.step;
-        checks::round(promotion.id, step)
+        checks::validation_round_number(promotion.id, step)
             .filter(|_| step == Step::Validate || promotion.to == *region)
     };
     running.filter_map(round).max()
@@ -299,7 +299,7 @@ fn desired_sink_state(machine: &Machine, session: &Session, reservation: &Reserv
     if !fetching {
         return Want::Seal { token: reservation.token };
     }
-    let to = reservation.tail();
+    let to = reservation.highest_sealed_end();
     let from = reservation
         .sealed
         .iter()

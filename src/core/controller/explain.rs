@@ -17,7 +17,7 @@ pub struct MoveExplanation {
     /// The decision for the most suitable kind of promotion. An allowed kind is preferred.
     pub decision: Decision,
     /// The promotion for this move that waits for approval, if any.
-    pub waiting: Option<PromotionId>,
+    pub waiting_promotion: Option<PromotionId>,
     /// The CLI command that requests or approves the move.
     pub command: Option<String>,
     /// The time until a promotion is allowed. `None` if a promotion is allowed already, or if the time cannot be
@@ -39,17 +39,23 @@ pub fn explain(
     by: Option<OperatorId>,
 ) -> Result<MoveExplanation, Refusal> {
     let request = |kind| MoveRequest::new(kind, scope, to, by.clone().into());
-    let waiting = machine
+    let waiting_promotion = machine
         .open_promotions()
         .find(|p| p.state == State::Waiting && p.scope == *scope && p.to == *to);
-    if let Some(promotion) = waiting {
+    if let Some(promotion) = waiting_promotion {
         let decision = decide::decide(machine, &MoveRequest::of(promotion))?;
         let can_approve = by.as_ref().is_none_or(|who| !promotion.approvals.contains_key(who));
         let command = (decision.choice != Choice::Refuse && can_approve)
             .then(|| format!("cryptorun replication approve {}", promotion.id));
-        let (waiting, silence) = (Some(promotion.id), Silence::of(machine, promotion));
+        let (waiting_promotion, silence) = (Some(promotion.id), Silence::of(machine, promotion));
         let time_until_allowed = None;
-        return Ok(MoveExplanation { decision, waiting, command, time_until_allowed, silence });
+        return Ok(MoveExplanation {
+            decision,
+            waiting_promotion,
+            command,
+            time_until_allowed,
+            silence,
+        });
     }
     let first = decide::applicable_kind(machine, scope, to);
     let mut kinds = vec![first];
@@ -68,7 +74,13 @@ pub fn explain(
     let command = (open && !is_moving).then(|| command_line(&decision));
     let time_until_allowed =
         if open { None } else { time_until_allowed(machine, scope, &decision) };
-    Ok(MoveExplanation { decision, waiting: None, command, time_until_allowed, silence: None })
+    Ok(MoveExplanation {
+        decision,
+        waiting_promotion: None,
+        command,
+        time_until_allowed,
+        silence: None,
+    })
 }
 
 /// Returns the CLI command that requests the decided move.

@@ -48,7 +48,7 @@ pub enum HandBackBlocker {
     /// The scope's mode is not `auto`, so a user must request the move.
     NotAutomatic,
     /// The controller moves the scope back to its home region once the condition that this text describes has ended.
-    Waits(String),
+    WaitsFor(String),
 }
 
 /// Returns the home region of a hot scope that another region holds, and the reason why it has not returned.
@@ -64,13 +64,13 @@ pub fn hand_back_blocker<'m>(
     let reason = if scope.mode != Mode::Auto {
         HandBackBlocker::NotAutomatic
     } else if machine.sink_of(name, &scope.id).is_none() {
-        HandBackBlocker::Waits(format!("{name} has no running worker"))
+        HandBackBlocker::WaitsFor(format!("{name} has no running worker"))
     } else if !has_live_feed(home) {
-        HandBackBlocker::Waits(format!("{name} receives none of its venues"))
+        HandBackBlocker::WaitsFor(format!("{name} receives none of its venues"))
     } else if backoff > Millis::ZERO {
-        HandBackBlocker::Waits(format!("it moved lately; {backoff} of backoff is left"))
+        HandBackBlocker::WaitsFor(format!("it moved lately; {backoff} of backoff is left"))
     } else {
-        HandBackBlocker::Waits(blocking?)
+        HandBackBlocker::WaitsFor(blocking?)
     };
     Some((name, reason))
 }
@@ -194,12 +194,12 @@ mod tests {
         let reason =
             |world: &World| hand_back_blocker(&world.machine, world.scope()).map(|(_, why)| why);
         for _ in 0..5 {
-            world.lost.insert(HOME.into(), world.now);
+            world.lost_regions.insert(HOME.into(), world.now);
             world.advance(Millis::secs(80));
             assert!(world.holder().is_some_and(|holder| holder.as_str() != HOME));
-            let waits = HandBackBlocker::Waits("us-west-2 has no running worker".to_owned());
+            let waits = HandBackBlocker::WaitsFor("us-west-2 has no running worker".to_owned());
             assert_eq!(reason(&world), Some(waits));
-            world.lost.clear();
+            world.lost_regions.clear();
             world.advance(Millis::mins(4));
             assert_eq!((world.holder(), reason(&world)), (Some(HOME.into()), None));
         }
@@ -210,9 +210,9 @@ mod tests {
         let mut world = world(Mode::Auto);
         world.report_overrides.insert(HOME.into(), |report| set_feed(report, false));
         world.advance(Millis::secs(27));
-        world.muted.insert(HOME.into());
+        world.unreporting_regions.insert(HOME.into());
         world.advance(Millis::secs(6));
-        world.muted.clear();
+        world.unreporting_regions.clear();
         world.report_overrides.insert(HOME.into(), |report| set_feed(report, true));
         world.advance(Millis::secs(30));
         assert_eq!(moves(&world), Vec::<&Promotion>::new());

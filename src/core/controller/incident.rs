@@ -85,7 +85,7 @@ enum Cause<'a> {
     Node(u64, NodeCondition),
 }
 
-struct Group<'a> {
+struct DiagnosisGroup<'a> {
     subject: String,
     region: Option<RegionName>,
     cause: Cause<'a>,
@@ -99,29 +99,34 @@ pub fn incidents(
     diagnoses: &[Diagnosis],
     local: &LocalView,
 ) -> Vec<ActiveIncident> {
-    let groups = groups(machine, diagnoses, local).into_iter().filter(Group::is_shown);
+    let groups =
+        group_by_cause(machine, diagnoses, local).into_iter().filter(DiagnosisGroup::is_shown);
     let mut found: Vec<_> = groups.map(|group| group.describe(machine, local)).collect();
     found.sort_by_key(|it| (it.severity, !it.confirmed));
     found
 }
 
-fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) -> Vec<Group<'a>> {
+fn group_by_cause<'a>(
+    machine: &Machine,
+    diagnoses: &'a [Diagnosis],
+    local: &LocalView,
+) -> Vec<DiagnosisGroup<'a>> {
     let mut ungrouped: Vec<&Diagnosis> = diagnoses.iter().collect();
     // Without a quorum, all other diagnoses are outdated.
     if let Some(found) = diagnoses.iter().find(|it| it.class == Class::IsolatedSelf) {
         let subject = local.region.to_string();
         let cause = Cause::Diagnosed(found);
-        return vec![Group { subject, region: None, cause, symptoms: ungrouped }];
+        return vec![DiagnosisGroup { subject, region: None, cause, symptoms: ungrouped }];
     }
     let mut groups = Vec::new();
     let mut add = |ungrouped: &mut Vec<&'a Diagnosis>, subject, region, cause| {
-        let mut group = Group { subject, region, cause, symptoms: Vec::new() };
+        let mut group = DiagnosisGroup { subject, region, cause, symptoms: Vec::new() };
         group.symptoms =
             ungrouped.extract_if(.., |it| group.explains(machine, &it.class)).collect();
         groups.push(group);
     };
     for region in machine.regions().keys() {
-        if let Some(cause) = cause_in(machine, region, &ungrouped, local) {
+        if let Some(cause) = root_cause_in_region(machine, region, &ungrouped, local) {
             add(&mut ungrouped, region.to_string(), Some(region.clone()), cause);
         }
     }
@@ -133,7 +138,7 @@ fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) 
 }
 
 /// Returns the most fundamental fault of a region's host or processes.
-fn cause_in<'a>(
+fn root_cause_in_region<'a>(
     machine: &Machine,
     region: &RegionName,
     diagnoses: &[&'a Diagnosis],
@@ -152,13 +157,17 @@ fn cause_in<'a>(
         .or(unreachable.filter(|_| is_silent).map(Cause::RegionSilent))
         .or_else(|| diagnosed(|it| matches!(it, Class::SlowDisk { .. })))
         .or_else(|| diagnosed(|it| matches!(it, Class::WorkerDown { .. })))
-        .or_else(|| diagnosed(|it| failed_writer(it).is_some_and(|scope| !scope.is_application())))
+        .or_else(|| {
+            diagnosed(|it| {
+                scope_with_failed_writer(it).is_some_and(|scope| !scope.is_application())
+            })
+        })
         .or(condition)
         .or(unreachable.map(Cause::NodeDown))
 }
 
 /// Returns the scope whose holder is lost or does not write.
-fn failed_writer(class: &Class) -> Option<&ScopeId> {
+fn scope_with_failed_writer(class: &Class) -> Option<&ScopeId> {
     match class {
         Class::HolderLost { scope, .. }
         | Class::HolderDegraded { scope, .. }
@@ -178,7 +187,9 @@ fn subject_of(class: &Class) -> (String, Option<RegionName>) {
         | Class::OneWayLink { from: a, to: b } => {
             format!("link {} {}", a.min(b), a.max(b))
         }
-        other => failed_writer(other).map_or_else(|| other.to_string(), ToString::to_string),
+        other => {
+            scope_with_failed_writer(other).map_or_else(|| other.to_string(), ToString::to_string)
+        }
     };
     let region = match class {
         Class::ClockBad { region } => Some(region.clone()),
@@ -187,7 +198,7 @@ fn subject_of(class: &Class) -> (String, Option<RegionName>) {
     (subject, region)
 }
 
-impl Group<'_> {
+impl DiagnosisGroup<'_> {
     /// Returns the class of the cause, if the cause is a diagnosis.
     fn root_class(&self) -> Option<&Class> {
         match self.cause {
@@ -202,7 +213,8 @@ impl Group<'_> {
             class,
             Class::LinkCut { .. } | Class::OneWayLink { .. } | Class::Flapping { .. }
         );
-        let is_of_writer = failed_writer(class).is_some_and(|scope| !scope.is_application())
+        let is_of_writer = scope_with_failed_writer(class)
+            .is_some_and(|scope| !scope.is_application())
             || matches!(class, Class::CheckFailed { .. });
         // The other nodes respond with errors until they have a new leader.
         let is_errors = matches!(class, Class::ErrorsHigh { .. });
@@ -232,7 +244,7 @@ impl Group<'_> {
                     );
                     is_here && (is_of_writer || is_effect)
                 }
-                _ => failed_writer(root).is_some() && is_here && is_of_writer,
+                _ => scope_with_failed_writer(root).is_some() && is_here && is_of_writer,
             }
     }
 
@@ -261,7 +273,7 @@ impl Group<'_> {
             .unwrap_or((Severity::Info, false))
     }
 
-    fn lasting(&self) -> Millis {
+    fn duration(&self) -> Millis {
         match self.cause {
             Cause::Diagnosed(found) => found.lasting,
             Cause::RegionSilent(lasting) | Cause::NodeDown(lasting) => lasting,
@@ -285,8 +297,8 @@ impl Group<'_> {
         let (severity, confirmed) = self.urgency();
         let recorded = machine.open_incident(&self.subject);
         let recorded = recorded.map(|it| machine.now().log.since(it.began.log));
-        let lasting = self.lasting().max(recorded.unwrap_or_default());
-        let scopes = effect::scopes(machine, self);
+        let lasting = self.duration().max(recorded.unwrap_or_default());
+        let scopes = effect::affected_scopes(machine, self);
         let (action, command) = action::next_action(machine, self, &scopes, local);
         ActiveIncident {
             subject: self.subject.clone(),
@@ -294,7 +306,7 @@ impl Group<'_> {
             severity,
             confirmed,
             headline: effect::headline(machine, self, local),
-            effect: effect::effect(machine, self, &scopes, local.wall),
+            effect: effect::describe_effect(machine, self, &scopes, local.wall),
             action,
             command,
             since: local.wall - lasting,

@@ -19,7 +19,7 @@ pub const TRANSFER_COOLDOWN: Millis = Millis::mins(10);
 /// tracker, which restarts the cooldown between leadership transfers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreferenceTracker {
-    began: Millis,
+    leader_since: Millis,
     /// Since when each region's node has been healthy.
     healthy_since: BTreeMap<RegionName, Millis>,
 }
@@ -27,7 +27,7 @@ pub struct PreferenceTracker {
 impl PreferenceTracker {
     /// Creates the tracker of a leadership that begins at `now`, on any monotonic clock.
     pub fn new(now: Millis) -> Self {
-        Self { began: now, healthy_since: BTreeMap::new() }
+        Self { leader_since: now, healthy_since: BTreeMap::new() }
     }
 
     /// Records which nodes are healthy, meaning that they respond and have nearly all of the log. Returns the region to
@@ -46,7 +46,7 @@ impl PreferenceTracker {
                 self.healthy_since.remove(region);
             }
         }
-        if now.0.saturating_sub(self.began.0) < TRANSFER_COOLDOWN.0 {
+        if now.0.saturating_sub(self.leader_since.0) < TRANSFER_COOLDOWN.0 {
             return None;
         }
         let better = preferred.iter().take_while(|region| *region != own);

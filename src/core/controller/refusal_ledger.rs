@@ -25,7 +25,7 @@ pub struct RefusalLedger {
     /// The current refusal for each target region.
     current: BTreeMap<RegionName, (RefusalKey, RefusedSpan)>,
     finished: VecDeque<RefusedSpan>,
-    dropped: u64,
+    dropped_spans: u64,
 }
 
 /// The parts of a decision that distinguish one refusal from the next.
@@ -33,7 +33,7 @@ type RefusalKey = (Kind, Vec<(PredicateName, Verdict)>);
 
 impl RefusalLedger {
     pub fn of(scope: ScopeId) -> Self {
-        Self { scope, current: BTreeMap::new(), finished: VecDeque::new(), dropped: 0 }
+        Self { scope, current: BTreeMap::new(), finished: VecDeque::new(), dropped_spans: 0 }
     }
 
     /// Updates the ledger with the next state.
@@ -72,7 +72,7 @@ impl RefusalLedger {
             match decide(machine, &request) {
                 Ok(decision) if decision.choice == Choice::Refuse => {
                     let blocking = decision.blocking().map(|p| (p.name, p.verdict)).collect();
-                    let because = cause.sentence();
+                    let because = cause.to_summary_line();
                     refused.insert(to.clone(), ((request.kind, blocking), because, decision));
                 }
                 // One allowed target is enough: the controller moves the scope there or requests approval.
@@ -86,7 +86,7 @@ impl RefusalLedger {
     fn push_finished(&mut self, span: RefusedSpan) {
         if self.finished.len() == MAX_SPANS {
             self.finished.pop_front();
-            self.dropped += 1;
+            self.dropped_spans += 1;
         }
         self.finished.push_back(span);
     }
@@ -98,7 +98,7 @@ impl RefusalLedger {
         }
         let mut spans = Vec::from(self.finished);
         spans.sort_by_key(|span| span.since);
-        (spans, self.dropped)
+        (spans, self.dropped_spans)
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
     use crate::model::scope::Mode;
     use crate::types::time::Millis;
 
-    fn blocking(span: &RefusedSpan) -> Vec<PredicateName> {
+    fn blocking_predicates(span: &RefusedSpan) -> Vec<PredicateName> {
         span.decision.blocking().map(|p| p.name).collect()
     }
 
@@ -136,17 +136,25 @@ mod tests {
             }
         };
         observe_for(&mut world, 20);
-        world.lost.insert("us-east-1".into(), world.now);
+        world.lost_regions.insert("us-east-1".into(), world.now);
         observe_for(&mut world, 120);
         let (spans, left_out) = ledger.finish();
         assert_eq!(left_out, 0);
         let to_west: Vec<_> =
             spans.iter().filter(|s| s.decision.to.as_str() == "us-west-2").collect();
         assert!((1..=3).contains(&to_west.len()), "{to_west:#?}");
-        assert!(blocking(to_west[0]).contains(&PredicateName::Primary), "{:?}", to_west[0]);
+        assert!(
+            blocking_predicates(to_west[0]).contains(&PredicateName::Primary),
+            "{:?}",
+            to_west[0]
+        );
         for pair in to_west.windows(2) {
             assert_eq!(pair[0].until, pair[1].since, "spans are contiguous");
-            assert_ne!(blocking(pair[0]), blocking(pair[1]), "adjacent spans differ");
+            assert_ne!(
+                blocking_predicates(pair[0]),
+                blocking_predicates(pair[1]),
+                "adjacent spans differ"
+            );
         }
         let lasted: u64 = to_west.iter().map(|span| span.until.0 - span.since.0).sum();
         assert!(

@@ -33,7 +33,7 @@ const REGRANT_SEAL_MAX: Millis = Millis::secs(30);
 const SECOND_REPLICA_WAIT: Millis = Millis::secs(5);
 
 /// Returns the commands to propose now as [`crate::model::users::Actor::Controller`].
-pub fn advance(machine: &Machine) -> Vec<Command> {
+pub fn due_commands(machine: &Machine) -> Vec<Command> {
     let mut commands = Vec::new();
     for scope in machine.scopes().values() {
         let running =
@@ -57,7 +57,7 @@ pub fn advance(machine: &Machine) -> Vec<Command> {
 
 /// Returns whether any promotion is running and not yet granted. Writes to its scope have stopped or soon will, and its
 /// progress depends on the workers' reports.
-pub fn is_under_way(machine: &Machine) -> bool {
+pub fn is_any_promotion_under_way(machine: &Machine) -> bool {
     machine.open_promotions().any(|p| p.state == State::Running && !p.is_past_grant())
 }
 
@@ -82,7 +82,7 @@ pub fn plan_ahead<'a>(
     next: impl Fn(&Machine) -> Vec<Command>,
 ) -> Vec<Command> {
     let (copy, mut ahead) = (|| machine.clone_without_history(), None);
-    if is_under_way(machine) {
+    if is_any_promotion_under_way(machine) {
         for entry in in_flight.into_iter().filter(|entry| machine.may_change_state(&entry.command))
         {
             ahead.get_or_insert_with(copy).apply(index, entry);
@@ -166,7 +166,7 @@ fn finish_regrant(machine: &Machine, scope: &Scope, reservation: &Reservation) -
         let why = if gone { "its worker is gone" } else { "its sink did not seal in time" };
         return Some(rollback(scope, None, why));
     }
-    let sealed = machine.seals(scope, reservation).contains_key(&reservation.region);
+    let sealed = machine.sealed_end_positions(scope, reservation).contains_key(&reservation.region);
     let ready = sealed && scope.lease_blocking_grant().is_none();
     ready.then(|| Command::Grant(Grant { scope: scope.id.clone(), token: reservation.token }))
 }
@@ -181,13 +181,18 @@ fn request_failover(machine: &Machine, scope: &Scope) -> Option<Command> {
         return None;
     }
     let SuggestedMove { kind, to, cause } = suggest_move(machine, scope)?;
-    let limit = limit_reached(machine, scope, kind, &to).unwrap_or_default();
-    Some(promotion_request(scope, kind, to, cause.sentence() + &limit))
+    let limit = describe_reached_limit(machine, scope, kind, &to).unwrap_or_default();
+    Some(promotion_request(scope, kind, to, cause.to_summary_line() + &limit))
 }
 
 /// Returns the text that explains why a failover in mode `auto` needs approval, if the controller's cooldown or daily
 /// budget forbids an automatic one.
-fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) -> Option<String> {
+fn describe_reached_limit(
+    machine: &Machine,
+    scope: &Scope,
+    kind: Kind,
+    to: &RegionName,
+) -> Option<String> {
     let request = MoveRequest::new(kind, &scope.id, to, Requester::Controller);
     let decision = decide::decide(machine, &request).ok()?;
     let is_limit =
@@ -308,15 +313,15 @@ impl<'a> StepRun<'a> {
         self.record.started.map_or(Millis::ZERO, |at| self.machine.now().log.since(at.log))
     }
 
-    fn is_late(&self) -> bool {
+    fn is_past_deadline(&self) -> bool {
         self.elapsed() > self.record.step.deadline(self.machine.session_expiry())
     }
 
     fn fail_if_late(&self, what: &str) -> Option<Command> {
-        self.is_late().then(|| self.failed(format!("{what} within {}", self.elapsed())))
+        self.is_past_deadline().then(|| self.failed(format!("{what} within {}", self.elapsed())))
     }
 
-    fn sink(
+    fn sink_session_and_report(
         &self,
         region: &RegionName,
     ) -> Option<(&'a Session, &'a crate::model::report::ScopeReport)> {
@@ -324,7 +329,7 @@ impl<'a> StepRun<'a> {
     }
 
     fn candidate(&self) -> Option<SessionKey> {
-        self.sink(&self.promotion.to).map(|(session, _)| session.key.clone())
+        self.sink_session_and_report(&self.promotion.to).map(|(session, _)| session.key.clone())
     }
 
     fn preflight(&self) -> Option<Command> {
@@ -336,7 +341,7 @@ impl<'a> StepRun<'a> {
         let blocking: Vec<String> = decision.blocking().map(Predicate::summary).collect();
         if !blocking.is_empty() {
             // Wait until the deadline, so that a brief worker outage does not discard the approvals.
-            return self.is_late().then(|| self.failed(blocking.join("; ")));
+            return self.is_past_deadline().then(|| self.failed(blocking.join("; ")));
         }
         if let Some(refusal_reason) = traffic::driver_refusal(self.machine, self.promotion) {
             return Some(self.failed(refusal_reason));
@@ -345,7 +350,7 @@ impl<'a> StepRun<'a> {
         let unanswered = traffic::pending_drivers(self.machine, self.promotion);
         let names: Vec<&str> = unanswered.iter().map(|call| call.driver.as_str()).collect();
         let silent = || format!("{} did not say whether it may go", names.join(", "));
-        match (names.is_empty(), self.is_late()) {
+        match (names.is_empty(), self.is_past_deadline()) {
             (true, _) => Some(self.done(hold)),
             (false, false) => None,
             (false, true) if self.promotion.kind == Kind::Switchover => Some(self.failed(silent())),
@@ -357,13 +362,17 @@ impl<'a> StepRun<'a> {
         if self.machine.live_lease(&self.scope.id).is_none() {
             return Some(self.failed("the holder's lease ran out"));
         }
-        let barrier = self.sink(&self.promotion.from).and_then(|(_, report)| report.barrier);
+        let barrier = self
+            .sink_session_and_report(&self.promotion.from)
+            .and_then(|(_, report)| report.barrier);
         let Some(barrier) = barrier else { return self.fail_if_late("no barrier") };
-        let has = |region: &RegionName| self.sink(region).is_some_and(|(_, r)| r.end == barrier);
+        let has = |region: &RegionName| {
+            self.sink_session_and_report(region).is_some_and(|(_, r)| r.end == barrier)
+        };
         let members = self.scope.policy.members.iter();
         let mut other_replicas = members
             .filter(|r| **r != self.promotion.from && **r != self.promotion.to)
-            .filter(|r| self.sink(r).is_some())
+            .filter(|r| self.sink_session_and_report(r).is_some())
             .peekable();
         let second = other_replicas.peek().is_none()
             || other_replicas.any(has)
@@ -380,7 +389,7 @@ impl<'a> StepRun<'a> {
             return Some(rollback(self.scope, None, &format!("{} goes first", self.promotion.id)));
         }
         match self.candidate() {
-            Some(candidate) if !self.is_late() => Some(Command::Reserve(Reserve {
+            Some(candidate) if !self.is_past_deadline() => Some(Command::Reserve(Reserve {
                 scope: self.scope.id.clone(),
                 promotion: Some(self.promotion.id),
                 candidate,
@@ -404,10 +413,10 @@ impl<'a> StepRun<'a> {
     }
 
     fn seal(&self, reservation: &Reservation) -> Option<Command> {
-        let ends = self.machine.seals(self.scope, reservation);
+        let ends = self.machine.sealed_end_positions(self.scope, reservation);
         let from = &self.promotion.from;
         let planned = self.promotion.kind == Kind::Switchover;
-        if planned && !ends.contains_key(from) && self.sink(from).is_none() {
+        if planned && !ends.contains_key(from) && self.sink_session_and_report(from).is_none() {
             // The unreachable holder may resume writing when its drain deadline passes, so zero loss cannot be
             // guaranteed.
             return Some(self.failed("the holder fell silent before its sink was sealed"));
@@ -418,7 +427,9 @@ impl<'a> StepRun<'a> {
             .iter()
             .filter(|region| !ends.contains_key(*region))
             .cloned()
-            .partition(|region| self.sink(region).is_some() || *region == reservation.region);
+            .partition(|region| {
+                self.sink_session_and_report(region).is_some() || *region == reservation.region
+            });
         if waiting.is_empty() && ends.len() >= self.scope.sinks_needed() {
             return Some(self.finish_with(Done::Sealed { ends: Vec::new(), unsealed: silent }));
         }
@@ -426,7 +437,7 @@ impl<'a> StepRun<'a> {
     }
 
     fn fetch_tail(&self, reservation: &Reservation) -> Option<Command> {
-        let tail = reservation.tail();
+        let tail = reservation.highest_sealed_end();
         let before = reservation.sealed.get(&reservation.region).copied().unwrap_or_default();
         let session = self.machine.live_session(&reservation.candidate)?;
         let has = session.report.scopes.get(&self.scope.id).map(|r| r.end).unwrap_or_default();
@@ -441,7 +452,7 @@ impl<'a> StepRun<'a> {
         match self.scope.lease_blocking_grant() {
             // Wait until the holder hands over or its lease expires.
             Some(_) => self.fail_if_late("the old lease did not end"),
-            None if self.is_late() => self.fail_if_late("no grant"),
+            None if self.is_past_deadline() => self.fail_if_late("no grant"),
             None => Some(Command::Grant(Grant {
                 scope: self.scope.id.clone(),
                 token: reservation.token,
@@ -451,7 +462,7 @@ impl<'a> StepRun<'a> {
 
     fn activate(&self) -> Option<Command> {
         let token = self.promotion.token?;
-        let (session, report) = self.sink(&self.promotion.to)?;
+        let (session, report) = self.sink_session_and_report(&self.promotion.to)?;
         let writes =
             report.role == Role::Primary && report.token >= token && report.first_visible.is_some();
         writes.then(|| self.done(format!("{} writes under {}", session.key.worker, report.token)))
@@ -489,7 +500,7 @@ impl<'a> StepRun<'a> {
             format!("{}: {}", call.driver, call.failed.as_deref().unwrap_or("no answer yet"))
         });
         let text = || format!("not following yet: {}", lines.collect::<Vec<_>>().join("; "));
-        self.is_late().then(|| self.done(text()))
+        self.is_past_deadline().then(|| self.done(text()))
     }
 
     fn summary(&self) -> String {

@@ -137,7 +137,7 @@ mod tests {
 
     /// Simulates the loss of the holder's region, and has two users approve the failover.
     fn fail_over_from(world: &mut World, from: &str, id: PromotionId) {
-        world.lost.insert(from.into(), world.now);
+        world.lost_regions.insert(from.into(), world.now);
         world.advance(Millis::secs(90));
         for person in ["ana", "ben"] {
             world.run_as_user(person, approve_command(id, Some("lost"))).unwrap();
@@ -149,12 +149,12 @@ mod tests {
         assert!(promotion.loss.unreported > Millis::ZERO, "the unreported period must be stated");
     }
 
-    fn lost(world: &World, id: PromotionId) -> (Option<u64>, Option<u64>) {
+    fn lost_records_and_rows(world: &World, id: PromotionId) -> (Option<u64>, Option<u64>) {
         let measured = &world.machine.promotions()[&id].measured;
         (measured.lost_records, measured.lost_rows)
     }
 
-    fn settled_entries(world: &World) -> Vec<&AuditEntry> {
+    fn loss_audit_entries(world: &World) -> Vec<&AuditEntry> {
         world.machine.audit().values().filter(|entry| entry.action == "settled").collect()
     }
 
@@ -184,11 +184,14 @@ mod tests {
         let mut world = World::running(Mode::Approve);
         fail_over_from(&mut world, EAST, P1);
         world.advance(Millis::mins(30));
-        assert_eq!((lost(&world, P1), settled_entries(&world).len()), ((None, None), 0));
-        world.lost.clear();
+        assert_eq!(
+            (lost_records_and_rows(&world, P1), loss_audit_entries(&world).len()),
+            ((None, None), 0)
+        );
+        world.lost_regions.clear();
         world.advance(Millis::secs(30));
-        assert_eq!(lost(&world, P1), (Some(0), Some(0)));
-        let detail = &settled_entries(&world)[0].detail;
+        assert_eq!(lost_records_and_rows(&world, P1), (Some(0), Some(0)));
+        let detail = &loss_audit_entries(&world)[0].detail;
         assert!(detail.starts_with("nothing was lost; told before: 0, and what"));
     }
 
@@ -219,11 +222,16 @@ mod tests {
         let mut world = World::running(Mode::Approve);
         fail_over_from(&mut world, EAST, P1);
         world.worker_report_overrides.insert(EAST.into(), |report| add_fork(report, 1, 7));
-        world.lost.clear();
+        world.lost_regions.clear();
         world.advance(Millis::secs(30));
-        assert_eq!(lost(&world, P1), (Some(2), Some(7)), "{:?}", settled_entries(&world));
-        assert_eq!(settled_entries(&world).len(), 1, "audited once despite repeated renewals");
-        let detail = &settled_entries(&world)[0].detail;
+        assert_eq!(
+            lost_records_and_rows(&world, P1),
+            (Some(2), Some(7)),
+            "{:?}",
+            loss_audit_entries(&world)
+        );
+        assert_eq!(loss_audit_entries(&world).len(), 1, "audited once despite repeated renewals");
+        let detail = &loss_audit_entries(&world)[0].detail;
         assert!(detail.contains("warm-global-0.1 (records"), "{detail}");
         let review = &world.machine.reviews()[&1];
         assert!(review.what.starts_with("P-1: 7 rows in 2 records"), "{review:?}");
@@ -238,9 +246,13 @@ mod tests {
         world.advance(Millis::mins(15)); // Wait for the controller's cooldown.
         fail_over_from(&mut world, WEST, P2);
         world.worker_report_overrides.insert(WEST.into(), |report| add_fork(report, 2, 5));
-        world.lost.clear();
+        world.lost_regions.clear();
         world.advance(Millis::secs(30));
-        assert_eq!(lost(&world, P2), (Some(2), Some(5)), "the older fork is still reported");
-        assert_eq!(lost(&world, P1), (Some(2), Some(7)));
+        assert_eq!(
+            lost_records_and_rows(&world, P2),
+            (Some(2), Some(5)),
+            "the older fork is still reported"
+        );
+        assert_eq!(lost_records_and_rows(&world, P1), (Some(2), Some(7)));
     }
 }

@@ -67,8 +67,8 @@ impl Machine {
             from: ClusterId::default(),
             progress: Progress::Agreed { at: context.at, quiet_until },
         });
-        context.touch(RecordKey::Cluster);
-        context.touch(RecordKey::Restored);
+        context.mark_record_changed(RecordKey::Cluster);
+        context.mark_record_changed(RecordKey::Restored);
     }
 
     /// Returns the region with the longest copy from the earlier cluster. The assigned region wins a tie.

@@ -1,7 +1,7 @@
 //! Queries about application scopes: service grants, and the state of jobs.
 
 use crate::machine::Machine;
-use crate::model::application::{IDLE, JobState};
+use crate::model::application::{JobState, KEPT_UNTIL_NEXT_RUN};
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId};
@@ -45,13 +45,14 @@ impl Machine {
         let report = holder.and_then(|session| session.report.scopes.get(&scope.id));
         self.has_cluster_version(LIVENESS_SINCE)
             && scope.id.is_application()
-            && (scope.kept_until == Some(IDLE) || report.is_some_and(|it| it.job().is_some()))
+            && (scope.kept_until == Some(KEPT_UNTIL_NEXT_RUN)
+                || report.is_some_and(|it| it.job().is_some()))
     }
 
     /// Returns since when a process has been waiting for the lease of a scope whose job is between two runs. Processes
     /// whose job has already been granted the scope in the current period are ignored.
     pub fn awaited_since(&self, scope: &Scope) -> Option<LogTime> {
-        let is_waiting = |report: &ScopeReport| report.job() != Some(JobState::Served);
+        let is_waiting = |report: &ScopeReport| report.job() != Some(JobState::Granted);
         let sessions = self.live_sessions();
         let waiting = sessions.filter(|it| it.report.scopes.get(&scope.id).is_some_and(is_waiting));
         waiting.map(|session| session.opened_at.max(scope.phase_since)).min()

@@ -33,7 +33,7 @@ impl Machine {
         {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", promotion.id) });
         }
-        self.void_if_facts_changed(context, promotion.id)?;
+        self.void_if_approvals_outdated(context, promotion.id)?;
         let approval = promotion::Approval {
             at: context.at,
             reason: approve.reason.clone(),
@@ -58,12 +58,12 @@ impl Machine {
 
     /// Checks that a promotion's approvals are still valid. Ends the promotion as void if something that users
     /// approved, such as the plan or the maximum loss, has changed.
-    pub(super) fn void_if_facts_changed(
+    pub(super) fn void_if_approvals_outdated(
         &mut self,
         context: &mut ApplyContext,
         id: PromotionId,
     ) -> Result<(), Refusal> {
-        let refused = self.check_bound_facts(self.promotion(id)?);
+        let refused = self.check_approvals_still_valid(self.promotion(id)?);
         if let Err(Refusal::Void { differences, .. }) = &refused {
             let differences = differences.clone();
             self.end_promotion(context, id, promotion::Outcome::Void { differences });
@@ -141,7 +141,7 @@ impl Machine {
         regions.try_for_each(|region| self.require_role(operator, role, scope, Some(region)))
     }
 
-    pub(super) fn bound_facts(&self, decision: &Decision) -> BoundFacts {
+    pub(super) fn approval_terms(&self, decision: &Decision) -> BoundFacts {
         let version = self.scopes.get(&decision.scope).map_or(0, |s| s.assignment_version);
         BoundFacts {
             assignment_version: version,
@@ -165,9 +165,9 @@ impl Machine {
     /// Checks that a promotion's approvals are still valid. Returns [`Refusal::Void`] if something that users approved,
     /// such as the plan or the maximum loss, has changed. Returns [`Refusal::Predicates`] if a mandatory condition
     /// currently fails; the promotion then keeps waiting.
-    pub(super) fn check_bound_facts(&self, promotion: &Promotion) -> Result<(), Refusal> {
+    pub(super) fn check_approvals_still_valid(&self, promotion: &Promotion) -> Result<(), Refusal> {
         let decision = decide::decide(self, &MoveRequest::of(promotion))?;
-        let now = self.bound_facts(&decision);
+        let now = self.approval_terms(&decision);
         let mut facts = promotion.bound.clone();
         facts.verdicts.clear();
         let mut differences = facts.differences(&now);

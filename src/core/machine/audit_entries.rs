@@ -72,28 +72,33 @@ impl Machine {
         detail: &str,
     ) {
         let kept = self.limits().audit_kept;
-        if marks::update_marks(&mut self.audit_marks, &self.audit_head, context.now(), kept) {
-            context.touch(RecordKey::AuditMarks);
+        if marks::update_retention_marks(
+            &mut self.audit_retention_marks,
+            &self.audit_head,
+            context.now(),
+            kept,
+        ) {
+            context.mark_record_changed(RecordKey::AuditMarks);
         }
         let entry = self.audit_head.append(AuditEntry {
             seq: 0,
             index: context.index,
             at: context.at,
             actor,
-            via: context.via,
+            via: context.forwarding_node,
             action: action.to_owned(),
             subject: subject.to_owned(),
             detail: detail.to_owned(),
             hash: Hash::ZERO,
         });
-        context.touch(RecordKey::AuditHead);
+        context.mark_record_changed(RecordKey::AuditHead);
         self.store_audit_entry(context, entry);
     }
 
     /// Stores an audit entry, and evicts the oldest entries that exceed the retention.
     pub(super) fn store_audit_entry(&mut self, context: &mut ApplyContext, entry: AuditEntry) {
-        context.touch(RecordKey::Audit(entry.seq));
-        let pruned_through = self.audit_marks.first().map_or(0, |mark| mark.head.end.seq);
+        context.mark_record_changed(RecordKey::Audit(entry.seq));
+        let pruned_through = self.audit_retention_marks.first().map_or(0, |mark| mark.head.end.seq);
         let oldest_kept = entry.seq.saturating_sub(IN_MEMORY_ENTRIES_MAX).max(pruned_through) + 1;
         self.audit.insert(entry.seq, entry);
         while let Some((&oldest, _)) = self.audit.first_key_value() {
@@ -101,7 +106,7 @@ impl Machine {
                 break;
             }
             self.audit.remove(&oldest);
-            context.touch(RecordKey::Audit(oldest));
+            context.mark_record_changed(RecordKey::Audit(oldest));
         }
     }
 

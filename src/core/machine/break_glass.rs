@@ -44,7 +44,7 @@ impl Machine {
             self.approve(context, &approve)?;
         } else {
             self.require_waiting(context, promotion)?;
-            self.void_if_facts_changed(context, id)?;
+            self.void_if_approvals_outdated(context, id)?;
         }
         let promotion = self.promotion(id)?;
         if promotion.state == State::Waiting {
@@ -68,7 +68,7 @@ impl Machine {
         let detail = format!("without {missing} more: {reason}");
         self.append_audit(context, "break_glass", &id.to_string(), &detail);
         let glass = BrokenGlass { promotion: id, by, reason: reason.to_owned(), at: context.at };
-        context.touch(RecordKey::Glass(id));
+        context.mark_record_changed(RecordKey::Glass(id));
         self.unreviewed_break_glass.insert(id, glass);
         self.start_promotion(context, id);
     }
@@ -93,7 +93,7 @@ impl Machine {
         }
         let detail = format!("moved alone by {}: {}", glass.by, review.reason);
         self.unreviewed_break_glass.remove(&id);
-        context.touch(RecordKey::Glass(id));
+        context.mark_record_changed(RecordKey::Glass(id));
         self.append_audit(context, "review", &id.to_string(), &detail);
         Ok(Outcome::Done)
     }

@@ -57,10 +57,15 @@ impl Machine {
         if let Some(cluster) = &mut self.cluster {
             cluster.config = config;
         }
-        context.touch(RecordKey::Cluster);
+        context.mark_record_changed(RecordKey::Cluster);
         let masks = self.has_cluster_version(MASKED_SECRETS_SINCE); // Older releases audit URLs with their secrets.
-        let shown =
-            |edit: &Edit| if masks { edit.redacted_for_rule(rule).lines() } else { edit.lines() };
+        let shown = |edit: &Edit| {
+            if masks {
+                edit.redacted_for_rule(rule).describe_changes()
+            } else {
+                edit.describe_changes()
+            }
+        };
         for line in edits.iter().flat_map(shown) {
             let detail = format!("{line} ({rule})");
             self.append_audit(context, "configure", &version.to_string(), &detail);
@@ -74,7 +79,7 @@ impl Machine {
     fn void_outdated_promotions(&mut self, context: &mut ApplyContext) {
         let waiting = self.open_promotions().filter(|p| p.state == State::Waiting);
         for id in waiting.map(|p| p.id).collect::<Vec<_>>() {
-            let _ = self.void_if_facts_changed(context, id); // Ignore the refusal: a promotion that is only blocked, and not void, may proceed later.
+            let _ = self.void_if_approvals_outdated(context, id); // Ignore the refusal: a promotion that is only blocked, and not void, may proceed later.
         }
     }
 

@@ -10,11 +10,11 @@ use crate::model::scope::ScopeId;
 use crate::types::feature::CHECKS_SINCE;
 use crate::types::region::RegionName;
 
-const ACTIONS: [&str; 4] = ["import", "revert_import", "mark_lost", "roll_back"];
+const AUDITABLE_DATA_ACTIONS: [&str; 4] = ["import", "revert_import", "mark_lost", "roll_back"];
 const TEXT_BYTES_MAX: usize = 2_000;
 
 impl Machine {
-    pub(super) fn audit_data_act(
+    pub(super) fn audit_destructive_request(
         &mut self,
         context: &mut ApplyContext,
         request: &AuditDataAct,
@@ -23,9 +23,11 @@ impl Machine {
         let DataAct { scope, action, by, detail } = &request.act;
         self.scope(scope)?;
         let fits = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
-        if !ACTIONS.contains(&action.as_str()) || !fits(by) || !fits(detail) {
-            let why =
-                format!("must be one of {}, in at most {TEXT_BYTES_MAX} bytes", ACTIONS.join(", "));
+        if !AUDITABLE_DATA_ACTIONS.contains(&action.as_str()) || !fits(by) || !fits(detail) {
+            let why = format!(
+                "must be one of {}, in at most {TEXT_BYTES_MAX} bytes",
+                AUDITABLE_DATA_ACTIONS.join(", ")
+            );
             return Err(invalid("the act", why));
         }
         self.append_audit(context, action, &scope.to_string(), &format!("by {by}: {detail}"));

@@ -7,7 +7,7 @@
 mod loss;
 mod view;
 
-pub use loss::{age, behind};
+pub use loss::{missing_data, newest_data_age};
 
 use crate::machine::Machine;
 use crate::machine::diagnose::degraded_holder;
@@ -21,7 +21,7 @@ use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId};
 use crate::types::feature::{POLICY_FINGERPRINT_SINCE, PROMOTION_IN_PLACE_SINCE};
 use crate::types::region::RegionName;
-use view::View;
+use view::DecisionInputs;
 
 /// The origin of a move request. The mode, the cooldown and the daily budget restrict only the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,38 +104,38 @@ pub fn decide(machine: &Machine, request: &MoveRequest) -> Result<Decision, Refu
 /// Evaluates every condition of a move. The returned decision does not yet list the `changes` that would allow a
 /// refused move.
 fn evaluate_predicates(machine: &Machine, scope: &Scope, request: &MoveRequest) -> Decision {
-    let view = View::new(machine, scope, request);
+    let view = DecisionInputs::new(machine, scope, request);
     let loss = match request.kind {
         _ if scope.id.is_application() => Loss::unknown(),
         Kind::Switchover => Loss::none(),
         Kind::Failover | Kind::Emergency => loss::possible_loss(machine, scope, &request.to),
     };
-    let mut predicates = vec![view.holder(), view.primary()];
-    predicates.extend(view.witnesses());
+    let mut predicates = vec![view.holder_predicate(), view.primary_predicate()];
+    predicates.extend(view.observers_predicate());
     predicates.extend([
-        view.token(),
-        view.lease(),
-        view.candidate(),
-        view.sinks(),
-        view.behind(&loss),
-        view.age(&loss),
-        view.checks(),
-        view.link(),
-        view.clock(),
-        view.pause(),
-        view.mode(),
-        view.cooldown(),
-        view.approvals(),
+        view.token_predicate(),
+        view.lease_predicate(),
+        view.candidate_predicate(),
+        view.sinks_predicate(),
+        view.behind_predicate(&loss),
+        view.age_predicate(&loss),
+        view.checks_predicate(),
+        view.link_predicate(),
+        view.clock_predicate(),
+        view.pause_predicate(),
+        view.mode_predicate(),
+        view.cooldown_predicate(),
+        view.approvals_predicate(),
     ]);
     let only_assigns = request.kind == Kind::Switchover && machine.is_job(scope);
     if only_assigns {
         use PredicateName::{Candidate, Checks, Clock, Lease, Primary, Sinks};
         predicates
             .retain(|it| !matches!(it.name, Primary | Lease | Candidate | Sinks | Checks | Clock));
-        predicates.insert(1, view.between_runs());
+        predicates.insert(1, view.job_idle_predicate());
     }
-    predicates.extend(view.restore());
-    predicates.extend(view.drain());
+    predicates.extend(view.restore_predicate());
+    predicates.extend(view.drain_predicate());
     let version = match machine.cluster() {
         // The release of cluster version 1 binds the plan to the version of the whole configuration.
         Some(cluster) if cluster.version < POLICY_FINGERPRINT_SINCE => cluster.config.version,
@@ -206,7 +206,7 @@ pub fn applicable_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind
     if is_holder_responsive(machine, scope) {
         return Kind::Switchover;
     }
-    let loss = behind(machine, scope, to);
+    let loss = missing_data(machine, scope, to);
     match id.is_application() || loss.known && loss.span < machine.limits().behind_max {
         true => Kind::Failover,
         false => Kind::Emergency,
@@ -228,7 +228,7 @@ fn validate_request(
     machine.require_member(scope, &request.to)?;
     if scope.assigned == request.to
         && request.promotion.is_none()
-        && !is_in_place(machine, scope, request)
+        && !is_grant_in_assigned_region(machine, scope, request)
     {
         return Err(Refusal::AlreadyThere { to: request.to.clone(), scope: scope.id.clone() });
     }
@@ -236,7 +236,7 @@ fn validate_request(
 }
 
 /// Returns whether a user asks to grant a vacant scope to the region that it is assigned to.
-fn is_in_place(machine: &Machine, scope: &Scope, request: &MoveRequest) -> bool {
+fn is_grant_in_assigned_region(machine: &Machine, scope: &Scope, request: &MoveRequest) -> bool {
     let is_requested = match request.promotion {
         Some(id) => machine.promotions().get(&id).is_some_and(|it| it.from == it.to),
         None => request.by.person().is_some() && machine.live_lease(&scope.id).is_none(),

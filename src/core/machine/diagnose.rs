@@ -14,9 +14,9 @@ mod workers;
 
 pub use clocks::{
     CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RECOVERY_PERIOD, CLOCK_TARGET_MS, CLOCK_WARN_MS,
-    last_clock_fault, offset, worst_offset as worst_clock,
+    last_clock_fault, node_clock_offset, worst_offset as worst_clock,
 };
-pub use data::{degraded_holder, is_verified};
+pub use data::{are_copies_verified, degraded_holder};
 pub use faults::{current_faults, failover_cause, stalled_holder, worst_disk};
 pub use health::health;
 pub use links::node_unreachable;
@@ -212,7 +212,7 @@ impl Diagnosis {
     }
 
     /// Formats the class and its evidence as one line.
-    pub fn sentence(&self) -> String {
+    pub fn to_summary_line(&self) -> String {
         format!("{}: {}", self.class, self.evidence.join("; "))
     }
 }
@@ -247,7 +247,7 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
     let down = workers::down_workers(machine);
     found.extend(links::link_faults(machine, &lost, &down.keys().copied().collect::<Vec<_>>()));
     found.extend(down.into_values());
-    found.extend(workers::duplicates(machine));
+    found.extend(workers::diagnose_duplicate_workers(machine));
     found.extend(overdue_promotions(machine));
     merge_explained_errors(&mut found);
     add_drained_regions(machine, &mut found);

@@ -17,7 +17,7 @@ const RETRY_DELAY: Millis = Millis::secs(30);
 #[derive(Debug, thiserror::Error)]
 enum NoTarget {
     #[error("its data may not leave this region")]
-    Resident,
+    MustStayInRegion,
     /// A move to every target region is refused. The fields are the first target and the reason for its refusal.
     #[error("{0}: {1}")]
     Refused(RegionName, String),
@@ -61,7 +61,7 @@ fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<Regi
             Some(reason) => why = why.or(Some(NoTarget::Refused(to.clone(), reason))),
         }
     }
-    best.map(|(_, to)| to).ok_or(why.unwrap_or(NoTarget::Resident))
+    best.map(|(_, to)| to).ok_or(why.unwrap_or(NoTarget::MustStayInRegion))
 }
 
 /// Returns why a switchover to a region would be refused now, or `None` if it is allowed.

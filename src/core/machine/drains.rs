@@ -102,7 +102,7 @@ impl Machine {
         };
         let why = rule.reason.as_deref().unwrap_or("none given");
         let detail = format!("until {} by {}: {why}", drain.until_wall, rule.id);
-        context.touch(RecordKey::Drain(region.clone()));
+        context.mark_record_changed(RecordKey::Drain(region.clone()));
         self.drains.insert(region.clone(), drain);
         self.append_audit(context, "drain", region.as_str(), &detail);
     }
@@ -126,7 +126,7 @@ impl Machine {
         } else {
             comma_list(&drain.left)
         };
-        context.touch(RecordKey::Drain(region.clone()));
+        context.mark_record_changed(RecordKey::Drain(region.clone()));
         let detail = format!("to come back: {back}");
         self.append_audit(context, "restore_region", region.as_str(), &detail);
         self.end_drains(context);
@@ -162,7 +162,9 @@ impl Machine {
             };
             changed.extend(touched.then(|| drain.region.clone()));
         }
-        changed.into_iter().for_each(|region| context.touch(RecordKey::Drain(region)));
+        changed
+            .into_iter()
+            .for_each(|region| context.mark_record_changed(RecordKey::Drain(region)));
         self.end_drains(context);
     }
 
@@ -180,7 +182,7 @@ impl Machine {
             self.drains.values().filter(back).map(|drain| drain.region.clone()).collect();
         for region in ended {
             self.drains.remove(&region);
-            context.touch(RecordKey::Drain(region.clone()));
+            context.mark_record_changed(RecordKey::Drain(region.clone()));
             let detail = "it has what was its own";
             self.append_audit(context, "restored_region", region.as_str(), detail);
         }

@@ -32,8 +32,8 @@ impl Machine {
         let (worker, address) = (holder.key.worker.to_string(), holder.addresses.api.clone());
         // Find earlier attempts by their address. A worker of an older release has no stable instance id, so each of
         // its attempts would otherwise get its own record.
-        let earlier =
-            siblings().find(|it| it.addresses == open.addresses && self.original_of(it).is_some());
+        let earlier = siblings()
+            .find(|it| it.addresses == open.addresses && self.session_blocking(it).is_some());
         let (mut attempts, now) = (earlier.cloned(), context.now());
         if attempts.is_none() {
             let detail = format!("{} refused: {address} has the session", open.addresses.api);
@@ -44,7 +44,7 @@ impl Machine {
             attempts.opened_at = now;
         }
         (attempts.renewed_at, attempts.barred) = (now, true);
-        context.touch(RecordKey::Session(attempts.key.clone()));
+        context.mark_record_changed(RecordKey::Session(attempts.key.clone()));
         self.sessions.insert(attempts.key.clone(), attempts.clone());
         Err(match self.is_confirmed_duplicate(attempts) {
             true => Refusal::DuplicateWorker { worker, address },
@@ -53,7 +53,7 @@ impl Machine {
     }
 
     /// If `refused` records the recent attempts of a duplicate process, returns the live session that blocked them.
-    pub fn original_of(&self, refused: &Session) -> Option<&Session> {
+    pub fn session_blocking(&self, refused: &Session) -> Option<&Session> {
         let is_recent = self.clock.now.log.since(refused.renewed_at) < DUPLICATE_RETENTION;
         if !self.has_cluster_version(DUPLICATE_WORKERS_SINCE)
             || !refused.barred

@@ -28,7 +28,7 @@ impl Machine {
         open: &OpenIncident,
     ) -> CommandResult {
         context.require_controller()?;
-        context.touch(RecordKey::Incident(open.subject.clone()));
+        context.mark_record_changed(RecordKey::Incident(open.subject.clone()));
         if let Some(record) = self.incidents.get_mut(&open.subject).filter(|it| it.ended.is_none())
         {
             let scopes = &mut record.opening.scopes;
@@ -56,7 +56,7 @@ impl Machine {
             let ended = context.at.earlier(close.ago.min(context.now().since(record.opened.log)));
             record.ended = Some(ended);
             let detail = format!("after {}", ended.log.since(record.began.log));
-            context.touch(RecordKey::Incident(close.subject.clone()));
+            context.mark_record_changed(RecordKey::Incident(close.subject.clone()));
             self.append_audit(context, "resolved", &close.subject, &detail);
         }
         Ok(Outcome::Done)
@@ -67,7 +67,7 @@ impl Machine {
         self.incidents.retain(|subject, record| {
             let is_kept = record.ended.is_none_or(|end| now.since(end.log) < RECEIPT_RETENTION);
             if !is_kept {
-                context.touch(RecordKey::Incident(subject.clone()));
+                context.mark_record_changed(RecordKey::Incident(subject.clone()));
             }
             is_kept
         });

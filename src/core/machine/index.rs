@@ -25,14 +25,14 @@ type SessionsByRegion = BTreeMap<RegionName, BTreeSet<(LogTime, u64, SessionKey)
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     /// Scopes by the session that holds their lease.
-    held: BTreeMap<SessionKey, BTreeSet<ScopeId>>,
+    scopes_held_by: BTreeMap<SessionKey, BTreeSet<ScopeId>>,
     /// The worker sessions that are still allowed to renew, by region, the newest last.
     sink_sessions: SessionsByRegion,
     /// The sessions of each application scope that are still allowed to renew, by region, the newest last.
-    candidates: BTreeMap<ScopeId, SessionsByRegion>,
+    application_sessions: BTreeMap<ScopeId, SessionsByRegion>,
     open_promotions: BTreeSet<PromotionId>,
     /// Ended promotions, by end time.
-    ended: BTreeSet<(LogTime, PromotionId)>,
+    ended_promotions: BTreeSet<(LogTime, PromotionId)>,
     /// Ended promotions that the controller requested. They count against its budget.
     controller_requested: BTreeSet<(LogTime, PromotionId)>,
     /// Ended promotions whose notifications may not all have been delivered.
@@ -61,12 +61,12 @@ impl Eq for Index {}
 
 impl Index {
     pub fn holds_any_lease(&self, key: &SessionKey) -> bool {
-        self.held.contains_key(key)
+        self.scopes_held_by.contains_key(key)
     }
 
     /// Returns the scopes whose lease names this session, whether or not the lease has expired.
-    pub fn held(&self, key: &SessionKey) -> impl Iterator<Item = &ScopeId> {
-        self.held.get(key).into_iter().flatten()
+    pub fn scopes_held_by(&self, key: &SessionKey) -> impl Iterator<Item = &ScopeId> {
+        self.scopes_held_by.get(key).into_iter().flatten()
     }
 
     /// Records a change of a scope's lease holder.
@@ -80,15 +80,15 @@ impl Index {
             return;
         }
         if let Some(from) = from
-            && let Some(ids) = self.held.get_mut(from)
+            && let Some(ids) = self.scopes_held_by.get_mut(from)
         {
             ids.remove(id);
             if ids.is_empty() {
-                self.held.remove(from);
+                self.scopes_held_by.remove(from);
             }
         }
         if let Some(to) = to {
-            self.held.entry(to.clone()).or_default().insert(id.clone());
+            self.scopes_held_by.entry(to.clone()).or_default().insert(id.clone());
         }
     }
 
@@ -108,7 +108,7 @@ impl Index {
 
     fn session_pool(&mut self, key: &SessionKey) -> &mut SessionsByRegion {
         match key.application() {
-            Some((scope, _)) => self.candidates.entry(scope).or_default(),
+            Some((scope, _)) => self.application_sessions.entry(scope).or_default(),
             None => &mut self.sink_sessions,
         }
     }
@@ -155,7 +155,7 @@ impl Index {
         }
         match now {
             Some(promotion) if !open => {
-                self.ended.insert(end_time_key(promotion));
+                self.ended_promotions.insert(end_time_key(promotion));
                 if promotion.requester == Actor::Controller {
                     self.controller_requested.insert(end_time_key(promotion));
                 }
@@ -163,7 +163,7 @@ impl Index {
             Some(_) => {}
             None => {
                 for all in [
-                    &mut self.ended,
+                    &mut self.ended_promotions,
                     &mut self.controller_requested,
                     &mut self.pending_notification,
                 ] {
@@ -245,7 +245,9 @@ impl Machine {
         scope: &Scope,
     ) -> impl Iterator<Item = &'m Session> {
         let (pool, is_shared) = match scope.id.is_application() {
-            true => (self.index.candidates.get(&scope.id).and_then(|it| it.get(region)), true),
+            true => {
+                (self.index.application_sessions.get(&scope.id).and_then(|it| it.get(region)), true)
+            }
             // Before cluster version 3, the newest session keeps all scopes of its region.
             false => (
                 self.index.sink_sessions.get(region),
@@ -276,7 +278,7 @@ impl Machine {
 
     /// Returns the open promotions and those that ended within `span`, ordered by id, without scanning the history.
     pub fn recent_promotions(&self, span: Millis) -> Vec<&Promotion> {
-        self.open_and_recently_ended(&self.index.ended, span)
+        self.open_and_recently_ended(&self.index.ended_promotions, span)
     }
 
     /// Returns all open promotions, and the controller's promotions that ended within `span`, ordered by id.
@@ -319,7 +321,9 @@ impl Machine {
                 }
             }
             // The configured notification drivers may have changed, and a new driver has not been notified yet.
-            RecordKey::Cluster => self.index.pending_notification = self.index.ended.clone(),
+            RecordKey::Cluster => {
+                self.index.pending_notification = self.index.ended_promotions.clone()
+            }
             RecordKey::Review(id) => self.index.update_review(*id, self.reviews.get(id)),
             _ => {}
         }
@@ -392,16 +396,16 @@ impl Machine {
             reviews: self.open_reviews().map(|review| (review.id, review.clone())).collect(),
             audit_head: self.audit_head.clone(),
             audit,
-            audit_marks: self.audit_marks.clone(),
+            audit_retention_marks: self.audit_retention_marks.clone(),
             rules: rules.map(|rule| (rule.id, rule.clone())).collect(),
             restored: self.restored.clone(),
-            preference: self.preference.clone(),
+            preferred_leader_regions: self.preferred_leader_regions.clone(),
             receipts: receipts.map(|(call, receipt)| (call.clone(), receipt.clone())).collect(),
             drains: self.drains.clone(),
             unreviewed_break_glass: self.unreviewed_break_glass.clone(),
             schedule: self.schedule.clone(),
             reconciliations: self.reconciliations.clone(),
-            retired: BTreeMap::new(),
+            retired_scopes: BTreeMap::new(),
             incidents: self.incidents.clone(),
             index: Index { requests: BTreeMap::new(), ..self.index.clone() },
         }
@@ -467,7 +471,7 @@ mod tests {
 
     #[test]
     fn only_decided_reviews_are_pruned() {
-        let mut world = World::current(Mode::Approve);
+        let mut world = World::at_latest_version(Mode::Approve);
         let first = OpenReview { scope: warm(), what: "the first".to_owned() };
         apply(&mut world, Actor::Controller, Command::OpenReview(first));
         add_decided_reviews(&mut world, MAX_REVIEWS_KEPT + 10);
@@ -489,9 +493,9 @@ mod tests {
             index: 99,
             at: world.machine.now(),
             actor: &actor,
-            via: None,
+            forwarding_node: None,
             directives_changed: false,
-            changed: BTreeSet::new(),
+            changed_records: BTreeSet::new(),
         };
         let id = world.machine.create_review(&mut context, &warm(), "two rows".to_owned());
         assert!(world.machine.open_reviews().any(|review| review.id == id));

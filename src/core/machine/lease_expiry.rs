@@ -25,7 +25,7 @@ pub fn session_expires(session: &Session, timing: &Timing) -> LogTime {
 
 /// Returns when a lease expires: together with its session, or earlier if the latest renewals did not extend this
 /// lease.
-pub fn expires(lease: &Lease, session: &Session, timing: &Timing) -> LogTime {
+pub fn lease_expiry_time(lease: &Lease, session: &Session, timing: &Timing) -> LogTime {
     lease.withheld_from.unwrap_or(session.renewed_at) + timing.expiry()
 }
 
@@ -34,7 +34,7 @@ impl Machine {
     pub fn lease_expires(&self, scope: &Scope) -> Option<LogTime> {
         let lease = scope.lease.as_ref()?;
         let session = self.sessions.get(&lease.holder)?;
-        Some(expires(lease, session, self.timing()?))
+        Some(lease_expiry_time(lease, session, self.timing()?))
     }
 
     /// Returns a scope's lease, if it has not expired at the state machine's time.
@@ -72,10 +72,10 @@ impl Machine {
     ) -> impl Iterator<Item = (&'a Scope, &'a Lease)> {
         let (now, timing) = (self.clock.now.log, self.timing());
         let session = self.sessions.get(key);
-        self.index.held(key).filter_map(move |id| {
+        self.index.scopes_held_by(key).filter_map(move |id| {
             let scope = self.scopes.get(id)?;
             let lease = scope.lease.as_ref()?;
-            (now < expires(lease, session?, timing?)).then_some((scope, lease))
+            (now < lease_expiry_time(lease, session?, timing?)).then_some((scope, lease))
         })
     }
 

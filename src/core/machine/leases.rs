@@ -102,7 +102,7 @@ impl Machine {
         {
             return Err(not_at_step(id, Step::Reserve));
         }
-        self.check_bound_facts(promotion)?;
+        self.check_approvals_still_valid(promotion)?;
         if scope.id.is_application() {
             // An application's other standby processes store no data, so a slow standby must not delay the move.
             let holder = (promotion.kind == Kind::Switchover).then(|| promotion.from.clone());
@@ -175,7 +175,7 @@ impl Machine {
     }
 
     /// Returns how long a scope's region or holder must be gone before it counts as lost.
-    pub fn detection(&self, id: &ScopeId) -> Millis {
+    pub fn detection_time(&self, id: &ScopeId) -> Millis {
         let own = self.cluster.as_ref().and_then(|cluster| cluster.config.detection.get(id));
         own.copied().unwrap_or_else(|| self.limits().detection)
     }
@@ -243,7 +243,7 @@ impl Machine {
             if !promotion.is_at_step(Step::Grant) {
                 return Err(not_at_step(id, Step::Grant));
             }
-            self.check_bound_facts(promotion)?;
+            self.check_approvals_still_valid(promotion)?;
         }
         let start = self.next_epoch_start(scope, &reservation)?;
         self.grant_lease(context, &grant.scope, reservation, start);
@@ -273,7 +273,7 @@ impl Machine {
         if promotion.kind != Kind::Switchover || !reserved {
             return Err(not_at_step(promotion.id, Step::Grant));
         }
-        self.check_bound_facts(&promotion)?;
+        self.check_approvals_still_valid(&promotion)?;
         if promotion.barrier != Some(handover.end) {
             let has = promotion.barrier.unwrap_or_default();
             return Err(Refusal::TailMissing { has: has.seq, needs: handover.end.seq });
@@ -295,7 +295,7 @@ impl Machine {
         scope: &Scope,
         reservation: &Reservation,
     ) -> Result<Position, Refusal> {
-        let sealed = self.seals(scope, reservation);
+        let sealed = self.sealed_end_positions(scope, reservation);
         let is_missing =
             |it: &&RegionName| !sealed.contains_key(*it) && !reservation.sealed.contains_key(*it);
         let missing: Vec<_> = reservation.required.iter().filter(is_missing).cloned().collect();
@@ -308,7 +308,7 @@ impl Machine {
         let report = session.report.scopes.get(&scope.id);
         let has = report.map(|report| report.end).unwrap_or_default();
         let needs = match reservation.promotion {
-            Some(_) => reservation.tail(),
+            Some(_) => reservation.highest_sealed_end(),
             // A grant inside the same region starts where that region's own sink was sealed. Records that never became
             // visible are in a fork.
             None => sealed.get(&reservation.region).copied().unwrap_or_default(),
@@ -508,7 +508,7 @@ impl Machine {
     }
 
     /// Returns the end position of each sink that is sealed with the reserved token, according to its committed report.
-    pub fn seals(
+    pub fn sealed_end_positions(
         &self,
         scope: &Scope,
         reservation: &Reservation,
@@ -583,7 +583,7 @@ impl Machine {
         else {
             return Err(wrong_phase(scope, "a token reserved for it"));
         };
-        let ends = self.seals(scope, reservation);
+        let ends = self.sealed_end_positions(scope, reservation);
         // An unreachable holder may resume writing after its barrier until its lease ends. Only its own sealed sink
         // proves that nothing more was written there.
         let unsealed_holder = Some(&promotion.from)

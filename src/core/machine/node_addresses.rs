@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 impl Machine {
     /// Returns the regions preferred for Raft leadership, the most preferred first. Empty without a preference.
     pub fn leader_preference(&self) -> &[RegionName] {
-        &self.preference
+        &self.preferred_leader_regions
     }
 
     /// Checks that a user may assign a node to a region. Raft changes its voters before the address is committed to the
@@ -61,7 +61,7 @@ impl Machine {
         if let Some(cluster) = &mut self.cluster {
             cluster.config.version += 1;
         }
-        context.touch(RecordKey::Cluster);
+        context.mark_record_changed(RecordKey::Cluster);
         let detail = format!("node {before} -> node {} at {}", address.node, address.raft);
         self.append_audit(context, "seat", address.region.as_str(), &detail);
         Ok(Outcome::Done)
@@ -94,8 +94,8 @@ impl Machine {
         if distinct.len() != prefer.regions.len() {
             return Err(invalid("regions", "one is named twice"));
         }
-        self.preference.clone_from(&prefer.regions);
-        context.touch(RecordKey::Preference);
+        self.preferred_leader_regions.clone_from(&prefer.regions);
+        context.mark_record_changed(RecordKey::Preference);
         let shown =
             if prefer.regions.is_empty() { "none".to_owned() } else { comma_list(&prefer.regions) };
         self.append_audit(context, "leader_preference", "cluster", &shown);

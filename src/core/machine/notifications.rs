@@ -75,7 +75,7 @@ impl Machine {
             failed: result.failed.clone(),
             refused,
         };
-        context.touch(RecordKey::Receipt(call.clone()));
+        context.mark_record_changed(RecordKey::Receipt(call.clone()));
         self.receipts.insert(call.clone(), receipt);
         Ok(Outcome::Done)
     }
@@ -95,7 +95,7 @@ impl Machine {
     ) {
         let is_named = |it: &&Promotion| match event {
             Event::Asked => subject.parse() == Ok(it.id),
-            Event::Isolated => it.from.as_str() == subject && shares_page(self, it),
+            Event::Isolated => it.from.as_str() == subject && shares_lost_region_page(self, it),
             _ => false,
         };
         let waiting =
@@ -129,13 +129,13 @@ impl Machine {
         id: PromotionId,
         silence: &Silence,
     ) {
-        if self.void_if_facts_changed(context, id).is_err() {
+        if self.void_if_approvals_outdated(context, id).is_err() {
             return; // The promotion is void, or is blocked until a later tick retries it.
         }
         let Some(promotion) = self.promotions.get(&id) else { return };
         let Promotion { scope, from, to, people_needed, approvals, loss, .. } = promotion;
         let (count, names) = (approvals.len(), comma_list(approvals.keys()));
-        let (after, loss) = (silence.after, loss.audited(scope));
+        let (after, loss) = (silence.after, loss.audit_text(scope));
         let detail = format!(
             "{scope} {from} -> {to}: {count} of {people_needed} people, {names}, {after} after somebody was rung; loss {loss}"
         );
@@ -152,19 +152,19 @@ impl Machine {
             .receipts
             .values()
             .filter(|receipt| now.since(receipt.at.log) >= RECEIPT_RETENTION)
-            .filter(|receipt| !traffic::is_current(self, &receipt.call.notice))
+            .filter(|receipt| !traffic::names_current_primary(self, &receipt.call.notice))
             .map(|receipt| receipt.call.clone())
             .collect();
         for call in stale {
             self.receipts.remove(&call);
-            context.touch(RecordKey::Receipt(call));
+            context.mark_record_changed(RecordKey::Receipt(call));
         }
     }
 }
 
 /// Returns whether the urgent notification about a lost region also asks for this promotion's approval, so that the
 /// promotion needs no separate one.
-pub fn shares_page(machine: &Machine, promotion: &Promotion) -> bool {
+pub fn shares_lost_region_page(machine: &Machine, promotion: &Promotion) -> bool {
     let region = &promotion.from;
     let needs_approval = |scope: &&Scope| {
         scope.assigned == *region && scope.mode == Mode::Approve && scope.policy.members.len() > 1

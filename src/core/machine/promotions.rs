@@ -35,12 +35,14 @@ impl Machine {
                 let approval = promotion::Approval { at, reason, certificate: None };
                 (Requester::Person(id.clone()), BTreeMap::from([(id.clone(), approval)]))
             }
-            Actor::Controller => match self.advance_approvers(scope, &request.to, context) {
-                Some((by, names)) if request.kind == Kind::Switchover => {
-                    (Requester::PreApproved(by), names)
+            Actor::Controller => {
+                match self.preapproved_requester_and_approvals(scope, &request.to, context) {
+                    Some((by, names)) if request.kind == Kind::Switchover => {
+                        (Requester::PreApproved(by), names)
+                    }
+                    _ => (Requester::Controller, BTreeMap::new()),
                 }
-                _ => (Requester::Controller, BTreeMap::new()),
-            },
+            }
             _ => return Err(context.not_allowed(Role::Operator)),
         };
         if by.person().is_some() && request.kind == Kind::Emergency && is_blank(&request.reason) {
@@ -103,7 +105,7 @@ impl Machine {
             opened: context.at,
             expires_log: context.now() + limits.approval,
             expires_wall: context.at.wall + limits.approval,
-            bound: self.bound_facts(&decision),
+            bound: self.approval_terms(&decision),
             steps: decision.plan.steps.iter().map(pending).collect(),
             plan: decision.plan,
             evidence: Hash::of(evidence.as_bytes()),
@@ -133,7 +135,7 @@ impl Machine {
                 })
                 .collect(),
         };
-        context.touch(RecordKey::Promotion(id));
+        context.mark_record_changed(RecordKey::Promotion(id));
         self.promotions.insert(id, promotion);
         self.index_record(&RecordKey::Promotion(id));
         self.append_audit(context, "request", &id.to_string(), &detail);
@@ -258,7 +260,7 @@ impl Machine {
             // `Drain` and `Seal` need their own result types. `Reserve` and `Grant` are finished by their own commands.
             (_, Step::Drain | Step::Seal | Step::Reserve | Step::Grant) => return Err(wrong()),
             (Done::Note(note), Step::Report) if promotion.plan.only_assigns() => {
-                self.assign_idle(context, &promotion)?;
+                self.assign_idle_job_scope(context, &promotion)?;
                 note.clone()
             }
             (Done::Note(note), _) => note.clone(),
@@ -274,12 +276,12 @@ impl Machine {
             }
             _ => return Err(wrong()),
         };
-        let is_validation = checks::round(promotion.id, done.step).is_some();
+        let is_validation = checks::validation_round_number(promotion.id, done.step).is_some();
         if is_validation && self.has_cluster_version(CHECKS_SINCE) {
             let detail = format!("{}: {note}", done.step);
             self.append_audit(context, "validated", &promotion.id.to_string(), &detail);
         }
-        let measured = self.measure(&promotion, done.step, context);
+        let measured = self.measure_durations(&promotion, done.step, context);
         self.change_promotion(context, promotion.id, |promotion| {
             finish_step(promotion, done.step, at, note);
             if let Some(measured) = measured {
@@ -296,7 +298,7 @@ impl Machine {
 
     /// Assigns a job's scope to the promotion's target while the job is between two runs. No lease exists, so no writer
     /// is affected.
-    fn assign_idle(
+    fn assign_idle_job_scope(
         &mut self,
         context: &mut ApplyContext,
         promotion: &Promotion,
@@ -354,7 +356,7 @@ impl Machine {
 
     /// Returns the promotion's measured durations as far as they are known at the end of a step. The length of the
     /// write pause is computed from the sinks' timestamps if they are available.
-    fn measure(
+    fn measure_durations(
         &self,
         promotion: &Promotion,
         step: Step,

@@ -82,7 +82,7 @@ impl Machine {
     }
 
     fn store_reconciliation(&mut self, context: &mut ApplyContext, known: Reconciliation) {
-        context.touch(RecordKey::Reconciliation(known.scope.clone()));
+        context.mark_record_changed(RecordKey::Reconciliation(known.scope.clone()));
         self.reconciliations.insert(known.scope.clone(), known);
     }
 
@@ -161,14 +161,14 @@ mod tests {
         Command::Reconcile(Reconcile { scope: warm(), forks, reason: reason.to_owned() })
     }
 
-    fn settled(quarantined: u64) -> End {
+    fn finished_merge(quarantined: u64) -> End {
         let fates = Fates { merged: 1, duplicate: 1, superseded: 1 - quarantined, quarantined };
         End::Settled { fates, trades: 2, at: Position::START }
     }
 
     /// Returns a world with a fork in the west and an open review, and the digest of the forks.
     fn world() -> (World, Hash) {
-        let mut world = World::current(Mode::Approve);
+        let mut world = World::at_latest_version(Mode::Approve);
         world.worker_report_overrides.insert(WEST.into(), add_fork);
         world.advance(Millis::secs(10));
         let open = OpenReview { scope: warm(), what: "3 rows".into() };
@@ -177,10 +177,10 @@ mod tests {
         (world, seen)
     }
 
-    fn order(world: &World) -> Option<Order> {
+    fn holder_merge_order(world: &World) -> Option<Order> {
         let orders = |region: &str| {
             let key = world.machine.sink_of(&region.into(), &warm()).unwrap().0.key.clone();
-            let all = crate::controller::directive::for_session(&world.machine, &key);
+            let all = crate::controller::directive::directives_for_session(&world.machine, &key);
             all.into_iter().find(|it| it.scope == warm()).and_then(|it| it.reconcile)
         };
         assert_eq!(orders(WEST), None, "only the holder writes");
@@ -194,14 +194,17 @@ mod tests {
         assert!(world.run_as_user("ana", reconcile_command(seen, " ")).is_err());
         let response = world.run_as_user("ana", reconcile_command(Hash::ZERO, "look"));
         assert!(response.is_err(), "other forks");
-        assert_eq!(order(&world), None);
+        assert_eq!(holder_merge_order(&world), None);
         world.propose_as("ana", reconcile_command(seen, "looked at them")).unwrap();
         assert!(world.propose_as("ben", reconcile_command(seen, "too")).is_err(), "one at a time");
-        assert_eq!(order(&world).map(|order| order.forks), Some(seen));
+        assert_eq!(holder_merge_order(&world).map(|order| order.forks), Some(seen));
 
-        world.merge_outcome = settled(0);
+        world.merge_outcome = finished_merge(0);
         world.advance(Millis::secs(2));
-        assert_eq!((world.machine.pending_merge_order(&warm()), order(&world)), (None, None));
+        assert_eq!(
+            (world.machine.pending_merge_order(&warm()), holder_merge_order(&world)),
+            (None, None)
+        );
         let review = &world.machine.reviews()[&1];
         let (who, decision_text, _) = review.decided.as_ref().unwrap();
         assert_eq!(who.to_string(), "ana");
@@ -224,7 +227,7 @@ mod tests {
         let known = &world.machine.reconciliations()[&warm()];
         assert!(matches!(&known.ended, Some((End::Failed { .. }, _))), "{known:?}");
         assert!(world.machine.reviews()[&1].decided.is_none());
-        world.merge_outcome = settled(1);
+        world.merge_outcome = finished_merge(1);
         world.run_as_user("ana", reconcile_command(seen, "again")).unwrap();
         world.advance(Millis::secs(2));
         assert!(world.machine.reviews()[&1].decided.is_none());

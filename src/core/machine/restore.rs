@@ -74,17 +74,17 @@ impl Machine {
         // Discard the records of any earlier attempt.
         let known: BTreeSet<RecordKey> = self.keys().into_iter().collect();
         let clock = self.clock;
-        *self = Self { clock, audit_marks: begin.marks.clone(), ..Self::default() };
+        *self = Self { clock, audit_retention_marks: begin.marks.clone(), ..Self::default() };
         self.audit_head = self.audit_start();
-        context.changed.extend(known);
-        context.changed.extend([RecordKey::AuditHead, RecordKey::AuditMarks]);
+        context.changed_records.extend(known);
+        context.changed_records.extend([RecordKey::AuditHead, RecordKey::AuditMarks]);
         self.restored = Some(Restored {
             backup,
             by,
             from: begin.cluster.id,
             progress: Progress::Arriving { begin: begin.clone(), next: 0 },
         });
-        context.touch(RecordKey::Restored);
+        context.mark_record_changed(RecordKey::Restored);
         Ok(Outcome::Restoring { next: 0 })
     }
 
@@ -114,7 +114,7 @@ impl Machine {
         if let Some(Restored { progress: Progress::Arriving { next, .. }, .. }) = &mut self.restored
         {
             *next = next_part;
-            context.touch(RecordKey::Restored);
+            context.mark_record_changed(RecordKey::Restored);
         }
         Ok(Outcome::Restoring { next: next_part })
     }
@@ -147,7 +147,7 @@ impl Machine {
         let key = match record {
             Record::Audit(entry) => {
                 self.audit_head.advance_to(entry);
-                context.touch(RecordKey::AuditHead);
+                context.mark_record_changed(RecordKey::AuditHead);
                 return self.store_audit_entry(context, entry.clone());
             }
             Record::Region(it) => RecordKey::Region(it.name.clone()),
@@ -173,7 +173,7 @@ impl Machine {
             | Record::AuditMarks(_)
             | Record::Restored(_) => return,
         };
-        context.touch(key);
+        context.mark_record_changed(key);
         self.load(record.clone());
     }
 
@@ -200,7 +200,7 @@ impl Machine {
         let incarnation = cluster.incarnation;
         let lease_duration = cluster.config.timing.expiry();
         self.cluster = Some(cluster);
-        context.touch(RecordKey::Cluster);
+        context.mark_record_changed(RecordKey::Cluster);
         // `LogTime` continues from the backup, because the restored deadlines are expressed in it.
         let log = self.clock.now.log.max(taken.log);
         let (next_promotion, next_review) = (begin.clock.next_promotion, begin.clock.next_review);
@@ -221,7 +221,7 @@ impl Machine {
         let quiet_until = log + lease_duration;
         let progress = Progress::Waiting { rule, quiet_until };
         self.restored = Some(Restored { backup, by, from, progress });
-        context.touch(RecordKey::Restored);
+        context.mark_record_changed(RecordKey::Restored);
         let people_missing = self.rules.get(&rule).map_or(0, |rule| rule.approvals_missing());
         if people_missing == 0 {
             self.approve_restore(context);
@@ -268,7 +268,7 @@ impl Machine {
             region.link = Default::default();
             region.report = Default::default();
             region.reported_at = None;
-            context.touch(RecordKey::Region(region.name.clone()));
+            context.mark_record_changed(RecordKey::Region(region.name.clone()));
         }
     }
 
@@ -296,7 +296,7 @@ impl Machine {
             && let Some(cluster) = &mut self.cluster
         {
             cluster.incarnation = seen.saturating_add(1);
-            context.touch(RecordKey::Cluster);
+            context.mark_record_changed(RecordKey::Cluster);
             let detail = format!("was {has}; a sink has seen {seen}");
             self.append_audit(context, "incarnation", &(seen + 1).to_string(), &detail);
             self.raise_tokens(context, seen.saturating_add(1));
@@ -305,7 +305,7 @@ impl Machine {
         if let Some(restored) = &mut self.restored {
             let quiet_until = restored.quiet_until();
             restored.progress = Progress::Agreed { at, quiet_until };
-            context.touch(RecordKey::Restored);
+            context.mark_record_changed(RecordKey::Restored);
         }
     }
 
@@ -377,6 +377,6 @@ pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
     };
     let keys = machine.keys().into_iter().filter(kept);
     let records = keys.filter_map(|key| machine.record(&key).map(RecordRef::to_record)).collect();
-    let (audit, marks) = (machine.audit_head.clone(), machine.audit_marks.clone());
+    let (audit, marks) = (machine.audit_head.clone(), machine.audit_retention_marks.clone());
     Some((Begin { cluster, clock, audit, marks }, records))
 }

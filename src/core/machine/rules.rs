@@ -89,7 +89,7 @@ impl Machine {
             rule.reason.as_deref().unwrap_or("none given"),
             rule.approvals_missing()
         );
-        context.touch(RecordKey::Rule(id));
+        context.mark_record_changed(RecordKey::Rule(id));
         self.rules.insert(id, rule);
         self.append_audit(context, "request", &id.to_string(), &detail);
         id
@@ -213,7 +213,7 @@ impl Machine {
             // Prune the oldest first. The newest must stay, because the next id is derived from it.
             let Some((&id, _)) = self.rules.iter().find(|(_, rule)| !rule.is_open()) else { break };
             self.rules.remove(&id);
-            context.touch(RecordKey::Rule(id));
+            context.mark_record_changed(RecordKey::Rule(id));
         }
     }
 
@@ -276,7 +276,7 @@ impl Machine {
     ) {
         if let Some(rule) = self.rules.get_mut(&id) {
             change(rule);
-            context.touch(RecordKey::Rule(id));
+            context.mark_record_changed(RecordKey::Rule(id));
         }
     }
 
@@ -331,13 +331,13 @@ impl Machine {
     pub(super) fn raise_version(&mut self, context: &mut ApplyContext, version: u32) {
         let Some(cluster) = &mut self.cluster else { return };
         let before = std::mem::replace(&mut cluster.version, version);
-        context.touch(RecordKey::Cluster);
+        context.mark_record_changed(RecordKey::Cluster);
         let detail = format!("was {before}");
         self.append_audit(context, "cluster_version", &version.to_string(), &detail);
         if before < COMMAND_ENCODING_SINCE && version >= COMMAND_ENCODING_SINCE {
             for request in self.requests.values_mut() {
                 request.command = LEGACY_COMMAND_HASH;
-                context.touch(RecordKey::Request(request.key.clone()));
+                context.mark_record_changed(RecordKey::Request(request.key.clone()));
             }
         }
     }

@@ -64,13 +64,13 @@ impl Machine {
             people: rule.approvals.clone(),
             missed: None,
         };
-        context.touch(RecordKey::Scheduled(scope.clone()));
+        context.mark_record_changed(RecordKey::Scheduled(scope.clone()));
         self.schedule.insert(scope.clone(), scheduled);
     }
 
     /// Returns the requester and the approvals for a switchover that the controller requests, taken from the scheduled
     /// switchover or the drain that it carries out.
-    pub(super) fn advance_approvers(
+    pub(super) fn preapproved_requester_and_approvals(
         &self,
         scope: &Scope,
         to: &RegionName,
@@ -89,7 +89,7 @@ impl Machine {
     /// Removes a scope's scheduled switchover, once it has a promotion or is no longer wanted.
     pub(super) fn unschedule(&mut self, context: &mut ApplyContext, scope: &ScopeId) {
         if self.schedule.remove(scope).is_some() {
-            context.touch(RecordKey::Scheduled(scope.clone()));
+            context.mark_record_changed(RecordKey::Scheduled(scope.clone()));
         }
     }
 
@@ -135,7 +135,7 @@ impl Machine {
             if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
                 self.set_rule_outcome(context, it.rule, rules::Outcome::Void { why: detail });
             }
-            context.touch(RecordKey::Scheduled(it.scope.clone()));
+            context.mark_record_changed(RecordKey::Scheduled(it.scope.clone()));
             self.schedule.insert(it.scope.clone(), Scheduled { missed: Some(now), ..it });
         }
     }

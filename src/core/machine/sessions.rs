@@ -3,7 +3,7 @@
 use super::actual_loss::may_reveal_loss;
 use super::{ApplyContext, Machine};
 use crate::machine::lease_expiry;
-use crate::model::application::IDLE;
+use crate::model::application::KEPT_UNTIL_NEXT_RUN;
 use crate::model::command::{
     CommandResult, EndSession, Extended, OpenSession, Outcome, Renew, Renewed,
 };
@@ -41,7 +41,7 @@ impl Machine {
             None => self.replace_earlier_sessions(context, open)?,
         }
         let session = Session::opened(open, context.now());
-        context.touch(RecordKey::Session(open.session.clone()));
+        context.mark_record_changed(RecordKey::Session(open.session.clone()));
         self.index.add_session(&session);
         self.index.schedule_expiry_scan(context.now() + self.session_expiry());
         self.sessions.insert(open.session.clone(), session);
@@ -68,7 +68,7 @@ impl Machine {
             if let Some(session) = self.sessions.get_mut(&key) {
                 session.barred = true; // The session's leases stay until they expire.
                 self.index.remove_session(session);
-                context.touch(RecordKey::Session(key));
+                context.mark_record_changed(RecordKey::Session(key));
             }
         }
         Ok(())
@@ -119,7 +119,7 @@ impl Machine {
         if renew.seq != session.renew_seq + 1 {
             return Err(Refusal::WrongSequence { got: renew.seq, want: session.renew_seq + 1 });
         }
-        let held: Vec<&ScopeId> = index.held(&renew.session).collect();
+        let held: Vec<&ScopeId> = index.scopes_held_by(&renew.session).collect();
         // Reset the stall count of each scope that the session has lost. The count of a removed scope is kept.
         session.stalled.retain(|id, _| held.contains(&id) || !scopes.contains_key(id));
         let last = std::mem::replace(&mut session.renewed_at, context.now());
@@ -127,7 +127,7 @@ impl Machine {
             let Some(scope) = scopes.get_mut(id) else { continue };
             track_stall(context, session, last, renew, scope);
             if extend_lease(context, session, last, renew, scope) {
-                context.touch(RecordKey::Scope(id.clone()));
+                context.mark_record_changed(RecordKey::Scope(id.clone()));
             }
             add_lease_to_response(&mut answer, scope, session, &timing);
         }
@@ -155,7 +155,7 @@ impl Machine {
             .collect();
         let kept = std::mem::replace(&mut session.report, renew.report.clone()).scopes;
         session.renew_seq = renew.seq;
-        context.touch(RecordKey::Session(renew.session.clone()));
+        context.mark_record_changed(RecordKey::Session(renew.session.clone()));
         let region = session.region.clone();
         for (id, after) in &renew.report.scopes {
             self.audit_checks(context, (id, &region), kept.get(id), after);
@@ -220,7 +220,7 @@ impl Machine {
             return answer;
         };
         answer.seq = session.renew_seq;
-        for scope in self.index.held(key).filter_map(|id| self.scopes.get(id)) {
+        for scope in self.index.scopes_held_by(key).filter_map(|id| self.scopes.get(id)) {
             add_lease_to_response(&mut answer, scope, session, timing);
         }
         answer
@@ -254,7 +254,7 @@ impl Machine {
         if !self.sessions.contains_key(&end.session) {
             return Err(Refusal::NoSession { session: end.session.to_string() });
         }
-        let held: Vec<ScopeId> = self.index.held(&end.session).cloned().collect();
+        let held: Vec<ScopeId> = self.index.scopes_held_by(&end.session).cloned().collect();
         let now = context.now();
         for id in held {
             if self.is_newly_granted(&id, now) && self.has_cluster_version(RELEASE_TIME_SINCE) {
@@ -269,7 +269,7 @@ impl Machine {
     }
 
     /// Removes the leases that have expired. Runs before every command, so that no command can revive an expired lease.
-    pub(super) fn expire(&mut self, context: &mut ApplyContext) {
+    pub(super) fn expire_leases(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();
         if self.index.can_skip_expiry_scan(now) {
@@ -288,9 +288,9 @@ impl Machine {
             .values()
             .filter(|scope| {
                 scope.lease.as_ref().is_some_and(|l| {
-                    self.sessions
-                        .get(&l.holder)
-                        .is_none_or(|session| now >= lease_expiry::expires(l, session, &timing))
+                    self.sessions.get(&l.holder).is_none_or(|session| {
+                        now >= lease_expiry::lease_expiry_time(l, session, &timing)
+                    })
                 })
             })
             .map(|scope| scope.id.clone())
@@ -298,7 +298,7 @@ impl Machine {
         let next = self.next_expiry();
         self.index.record_expiry_scan(now, next);
         for id in over {
-            let detail = format!("lease ran out: {}", self.vacate(context, &id));
+            let detail = format!("lease ran out: {}", self.end_lease(context, &id));
             self.append_timed_audit(context, "vacant", &id.to_string(), &detail);
         }
     }
@@ -306,21 +306,21 @@ impl Machine {
     pub(super) fn remove_session(&mut self, context: &mut ApplyContext, key: &SessionKey) {
         if let Some(session) = self.sessions.remove(key) {
             self.index.remove_session(&session);
-            context.touch(RecordKey::Session(key.clone()));
+            context.mark_record_changed(RecordKey::Session(key.clone()));
         }
     }
 
     /// Ends a lease that its holder gives back, and returns the holder. A job's scope is then idle until the next run.
     pub(super) fn release_lease(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
         if self.scopes.get(id).is_some_and(|scope| self.is_job(scope)) {
-            self.change_scope(context, id, |scope| scope.kept_until = Some(IDLE));
+            self.change_scope(context, id, |scope| scope.kept_until = Some(KEPT_UNTIL_NEXT_RUN));
         }
-        self.vacate(context, id)
+        self.end_lease(context, id)
     }
 
     /// Ends a scope's lease, and returns a description of its holder. A scope in phase `Sealing` stays in that phase,
     /// because its next holder is already reserved.
-    pub(super) fn vacate(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
+    pub(super) fn end_lease(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
         let mut held = String::new();
         self.change_scope(context, id, |scope| {
             if let Some(lease) = scope.lease.take() {
@@ -340,7 +340,9 @@ fn add_lease_to_response(answer: &mut Renewed, scope: &Scope, session: &Session,
     if let Some(why) = lease.withheld_why {
         answer.withheld.push((scope.id.clone(), why));
     }
-    if lease.withheld_from.is_none() && answer.now < lease_expiry::expires(lease, session, timing) {
+    if lease.withheld_from.is_none()
+        && answer.now < lease_expiry::lease_expiry_time(lease, session, timing)
+    {
         answer.extended.push(Extended {
             scope: scope.id.clone(),
             token: lease.token,
@@ -452,7 +454,7 @@ mod tests {
 
     #[test]
     fn same_id_in_another_region_cannot_use_the_session() {
-        let mut world = World::current(Mode::Approve);
+        let mut world = World::at_latest_version(Mode::Approve);
         let id = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.worker.to_string();
         let west = worker_name(WEST, &id);
         let (session, barred) = open_session_with_same_id(&mut world, &west);

@@ -24,7 +24,7 @@ const DELIVERY_MARGIN: Millis = Millis::secs(5);
 impl Machine {
     /// Returns the scopes that were removed from the configuration.
     pub fn retired_scopes(&self) -> &BTreeMap<ScopeId, Scope> {
-        &self.retired
+        &self.retired_scopes
     }
 
     /// Checks that the scopes' current holders fit a new configuration.
@@ -54,7 +54,11 @@ impl Machine {
         }
         let now = self.clock.now.log;
         let is_recent = |it: &&Scope| now.since(it.phase_since) < self.session_expiry();
-        match self.retired.values().filter(is_recent).find(|it| config.scopes.contains_key(&it.id))
+        match self
+            .retired_scopes
+            .values()
+            .filter(is_recent)
+            .find(|it| config.scopes.contains_key(&it.id))
         {
             Some(scope) => {
                 refuse(format!("the last lease of {} may still be live; try again", scope.id))
@@ -70,15 +74,15 @@ impl Machine {
         policy: &ScopePolicy,
     ) {
         let mut scope = Scope::new(id.clone(), policy.clone(), context.now(), context.index);
-        if let Some(earlier) = self.retired.remove(id) {
-            context.touch(RecordKey::Retired(id.clone()));
+        if let Some(earlier) = self.retired_scopes.remove(id) {
+            context.mark_record_changed(RecordKey::Retired(id.clone()));
             if policy.members.contains(&earlier.assigned) {
                 (scope.assigned, scope.last_known) = (earlier.assigned, earlier.last_known);
             }
             (scope.highest, scope.history) = (earlier.highest, earlier.history);
             scope.assignment_version = earlier.assignment_version + 1;
         }
-        context.touch(RecordKey::Scope(id.clone()));
+        context.mark_record_changed(RecordKey::Scope(id.clone()));
         self.scopes.insert(id.clone(), scope);
     }
 
@@ -113,16 +117,16 @@ impl Machine {
                 scope.phase = Phase::Vacant;
             });
             let Some(scope) = self.scopes.remove(&id) else { continue };
-            self.retired.insert(id.clone(), Scope { phase_since: context.now(), ..scope });
-            context.touch(RecordKey::Retired(id.clone()));
+            self.retired_scopes.insert(id.clone(), Scope { phase_since: context.now(), ..scope });
+            context.mark_record_changed(RecordKey::Retired(id.clone()));
             for drain in self.drains.values_mut() {
                 if drain.left.remove(&id) {
-                    context.touch(RecordKey::Drain(drain.region.clone()));
+                    context.mark_record_changed(RecordKey::Drain(drain.region.clone()));
                 }
             }
             // Workers learn of the retirement through a new configuration version.
             self.cluster.iter_mut().for_each(|cluster| cluster.config.version += 1);
-            context.touch(RecordKey::Cluster);
+            context.mark_record_changed(RecordKey::Cluster);
             let detail = "its data stays on the workers";
             self.append_timed_audit(context, "retired", &id.to_string(), detail);
             self.end_drains(context);
@@ -155,19 +159,19 @@ impl Machine {
             clock_wrong_at: None,
             troubles: Default::default(),
         };
-        context.touch(RecordKey::Region(name.clone()));
+        context.mark_record_changed(RecordKey::Region(name.clone()));
         self.regions.insert(name.clone(), record);
     }
 
     pub(super) fn remove_region(&mut self, context: &mut ApplyContext, name: &RegionName) {
         self.regions.remove(name);
-        context.touch(RecordKey::Region(name.clone()));
+        context.mark_record_changed(RecordKey::Region(name.clone()));
         if self.drains.remove(name).is_some() {
-            context.touch(RecordKey::Drain(name.clone()));
+            context.mark_record_changed(RecordKey::Drain(name.clone()));
         }
-        if self.preference.contains(name) {
-            self.preference.retain(|region| region != name);
-            context.touch(RecordKey::Preference);
+        if self.preferred_leader_regions.contains(name) {
+            self.preferred_leader_regions.retain(|region| region != name);
+            context.mark_record_changed(RecordKey::Preference);
         }
     }
 

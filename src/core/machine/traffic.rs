@@ -44,11 +44,11 @@ fn redirect_notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
     let key = NoticeKey::new(&scope.id, Event::Leads, epoch.at.log);
     let text = format!("{} leads {}, under token {}", epoch.region, scope.id, epoch.token);
     let (region, token) = (epoch.region.clone(), epoch.token);
-    let leads = Some(Lead { region, from: from.cloned(), token });
+    let new_writer = Some(Lead { region, from: from.cloned(), token });
     Some(Notice {
         urgent: true,
         scope: Some(scope.id.clone()),
-        leads,
+        new_writer,
         ..Notice::new(key, epoch.at, text)
     })
 }
@@ -90,7 +90,7 @@ pub fn completed_redirects(machine: &Machine) -> Vec<PendingDelivery> {
 }
 
 /// Returns all due calls to traffic drivers. Old moves are included, because a driver may be newly configured.
-pub(crate) fn calls(machine: &Machine) -> impl Iterator<Item = PendingDelivery> {
+pub(crate) fn due_traffic_deliveries(machine: &Machine) -> impl Iterator<Item = PendingDelivery> {
     let asked = machine.open_promotions().flat_map(|promotion| pending_drivers(machine, promotion));
     machine.scopes().values().flat_map(|scope| pending_redirects(machine, scope)).chain(asked)
 }
@@ -104,11 +104,12 @@ fn preflight_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> 
     let Promotion { id, kind, from, to, .. } = promotion;
     let key = NoticeKey::new(id, Event::Moving, at.log);
     let text = format!("{id} {kind} {} {from} → {to}: may it go?", scope.id);
-    let leads = Some(Lead { region: to.clone(), from: Some(from.clone()), token: scope.highest });
+    let new_writer =
+        Some(Lead { region: to.clone(), from: Some(from.clone()), token: scope.highest });
     Some(Notice {
         urgent: true,
         scope: Some(scope.id.clone()),
-        leads,
+        new_writer,
         ..Notice::new(key, at, text)
     })
 }
@@ -155,7 +156,7 @@ pub fn driver_refusal(machine: &Machine, promotion: &Promotion) -> Option<String
 }
 
 /// Returns whether a notice still names a scope's current primary, so that its receipts must be kept.
-pub(crate) fn is_current(machine: &Machine, notice: &NoticeKey) -> bool {
+pub(crate) fn names_current_primary(machine: &Machine, notice: &NoticeKey) -> bool {
     let scope = notice.subject.parse().ok().and_then(|id: ScopeId| machine.scopes().get(&id));
     let arrived_at = scope.and_then(arrival_epoch).map(|(epoch, _)| epoch.at.log);
     notice.event == Event::Leads && arrived_at == Some(notice.at)

@@ -24,7 +24,11 @@ const MAX_PROMOTIONS_KEPT: usize = 1000;
 pub(super) const MAX_REVIEWS_KEPT: usize = 1000;
 
 impl Machine {
-    pub(super) fn report(&mut self, context: &mut ApplyContext, report: &Report) -> CommandResult {
+    pub(super) fn record_region_report(
+        &mut self,
+        context: &mut ApplyContext,
+        report: &Report,
+    ) -> CommandResult {
         let sender = match (context.actor, &self.cluster) {
             (Actor::Node(id), Some(cluster)) => cluster.config.region_of(*id),
             _ => None,
@@ -52,7 +56,7 @@ impl Machine {
                 *since = reported_since.min(*since);
             }
         }
-        context.touch(RecordKey::Region(report.region.clone()));
+        context.mark_record_changed(RecordKey::Region(report.region.clone()));
         Ok(Outcome::Done)
     }
 
@@ -86,7 +90,7 @@ impl Machine {
         };
         let before = record.link;
         record.link = set.link;
-        context.touch(RecordKey::Region(set.region.clone()));
+        context.mark_record_changed(RecordKey::Region(set.region.clone()));
         if std::mem::discriminant(&before) != std::mem::discriminant(&set.link) {
             let link_state = match set.link {
                 Link::Connected => "connected",
@@ -171,7 +175,7 @@ impl Machine {
         self.clock.next_review += 1;
         let review =
             Review { id, scope: scope.clone(), what, at: context.at, claimed: None, decided: None };
-        context.touch(RecordKey::Review(id));
+        context.mark_record_changed(RecordKey::Review(id));
         self.reviews.insert(id, review);
         self.index_record(&RecordKey::Review(id));
         id
@@ -236,7 +240,7 @@ impl Machine {
     ) {
         if let Some(review) = self.reviews.get_mut(&id) {
             change(review);
-            context.touch(RecordKey::Review(id));
+            context.mark_record_changed(RecordKey::Review(id));
         }
     }
 
@@ -354,7 +358,7 @@ impl Machine {
         let is_removable = |session: &&Session| {
             now >= lease_expiry::session_expires(session, &timing)
                 && !self.index.holds_any_lease(&session.key)
-                && self.original_of(session).is_none()
+                && self.session_blocking(session).is_none()
         };
         let removable = self.sessions.values().filter(is_removable);
         for key in removable.map(|session| session.key.clone()).collect::<Vec<_>>() {
@@ -362,21 +366,21 @@ impl Machine {
         }
         for key in self.index.expired_requests(now, REQUEST_RETENTION) {
             self.forget_request(&key);
-            context.touch(RecordKey::Request(key));
+            context.mark_record_changed(RecordKey::Request(key));
         }
         self.forget_receipts(context);
         self.forget_incidents(context);
         while self.promotions.len() > MAX_PROMOTIONS_KEPT {
             let Some((&id, _)) = self.promotions.iter().find(|(_, p)| !p.is_open()) else { break };
             self.promotions.remove(&id);
-            context.touch(RecordKey::Promotion(id));
+            context.mark_record_changed(RecordKey::Promotion(id));
         }
         while self.has_cluster_version(REVIEW_LIMIT_SINCE) && self.reviews.len() > MAX_REVIEWS_KEPT
         {
             let decided = self.reviews.iter().find(|(_, review)| review.decided.is_some());
             let Some((&id, _)) = decided else { break };
             self.reviews.remove(&id);
-            context.touch(RecordKey::Review(id));
+            context.mark_record_changed(RecordKey::Review(id));
         }
     }
 }

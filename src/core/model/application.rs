@@ -21,7 +21,7 @@ pub const NOT_TRACKED: &str = "not tracked";
 pub const PROGRAM_CHECK: &str = "program";
 
 /// The value of `Scope::kept_until` that marks the scope of a job between two runs.
-pub(crate) const IDLE: LogTime = LogTime(u64::MAX);
+pub(crate) const KEPT_UNTIL_NEXT_RUN: LogTime = LogTime(u64::MAX);
 /// The key in a report's checks that marks a job. Its verdict is `inconclusive` while the job is due.
 const JOB_KEY: &str = "job";
 /// The prefix of an application's session key. No worker id contains a colon.
@@ -36,13 +36,13 @@ pub enum JobState {
     /// No region has been granted the scope in this period.
     Due,
     /// A region has been granted the scope in this period.
-    Served,
+    Granted,
 }
 
 impl Scope {
     /// Returns whether this is a job's scope between two runs.
     pub fn is_idle(&self) -> bool {
-        self.phase == Phase::Vacant && self.kept_until == Some(IDLE)
+        self.phase == Phase::Vacant && self.kept_until == Some(KEPT_UNTIL_NEXT_RUN)
     }
 }
 
@@ -104,7 +104,7 @@ impl ScopeReport {
     /// Returns the job's state, unless this is the report of a service or a worker.
     pub fn job(&self) -> Option<JobState> {
         let verdict = self.checks.get(JOB_KEY)?;
-        Some(if *verdict == Verdict::Yes { JobState::Served } else { JobState::Due })
+        Some(if *verdict == Verdict::Yes { JobState::Granted } else { JobState::Due })
     }
 
     /// Returns the recent failure of an application's program.

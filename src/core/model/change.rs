@@ -7,7 +7,7 @@
 use crate::model::promotion::Kind;
 use crate::model::report::COVERS_PREFIX;
 use crate::model::rules::RuleId;
-use crate::model::users::more_people;
+use crate::model::users::format_missing_approvers;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
@@ -81,7 +81,7 @@ impl fmt::Display for Change {
         match self {
             Self::AskFor { kind } => write!(f, "ask for {} {kind}", kind.article()),
             Self::PersonAsks => f.write_str("a person asking"),
-            Self::MorePeople { missing } => f.write_str(&more_people(*missing)),
+            Self::MorePeople { missing } => f.write_str(&format_missing_approvers(*missing)),
             Self::Silence { region, span } => write!(f, "{span} more without {region}"),
             Self::Wait { span } => write!(f, "{span} more"),
             Self::HolderBack { region } => write!(f, "{region} renewing again"),
@@ -114,7 +114,7 @@ impl fmt::Display for Change {
             Self::PauseEnds { owner } => write!(f, "{owner} ending the pause"),
             Self::HigherIncarnation => f.write_str("a restore that raises the incarnation"),
             Self::RestoreAgreed { rule, missing } => {
-                let approvers = more_people(*missing);
+                let approvers = format_missing_approvers(*missing);
                 write!(f, "{approvers} agreeing: cryptorun replication approve {rule}")
             }
         }

@@ -190,7 +190,7 @@ impl CheckStatus {
 }
 
 /// Returns the number of the validation round that a promotion's step requires, if any.
-pub fn round(promotion: PromotionId, step: Step) -> Option<u64> {
+pub fn validation_round_number(promotion: PromotionId, step: Step) -> Option<u64> {
     match step {
         Step::Preflight => Some(promotion.0 * 2 + 1),
         Step::Validate => Some(promotion.0 * 2 + 2),
@@ -202,7 +202,7 @@ pub fn round(promotion: PromotionId, step: Step) -> Option<u64> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ValidationProgress {
     /// The last requested round that has finished; 0 before the first.
-    pub round: u64,
+    pub validation_round_number: u64,
     /// False after a start or a partition, until the copy has been checked again.
     pub is_current: bool,
 }
@@ -281,17 +281,23 @@ impl ScopeReport {
     }
 
     /// Records the validation progress of the copy.
-    pub fn set_validated(&mut self, ValidationProgress { round, is_current }: ValidationProgress) {
+    pub fn set_validation_progress(
+        &mut self,
+        ValidationProgress { validation_round_number, is_current }: ValidationProgress,
+    ) {
         let verdict = if is_current { Verdict::Yes } else { Verdict::Inconclusive };
         self.checks.retain(|key, _| !key.starts_with(ROUND_PREFIX));
-        self.checks.insert(format!("{ROUND_PREFIX}{round}"), verdict);
+        self.checks.insert(format!("{ROUND_PREFIX}{validation_round_number}"), verdict);
     }
 
     /// Returns the validation progress of the copy, or `None` if the worker does not validate on request.
-    pub fn validated(&self) -> Option<ValidationProgress> {
+    pub fn validation_progress(&self) -> Option<ValidationProgress> {
         self.checks.iter().find_map(|(key, verdict)| {
-            let round = key.strip_prefix(ROUND_PREFIX)?.parse().ok()?;
-            Some(ValidationProgress { round, is_current: *verdict == Verdict::Yes })
+            let validation_round_number = key.strip_prefix(ROUND_PREFIX)?.parse().ok()?;
+            Some(ValidationProgress {
+                validation_round_number,
+                is_current: *verdict == Verdict::Yes,
+            })
         })
     }
 
@@ -344,10 +350,16 @@ mod tests {
         assert_eq!((check, &cause[..5], cause.len()), (Check::Digest, "a: b ", 199));
         report.set_check(Check::Digest, &CheckResult::Inconclusive("no peer answers".into()));
         report.set_check(Check::Cache, &CheckResult::Pass);
-        report.set_validated(ValidationProgress { round: 7, is_current: true });
+        report.set_validation_progress(ValidationProgress {
+            validation_round_number: 7,
+            is_current: true,
+        });
         report.set_cache_token("0.3".parse().unwrap());
         assert_eq!(report.summary(), "1 pass; digest inconclusive (no peer answers)");
-        assert_eq!(report.validated(), Some(ValidationProgress { round: 7, is_current: true }));
+        assert_eq!(
+            report.validation_progress(),
+            Some(ValidationProgress { validation_round_number: 7, is_current: true })
+        );
         assert_eq!(report.cache_token(), "0.3".parse().ok());
     }
 }

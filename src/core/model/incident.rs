@@ -51,7 +51,7 @@ pub struct CloseIncident {
 
 impl IncidentRecord {
     /// Returns whether `promotion` is a failover that the controller requested because of this incident.
-    pub fn explains(&self, promotion: &Promotion) -> bool {
+    pub fn caused(&self, promotion: &Promotion) -> bool {
         is_automatic_failover(promotion)
             && self.opening.scopes.contains(&promotion.scope)
             && self.ended.is_none_or(|end| promotion.opened.log <= end.log)

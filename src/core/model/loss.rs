@@ -53,7 +53,9 @@ impl Loss {
             (false, ..) => return "unknown".to_owned(),
             (true, 0, _) => "0".to_owned(),
             (true, _, Tier::Hot) => "0 trades".to_owned(),
-            (true, ..) => format!("at most {}, over {}", rows_of(tier, self.rows), self.span),
+            (true, ..) => {
+                format!("at most {}, over {}", format_row_count(tier, self.rows), self.span)
+            }
         };
         match self.unreported {
             Millis::ZERO => known,
@@ -62,7 +64,7 @@ impl Loss {
     }
 
     /// Formats the loss as it is written into audit entries.
-    pub fn audited(&self, scope: &ScopeId) -> String {
+    pub fn audit_text(&self, scope: &ScopeId) -> String {
         if scope.is_application() { NOT_TRACKED.to_owned() } else { self.to_string() }
     }
 }
@@ -87,7 +89,7 @@ impl fmt::Display for Loss {
 }
 
 /// Names a number of a tier's rows, such as `12 candles`.
-pub fn rows_of(tier: Tier, rows: u64) -> String {
+pub fn format_row_count(tier: Tier, rows: u64) -> String {
     let unit = if tier == Tier::Warm { "candle" } else { "trade" };
     format!("{rows} {unit}{}", if rows == 1 { "" } else { "s" })
 }

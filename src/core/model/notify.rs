@@ -323,7 +323,7 @@ pub struct Notice {
     /// The time at which the notice expires, or `None` if it lasts as long as its cause.
     pub until: Option<WallTime>,
     /// The scope's writer, if the notice announces a change of writer.
-    pub leads: Option<Lead>,
+    pub new_writer: Option<Lead>,
     /// The alert that this notice opens, updates or resolves. All notices of one incident share an alert.
     pub alert: Name,
     /// Whether this notice resolves `alert`.
@@ -351,7 +351,7 @@ impl Notice {
             loss: None,
             command: None,
             until: None,
-            leads: None,
+            new_writer: None,
             audience: Audience::FirstLevel,
         }
     }

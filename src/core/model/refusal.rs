@@ -4,7 +4,7 @@ use crate::model::decision::Predicate;
 use crate::model::promotion::{Difference, Kind, PromotionId};
 use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
-use crate::model::users::{OperatorId, Role, more_people};
+use crate::model::users::{OperatorId, Role, format_missing_approvers};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, WallTime};
 use crate::types::token::Token;
@@ -226,7 +226,7 @@ pub enum Refusal {
     /// The cluster was restored, and the restore is not approved yet.
     #[error(
         "this cluster was restored and waits for {} before it grants anything: cryptorun replication approve {rule}",
-        more_people(*missing)
+        format_missing_approvers(*missing)
     )]
     Restoring {
         /// The rule change that waits for approval.

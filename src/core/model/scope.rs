@@ -328,7 +328,7 @@ pub struct Reservation {
 
 impl Reservation {
     /// Returns the highest end position that a sealed sink reported. The candidate must reach it before the grant.
-    pub fn tail(&self) -> Position {
+    pub fn highest_sealed_end(&self) -> Position {
         self.sealed.values().copied().max().unwrap_or_default()
     }
 }

@@ -56,7 +56,7 @@ pub struct Thresholds {
     /// An operator is paged when the value is worse than this limit.
     pub critical: u64,
     /// How long a breach may last.
-    pub recovery: Option<Millis>,
+    pub max_breach_duration: Option<Millis>,
 }
 
 impl Objective {
@@ -89,8 +89,8 @@ impl Objective {
     pub fn thresholds(self) -> Thresholds {
         use Tier::{Cold, Hot, Warm};
         let row = |tier, name, unit, [target, warning, critical]: [u64; 3], recovery_s: u64| {
-            let recovery = (recovery_s > 0).then(|| Millis::secs(recovery_s));
-            Thresholds { tier, name, unit, target, warning, critical, recovery }
+            let max_breach_duration = (recovery_s > 0).then(|| Millis::secs(recovery_s));
+            Thresholds { tier, name, unit, target, warning, critical, max_breach_duration }
         };
         let (time, share) = (SloUnit::Millis, SloUnit::Share);
         match self {
@@ -115,22 +115,22 @@ impl Objective {
 
 impl Thresholds {
     /// Returns whether `value` is worse than `limit`.
-    pub fn is_past(&self, value: u64, limit: u64) -> bool {
+    pub fn is_worse_than(&self, value: u64, limit: u64) -> bool {
         if self.unit == SloUnit::SuccessShare { value < limit } else { value > limit }
     }
 
     /// Returns the level of a value.
     pub fn level(&self, value: u64) -> Level {
         match value {
-            value if self.is_past(value, self.critical) => Level::Crit,
-            value if self.is_past(value, self.warning) => Level::Warn,
+            value if self.is_worse_than(value, self.critical) => Level::Crit,
+            value if self.is_worse_than(value, self.warning) => Level::Warn,
             _ => Level::Ok,
         }
     }
 }
 
 /// Returns `part` of `all` in parts per million. The result is rounded up, so that a nonzero `part` never gives zero.
-pub fn share(part: u64, all: u64) -> u64 {
+pub fn parts_per_million(part: u64, all: u64) -> u64 {
     part.saturating_mul(100 * PERCENT).div_ceil(all.max(part).max(1))
 }
 
@@ -138,16 +138,16 @@ pub fn share(part: u64, all: u64) -> u64 {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryTimer {
     breached_at: Option<Millis>,
-    last: Option<Millis>,
+    last_breach_duration: Option<Millis>,
 }
 
 impl RecoveryTimer {
     /// Records a sample. `now` is a reading of a monotonic clock.
     pub fn sample(&mut self, thresholds: &Thresholds, value: u64, now: Millis) {
-        if thresholds.is_past(value, thresholds.warning) {
+        if thresholds.is_worse_than(value, thresholds.warning) {
             self.breached_at.get_or_insert(now);
-        } else if !thresholds.is_past(value, thresholds.target) {
-            self.last = self.breached_for(now).or(self.last);
+        } else if !thresholds.is_worse_than(value, thresholds.target) {
+            self.last_breach_duration = self.breached_for(now).or(self.last_breach_duration);
             self.breached_at = None;
         }
     }
@@ -159,7 +159,7 @@ impl RecoveryTimer {
 
     /// Returns how long the last finished breach lasted.
     pub fn last_recovery(&self) -> Option<Millis> {
-        self.last
+        self.last_breach_duration
     }
 }
 

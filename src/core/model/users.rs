@@ -27,7 +27,7 @@ impl fmt::Display for OperatorId {
 }
 
 /// Formats a number of missing approvers: `1 more person`, `2 more people`.
-pub fn more_people(missing: u32) -> String {
+pub fn format_missing_approvers(missing: u32) -> String {
     format!("{missing} more {}", if missing == 1 { "person" } else { "people" })
 }
 

@@ -106,7 +106,7 @@ impl Path {
 /// may be lost.
 pub const INBOUND_PROBE_AGE_MAX: Millis = Millis::secs(4);
 /// The period that a [`Path`]'s statistics cover.
-pub const WINDOW: Millis = Millis::mins(WINDOW_MINUTES as u64);
+pub const STATS_WINDOW: Millis = Millis::mins(WINDOW_MINUTES as u64);
 /// The number of recent responses whose median is the current round-trip time, so that one slow response does not make
 /// a peer look slow.
 pub const RTT_SAMPLES: usize = 5;
@@ -141,7 +141,7 @@ struct MinuteStats {
 
 impl PathMonitor {
     /// Records a probe that received a response.
-    pub fn succeeded(&mut self, now: Millis, rtt_us: u64) {
+    pub fn record_success(&mut self, now: Millis, rtt_us: u64) {
         self.failed = 0;
         if self.recent_rtts_us.len() == RTT_SAMPLES {
             self.recent_rtts_us.remove(0);
@@ -249,7 +249,7 @@ mod tests {
     fn peer_is_down_after_three_lost_probes_not_two() {
         let mut monitor = PathMonitor::default();
         assert_eq!(monitor.path(secs(1)), None);
-        monitor.succeeded(secs(1), 70_000);
+        monitor.record_success(secs(1), 70_000);
         monitor.failed(secs(2), secs(3));
         assert_eq!(monitor.path(secs(3)), Some(Path::up(70_000)));
         assert!(!monitor.is_up());
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn prober_stall_does_not_count_as_downtime() {
         let mut monitor = PathMonitor::default();
-        monitor.succeeded(secs(1), 70_000);
+        monitor.record_success(secs(1), 70_000);
         monitor.failed(secs(2), secs(3));
         monitor.record_stall(secs(70));
         monitor.failed(secs(73), secs(74));
@@ -276,11 +276,11 @@ mod tests {
     fn one_slow_response_does_not_make_a_peer_slow() {
         let mut monitor = PathMonitor::default();
         for (at, rtt) in [(1, 70), (2, 71), (3, 900), (4, 72), (5, 71)] {
-            monitor.succeeded(secs(at), rtt);
+            monitor.record_success(secs(at), rtt);
         }
         assert_eq!(monitor.path(secs(5)).unwrap().reach, Reach::Up { rtt_us: 71 });
         for at in 6..9 {
-            monitor.succeeded(secs(at), 900);
+            monitor.record_success(secs(at), 900);
         }
         let slow = monitor.path(secs(9)).unwrap();
         assert_eq!((slow.reach, slow.usual_us), (Reach::Up { rtt_us: 900 }, 70));
@@ -289,13 +289,13 @@ mod tests {
     #[test]
     fn samples_older_than_the_window_are_dropped() {
         let mut monitor = PathMonitor::default();
-        monitor.succeeded(secs(1), 10);
+        monitor.record_success(secs(1), 10);
         monitor.failed(secs(2), secs(3));
         monitor.failed(secs(3), secs(4));
         monitor.failed(secs(4), secs(5));
-        monitor.succeeded(secs(30), 90);
+        monitor.record_success(secs(30), 90);
         assert_eq!(monitor.path(secs(31)).unwrap().changes, 2);
-        monitor.succeeded(secs(602), 80);
+        monitor.record_success(secs(602), 80);
         let path = monitor.path(secs(602)).unwrap();
         assert_eq!((path.usual_us, path.changes), (80, 0));
     }
@@ -309,7 +309,7 @@ mod tests {
             for (after, answer) in probes {
                 now += after;
                 match answer {
-                    Some(rtt) => monitor.succeeded(Millis(now), rtt),
+                    Some(rtt) => monitor.record_success(Millis(now), rtt),
                     None => monitor.failed(Millis(now), Millis(now)),
                 }
                 seen.push((now, answer));

@@ -75,7 +75,7 @@ impl NoticeSent {
             loss: notice.loss.clone(),
             command: notice.command.clone(),
             until: notice.until,
-            leads: notice.leads.clone(),
+            leads: notice.new_writer.clone(),
             audit: None,
         }
     }

@@ -19,7 +19,7 @@ impl Drop for Server {
 }
 
 /// Starts a server and waits until it listens.
-fn serve(port: u16, data: &Path, args: &[&str]) -> Server {
+fn start_server(port: u16, data: &Path, args: &[&str]) -> Server {
     let mut command = Command::new("nats-server");
     command.args(["--addr", "127.0.0.1", "--port", &port.to_string(), "--jetstream"]).args(args);
     command.arg("--store_dir").arg(data).current_dir(data);
@@ -67,7 +67,7 @@ fn trades(ids: std::ops::Range<u64>) -> Vec<BrokerMessage> {
 }
 
 /// Returns the ids of all messages in the stream, in order.
-async fn stored(url: &str) -> Vec<u64> {
+async fn read_stored_ids(url: &str) -> Vec<u64> {
     use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, pull};
     use futures_util::StreamExt;
     let context = async_nats::jetstream::new(async_nats::connect(url).await.unwrap());
@@ -93,26 +93,26 @@ async fn stored(url: &str) -> Vec<u64> {
 #[ignore = "needs nats-server on the PATH"]
 async fn messages_are_stored_once_despite_resends_and_a_server_crash() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let server = serve(port, data.path(), &[]);
+    let server = start_server(port, data.path(), &[]);
     let (url, target) = (settings(port).url, BrokerTarget::Nats(settings(port)));
     let broker = target.connect().await.unwrap();
     broker.publish(&trades(0..3_000)).await.unwrap();
     broker.publish(&trades(2_000..4_000)).await.unwrap();
-    assert_eq!(stored(&url).await, (0..4_000).collect::<Vec<u64>>());
+    assert_eq!(read_stored_ids(&url).await, (0..4_000).collect::<Vec<u64>>());
 
     drop(server);
     assert!(broker.publish(&trades(4_000..4_100)).await.is_err(), "the server is down");
-    let _server = serve(port, data.path(), &[]);
+    let _server = start_server(port, data.path(), &[]);
     drop(broker);
     target.connect().await.unwrap().publish(&trades(3_900..5_000)).await.unwrap();
-    assert_eq!(stored(&url).await, (0..5_000).collect::<Vec<u64>>());
+    assert_eq!(read_stored_ids(&url).await, (0..5_000).collect::<Vec<u64>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs nats-server on the PATH"]
 async fn a_new_client_recreates_a_deleted_stream_with_the_configured_limits() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let _server = serve(port, data.path(), &[]);
+    let _server = start_server(port, data.path(), &[]);
     let url = settings(port).url;
     let target = BrokerTarget::Nats(NatsSettings { max_bytes: Some(1 << 20), ..settings(port) });
     let broker = target.connect().await.unwrap();
@@ -122,7 +122,7 @@ async fn a_new_client_recreates_a_deleted_stream_with_the_configured_limits() {
     broker.publish(&trades(0..10)).await.unwrap_err();
 
     target.connect().await.unwrap().publish(&trades(0..10)).await.unwrap();
-    assert_eq!(stored(&url).await, (0..10).collect::<Vec<u64>>());
+    assert_eq!(read_stored_ids(&url).await, (0..10).collect::<Vec<u64>>());
     let stream = admin.get_stream("prices").await.unwrap();
     assert_eq!(stream.cached_info().config.max_bytes, 1 << 20);
 
@@ -136,7 +136,7 @@ async fn a_new_client_recreates_a_deleted_stream_with_the_configured_limits() {
 #[ignore = "needs nats-server on the PATH"]
 async fn a_weaker_existing_stream_is_used_and_reported() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let _server = serve(port, data.path(), &[]);
+    let _server = start_server(port, data.path(), &[]);
     let admin = jetstream::new(async_nats::connect(settings(port).url).await.unwrap());
     let subjects = vec!["trades.>".to_owned()];
     let weaker = Config { name: "prices".into(), subjects, ..Config::default() };
@@ -160,7 +160,7 @@ async fn tokens_and_passwords_are_read_at_every_connection() {
         (&["--user", "worker", "--pass", "current"], password),
     ] {
         let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-        let _server = serve(port, data.path(), args);
+        let _server = start_server(port, data.path(), args);
         let settings = NatsSettings { login: Some(login), ..settings(port) };
         std::fs::write(&file, "expired\n").unwrap();
         let error = publish_one(&settings).await.unwrap_err();
@@ -181,7 +181,7 @@ async fn a_client_certificate_is_presented_to_a_server_that_requires_one() {
         std::fs::write(path(&format!("{name}.key")), issued.signing_key.serialize_pem()).unwrap();
     }
     let args = "--tlsverify --tlscert server.pem --tlskey server.key --tlscacert client.pem";
-    let _server = serve(port, data.path(), &args.split(' ').collect::<Vec<_>>());
+    let _server = start_server(port, data.path(), &args.split(' ').collect::<Vec<_>>());
     let anonymous = NatsSettings { ca: Some(path("server.pem")), ..settings(port) };
     publish_one(&anonymous).await.unwrap_err();
     let certificate = ClientCertificate { cert: path("client.pem"), key: path("client.key") };
@@ -194,7 +194,7 @@ async fn a_client_certificate_is_presented_to_a_server_that_requires_one() {
 async fn a_wildcard_matches_a_pair_with_a_dot() {
     use futures_util::StreamExt;
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let _server = serve(port, data.path(), &[]);
+    let _server = start_server(port, data.path(), &[]);
     let reader = async_nats::connect(settings(port).url).await.unwrap();
     let mut pairs = reader.subscribe("trades.kraken.*").await.unwrap();
     reader.flush().await.unwrap();

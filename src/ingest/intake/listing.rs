@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// If the WebSocket has not delivered the venue's list of pairs within this time, the list is requested by REST.
-const STREAM_WAIT: Duration = Duration::from_secs(3);
+const STREAMED_LISTING_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_secs(60);
 /// How often the list of pairs is polled while the venue has halted a pair. Such a pair's watermark advances only when
 /// a new list shows that it is still halted.
@@ -24,19 +24,19 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Listing {
     /// Whether this connection's WebSocket has delivered the list of pairs. If so, it also delivers changes, and no
     /// polling is needed.
-    streamed: bool,
+    is_streamed: bool,
     /// Pairs that the stream has listed on this connection.
-    seen: BTreeSet<Symbol>,
+    streamed_symbols: BTreeSet<Symbol>,
     next_poll: BootTime,
-    pending: usize,
+    pending_requests: usize,
     /// The venue's time of the last list fetched by REST.
-    polled_us: u64,
+    last_poll_time_us: u64,
 }
 
 impl Listing {
     pub(super) fn connected(&mut self, now: BootTime, is_streamed: bool) {
-        let next_poll = if is_streamed { now + STREAM_WAIT } else { now };
-        *self = Self { next_poll, polled_us: self.polled_us, ..Self::default() };
+        let next_poll = if is_streamed { now + STREAMED_LISTING_TIMEOUT } else { now };
+        *self = Self { next_poll, last_poll_time_us: self.last_poll_time_us, ..Self::default() };
     }
 
     pub(super) fn refresh_soon(&mut self, now: BootTime) {
@@ -44,8 +44,8 @@ impl Listing {
     }
 
     /// Returns the venue's time at which the list of pairs was last known to be up to date.
-    pub(super) fn current_at(&self, stream_us: u64) -> u64 {
-        if self.streamed { stream_us } else { self.polled_us }
+    pub(super) fn up_to_date_as_of(&self, stream_us: u64) -> u64 {
+        if self.is_streamed { stream_us } else { self.last_poll_time_us }
     }
 }
 
@@ -72,21 +72,21 @@ impl Intake {
         }
     }
 
-    pub(super) fn instrument_streamed(&mut self, now: Now, instrument: Instrument) {
-        self.counts.data_frames += 1;
+    pub(super) fn on_streamed_instrument(&mut self, now: Now, instrument: Instrument) {
+        self.report_counters.data_frames += 1;
         if self.streams.contains_key(&instrument.symbol) {
-            self.listing.seen.insert(instrument.symbol.clone());
+            self.listing.streamed_symbols.insert(instrument.symbol.clone());
         }
         self.update_instrument(now, instrument);
     }
 
-    pub(super) fn listing_streamed(&mut self, now: Now) {
-        let seen = std::mem::take(&mut self.listing.seen);
-        self.listing.streamed = true;
-        self.mark_absent(now, |_, symbol| !seen.contains(symbol));
+    pub(super) fn on_streamed_listing_complete(&mut self, now: Now) {
+        let seen = std::mem::take(&mut self.listing.streamed_symbols);
+        self.listing.is_streamed = true;
+        self.mark_pairs_unlisted(now, |_, symbol| !seen.contains(symbol));
     }
 
-    fn mark_absent(&mut self, now: Now, is_absent: impl Fn(&Self, &Symbol) -> bool) {
+    fn mark_pairs_unlisted(&mut self, now: Now, is_absent: impl Fn(&Self, &Symbol) -> bool) {
         let symbols = self.streams.keys().filter(|symbol| is_absent(self, symbol));
         for symbol in symbols.cloned().collect::<Vec<_>>() {
             self.set_listed(now, &symbol, None);
@@ -95,8 +95,8 @@ impl Intake {
 
     /// Requests the venue's list of pairs by REST if a poll is due.
     pub(super) fn refresh_listing(&mut self, now: Now, out: &mut Actions) {
-        let Listing { streamed, pending, next_poll, .. } = self.listing;
-        if streamed || pending > 0 || now.boot < next_poll {
+        let Listing { is_streamed, pending_requests, next_poll, .. } = self.listing;
+        if is_streamed || pending_requests > 0 || now.boot < next_poll {
             return;
         }
         // Kraken's REST API describes one pair per request, so for Kraken request only the pairs that are still
@@ -106,31 +106,31 @@ impl Intake {
         let wanted = self.streams.iter().filter(|(_, stream)| is_wanted(stream));
         let paths: BTreeMap<String, &Symbol> =
             wanted.map(|(symbol, _)| (self.venue.instrument_path(symbol), symbol)).collect();
-        self.listing.pending = paths.len();
+        self.listing.pending_requests = paths.len();
         self.listing.next_poll = now.boot + POLL_EVERY;
         for (path, symbol) in paths {
             out.push(IntakeAction::fetch(symbol, FetchKind::Instrument, path, Priority::Listing));
         }
     }
 
-    pub(super) fn listing_fetched(
+    pub(super) fn on_fetched_listing(
         &mut self,
         now: Now,
         fetch: &Fetch,
         listed: Option<Vec<Instrument>>,
         at_us: u64,
     ) {
-        self.listing.pending = self.listing.pending.saturating_sub(1);
+        self.listing.pending_requests = self.listing.pending_requests.saturating_sub(1);
         // Treat an empty list like a failed request, instead of concluding that all pairs were delisted.
         let Some(listed) = listed.filter(|listed| !listed.is_empty()) else {
             return self.listing.refresh_soon(now.boot);
         };
         let symbols: BTreeSet<Symbol> = listed.iter().map(|it| it.symbol.clone()).collect();
         listed.into_iter().for_each(|instrument| self.update_instrument(now, instrument));
-        self.mark_absent(now, |intake, symbol| {
+        self.mark_pairs_unlisted(now, |intake, symbol| {
             !symbols.contains(symbol) && intake.venue.instrument_path(symbol) == fetch.path
         });
-        self.listing.polled_us = self.listing.polled_us.max(at_us);
+        self.listing.last_poll_time_us = self.listing.last_poll_time_us.max(at_us);
         if self.streams.values().any(Stream::is_halted) {
             self.listing.next_poll = self.listing.next_poll.min(now.boot + POLL_HALTED_EVERY);
         }

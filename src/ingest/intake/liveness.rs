@@ -35,12 +35,12 @@ pub(super) struct Liveness {
     /// When this connection was opened or last received any message.
     pub(super) last_message_at: BootTime,
     /// When this connection last received market data.
-    data_at: Option<BootTime>,
+    last_market_data_at: Option<BootTime>,
     /// When a snapshot was last requested to probe the stream.
     probed_at: BootTime,
     next_confirmation: BootTime,
     /// The venue's time in the last REST response that listed a pair's latest trades.
-    confirmed_us: u64,
+    last_confirmation_time_us: u64,
     /// Since when REST has shown data that the stream has not delivered.
     behind_since: Option<BootTime>,
     /// The number of stalls since the last market data, across reconnects. `stalled_at` is the time of the last stall.
@@ -55,13 +55,13 @@ impl Liveness {
             Self { last_message_at: now, probed_at: now, stalls, stalled_at, ..Self::default() };
     }
 
-    pub(super) fn fell_behind(&mut self, now: BootTime) {
+    pub(super) fn record_lag_behind_rest(&mut self, now: BootTime) {
         self.behind_since = self.behind_since.or(Some(now));
     }
 
     /// Returns whether the stream has had no recent stall, and so is assumed to deliver everything that the venue
     /// publishes.
-    pub(super) fn is_trusted(&self, now: BootTime) -> bool {
+    pub(super) fn has_no_recent_stall(&self, now: BootTime) -> bool {
         self.recent_stalls(now) == 0
     }
 
@@ -70,7 +70,7 @@ impl Liveness {
     }
 
     fn has_data_since(&self, since: BootTime) -> bool {
-        self.data_at.is_some_and(|at| at >= since)
+        self.last_market_data_at.is_some_and(|at| at >= since)
     }
 
     fn record_stall(&mut self, now: BootTime, weight: u32) -> EndReason {
@@ -86,29 +86,31 @@ impl Intake {
         let delivers = traded.peek().is_none() || traded.any(|it| it.is_subscribed(Channel::Trade));
         self.phase == ConnectionPhase::Live
             && self.capabilities.channels.contains(&Channel::Trade)
-            && self.counts.maintenance.is_none()
+            && self.report_counters.maintenance.is_none()
             && self.liveness.recent_stalls(now.boot) < STALLS_UNTIL_DOWN
             && delivers
     }
 
     pub(super) fn record_market_data(&mut self, now: Now) {
-        self.counts.data_frames += 1;
-        self.counts.last_data = Some(now.boot);
-        self.liveness.data_at = Some(now.boot);
+        self.report_counters.data_frames += 1;
+        self.report_counters.last_data_at = Some(now.boot);
+        self.liveness.last_market_data_at = Some(now.boot);
         (self.liveness.stalls, self.liveness.behind_since) = (0, None);
     }
 
     /// Returns whether all trades before a heartbeat's timestamp can be assumed to have arrived: market data is
     /// flowing, or the venue is in maintenance.
     pub(super) fn can_trust_heartbeat_time(&self, now: Now) -> bool {
-        let has_data =
-            self.liveness.data_at.is_some_and(|at| now.boot - at <= HEARTBEAT_TIME_VALID_FOR);
-        has_data || self.counts.maintenance.is_some()
+        let has_data = self
+            .liveness
+            .last_market_data_at
+            .is_some_and(|at| now.boot - at <= HEARTBEAT_TIME_VALID_FOR);
+        has_data || self.report_counters.maintenance.is_some()
     }
 
     pub(super) fn set_maintenance(&mut self, halted: Option<String>) {
         let venue = self.capabilities.venue.as_str();
-        match (&self.counts.maintenance, &halted) {
+        match (&self.report_counters.maintenance, &halted) {
             (before, Some(status)) if before.as_ref() != Some(status) => {
                 tracing::warn!(venue, status, "the venue is in maintenance");
             }
@@ -118,7 +120,7 @@ impl Intake {
             }
             _ => {}
         }
-        self.counts.maintenance = halted;
+        self.report_counters.maintenance = halted;
     }
 
     /// Returns a reason to end the connection if it is dead or stalled. If it is merely quiet, requests a book snapshot
@@ -131,7 +133,7 @@ impl Intake {
         if now - liveness.last_message_at > self.capabilities.silence_max {
             return Some(EndReason::Silence);
         }
-        if self.counts.maintenance.is_some() {
+        if self.report_counters.maintenance.is_some() {
             return None;
         }
         if liveness.behind_since.is_some_and(|since| now - since > STREAM_LAG_MAX) {
@@ -141,10 +143,12 @@ impl Intake {
         if overdue.any(|since| !liveness.has_data_since(since)) {
             return Some(liveness.record_stall(now, STALLS_UNTIL_DOWN));
         }
-        let quiet_since = liveness.data_at.unwrap_or_default().max(liveness.probed_at);
-        if now - quiet_since > self.capabilities.quiet_max {
+        let quiet_since = liveness.last_market_data_at.unwrap_or_default().max(liveness.probed_at);
+        if now - quiet_since > self.capabilities.probe_after_no_data_for {
             liveness.probed_at = now;
-            if let Some(stream) = self.streams.values_mut().find(|it| it.has_settled_book()) {
+            if let Some(stream) =
+                self.streams.values_mut().find(|it| it.has_valid_book_without_pending_snapshot())
+            {
                 stream.refresh_book(now);
             }
         }
@@ -154,7 +158,7 @@ impl Intake {
     /// Requests the latest trades of quiet pairs by REST, to check that none was missed. Newly subscribed pairs are
     /// checked at once; other pairs take turns.
     pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Actions) {
-        if self.phase != ConnectionPhase::Live || self.counts.maintenance.is_some() {
+        if self.phase != ConnectionPhase::Live || self.report_counters.maintenance.is_some() {
             return;
         }
         let mut turns = 0;
@@ -164,7 +168,7 @@ impl Intake {
             let waiting = self.streams.values().filter(is_waiting).count();
             turns = (1 + self.streams.len() / PAIRS_PER_CONFIRMATION).saturating_sub(waiting);
         }
-        let venue_us = self.venue_us.max(self.liveness.confirmed_us);
+        let venue_us = self.latest_venue_time_us.max(self.liveness.last_confirmation_time_us);
         let streams = self.streams.values_mut();
         let mut due: Vec<_> = streams
             .filter_map(|stream| Some((stream.confirmation_due(now.boot, venue_us)?, stream)))
@@ -175,16 +179,17 @@ impl Intake {
                 let Some(left) = turns.checked_sub(1) else { break };
                 turns = left;
             }
-            stream.confirm(priority, self.venue.as_ref(), out);
+            stream.request_latest_trades(priority, self.venue.as_ref(), out);
         }
     }
 
     pub(super) fn on_confirmation(&mut self, now: Now, confirmed: ConfirmationResult, at_us: u64) {
-        self.liveness.confirmed_us = self.liveness.confirmed_us.max(at_us);
+        self.liveness.last_confirmation_time_us =
+            self.liveness.last_confirmation_time_us.max(at_us);
         match confirmed {
-            ConfirmationResult::Behind => self.liveness.fell_behind(now.boot),
-            ConfirmationResult::CaughtUp if self.liveness.is_trusted(now.boot) => {
-                self.counts.last_data = Some(now.boot);
+            ConfirmationResult::Behind => self.liveness.record_lag_behind_rest(now.boot),
+            ConfirmationResult::CaughtUp if self.liveness.has_no_recent_stall(now.boot) => {
+                self.report_counters.last_data_at = Some(now.boot);
             }
             ConfirmationResult::CaughtUp | ConfirmationResult::Inconclusive => {}
         }

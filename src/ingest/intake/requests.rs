@@ -29,13 +29,13 @@ pub(super) struct Requests {
     /// The end of the pause after a rate-limit rejection.
     paused_until: BootTime,
     /// The number of rate-limit rejections since the venue last acknowledged a request.
-    throttled: u32,
+    rate_limit_rejections: u32,
     /// The venue's last error that named no pair: the likely reason for an unanswered request.
     unattributed_error: Option<String>,
 }
 
 impl Requests {
-    fn next_batch(&self) -> BootTime {
+    fn next_batch_at(&self) -> BootTime {
         let waits = [
             self.sent_at.map(|at| at + BATCH_WAIT_MAX),
             self.sent_at.and(self.answered_at).map(|at| at + BATCH_EVERY),
@@ -46,13 +46,13 @@ impl Requests {
 
 impl Intake {
     pub(super) fn send_requests(&mut self, now: Now, out: &mut Actions) {
-        if now.boot < self.requests.next_batch() {
+        if now.boot < self.requests.next_batch_at() {
             return;
         }
         let before = out.len();
         for channel in self.capabilities.channels.iter().copied() {
             while let Some(left @ 1..) = MESSAGES_PER_BATCH.checked_sub(out.len() - before) {
-                let (unsubscribe, subscribe) = self.take_due(now, channel, left);
+                let (unsubscribe, subscribe) = self.take_due_subscriptions(now, channel, left);
                 if unsubscribe.is_empty() && subscribe.is_empty() {
                     break;
                 }
@@ -69,7 +69,7 @@ impl Intake {
         if out.len() > before {
             (self.requests.sent_at, self.requests.answered_at) = (Some(now.boot), None);
         }
-        if self.phase == ConnectionPhase::Instruments {
+        if self.phase == ConnectionPhase::AwaitingInstruments {
             if out.len() > before {
                 self.phase = ConnectionPhase::Subscribing;
             } else if self.streams.values().all(Stream::is_listing_known) {
@@ -81,7 +81,7 @@ impl Intake {
     /// Returns the pairs for the next unsubscribe request and the next subscribe request, and marks their requests as
     /// sent. Pairs with the highest limit on request size go first. `messages` is how many more messages fit in the
     /// current batch.
-    fn take_due(
+    fn take_due_subscriptions(
         &mut self,
         now: Now,
         channel: Channel,
@@ -94,8 +94,9 @@ impl Intake {
         let mut due: Vec<_> = streams
             .filter_map(|it| Some((it.due_request(now.boot, channel).filter(fits)?, it)))
             .collect();
-        let largest = due.iter().map(|(_, it)| it.request_max(channel)).max().unwrap_or(0);
-        due.retain(|(_, it)| it.request_max(channel) == largest);
+        let largest =
+            due.iter().map(|(_, it)| it.max_pairs_per_request(channel)).max().unwrap_or(0);
+        due.retain(|(_, it)| it.max_pairs_per_request(channel) == largest);
         due.truncate(largest.min(self.capabilities.pairs_per_request));
         let except = |other| -> Vec<Symbol> {
             let matching = due.iter().filter(|(request, _)| *request != other);
@@ -107,34 +108,39 @@ impl Intake {
         (unsubscribe, subscribe)
     }
 
-    pub(super) fn acknowledged(&mut self, now: Now, channel: Channel, symbol: Option<Symbol>) {
+    pub(super) fn on_subscription_acknowledged(
+        &mut self,
+        now: Now,
+        channel: Channel,
+        symbol: Option<Symbol>,
+    ) {
         if let Some(stream) = symbol.and_then(|symbol| self.streams.get_mut(&symbol)) {
-            stream.acknowledged(now.boot, channel);
-            self.requests.throttled = 0;
-            self.venue_answered(now);
+            stream.on_subscription_acknowledged(now.boot, channel);
+            self.requests.rate_limit_rejections = 0;
+            self.record_venue_response(now);
         }
     }
 
-    pub(super) fn refused(
+    pub(super) fn on_subscription_refused(
         &mut self,
         now: Now,
         channel: Option<Channel>,
         symbol: Option<Symbol>,
         reason: String,
     ) {
-        self.counts.refused += 1;
-        self.venue_answered(now);
+        self.report_counters.refused_requests += 1;
+        self.record_venue_response(now);
         let Some(stream) = symbol.and_then(|symbol| self.streams.get_mut(&symbol)) else {
             tracing::warn!(venue = self.capabilities.venue.as_str(), reason, "request refused");
             self.requests.unattributed_error = Some(reason);
             return;
         };
         for channel in channel.as_ref().map_or(self.capabilities.channels, std::slice::from_ref) {
-            stream.request_failed(now.boot, *channel, SubscriptionFailure::Pair, &reason);
+            stream.request_failed(now.boot, *channel, SubscriptionFailure::PairRefused, &reason);
         }
     }
 
-    pub(super) fn request_refused(
+    pub(super) fn on_whole_request_refused(
         &mut self,
         now: Now,
         channel: Channel,
@@ -142,14 +148,15 @@ impl Intake {
         failure: SubscriptionFailure,
         reason: &str,
     ) {
-        self.counts.refused += 1;
-        self.venue_answered(now);
+        self.report_counters.refused_requests += 1;
+        self.record_venue_response(now);
         let venue = self.capabilities.venue.as_str();
         tracing::warn!(venue, pairs = symbols.len(), reason, "request refused");
         if failure == SubscriptionFailure::RateLimit {
-            self.requests.throttled = self.requests.throttled.saturating_add(1);
-            self.requests.paused_until =
-                now.boot + exponential_delay(BATCH_EVERY, self.requests.throttled, PAUSE_MAX);
+            self.requests.rate_limit_rejections =
+                self.requests.rate_limit_rejections.saturating_add(1);
+            self.requests.paused_until = now.boot
+                + exponential_delay(BATCH_EVERY, self.requests.rate_limit_rejections, PAUSE_MAX);
         }
         for symbol in symbols {
             if let Some(stream) = self.streams.get_mut(symbol) {
@@ -158,7 +165,7 @@ impl Intake {
         }
     }
 
-    fn venue_answered(&mut self, now: Now) {
+    fn record_venue_response(&mut self, now: Now) {
         self.requests.answered_at = Some(now.boot);
         if self.phase == ConnectionPhase::Subscribing {
             self.phase = ConnectionPhase::Live;
@@ -167,7 +174,7 @@ impl Intake {
 
     /// Fails overdue requests. Returns a reason to end the connection if the venue has not responded to any request.
     pub(super) fn check_requests(&mut self, now: Now) -> Option<EndReason> {
-        if self.phase == ConnectionPhase::Instruments {
+        if self.phase == ConnectionPhase::AwaitingInstruments {
             return (now.boot - self.connected_at >= ACK_TIMEOUT)
                 .then_some(EndReason::NoInstruments);
         }

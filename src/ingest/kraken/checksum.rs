@@ -9,16 +9,18 @@ use crate::book::Book;
 use crate::model::Level;
 
 /// The number of levels per side that the checksum covers, regardless of the subscribed depth.
-const LEVELS: usize = 10;
+const CHECKSUM_LEVELS: usize = 10;
 
 /// The maximum number of decimal digits of a 64-bit integer.
 const DIGITS_MAX: usize = 20;
 
 /// Computes the v2 checksum. It equals the v1 checksum if the book was parsed at the pair's precision.
 pub fn book_checksum(book: &Book) -> u32 {
-    let mut text = [0; LEVELS * 4 * DIGITS_MAX];
+    let mut text = [0; CHECKSUM_LEVELS * 4 * DIGITS_MAX];
     let mut end = 0;
-    for Level { price, qty } in book.asks().take(LEVELS).chain(book.bids().take(LEVELS)) {
+    for Level { price, qty } in
+        book.asks().take(CHECKSUM_LEVELS).chain(book.bids().take(CHECKSUM_LEVELS))
+    {
         end += write_digits(price, &mut text[end..]);
         end += write_digits(qty, &mut text[end..]);
     }
@@ -31,7 +33,9 @@ pub fn text_checksum<'a>(
     bids: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> u32 {
     let mut sum = crc32fast::Hasher::new();
-    for (price, volume) in asks.into_iter().take(LEVELS).chain(bids.into_iter().take(LEVELS)) {
+    for (price, volume) in
+        asks.into_iter().take(CHECKSUM_LEVELS).chain(bids.into_iter().take(CHECKSUM_LEVELS))
+    {
         for text in [price, volume] {
             let mut leading = true;
             for digit in text.bytes().filter(u8::is_ascii_digit) {

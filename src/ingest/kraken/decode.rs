@@ -122,10 +122,10 @@ impl Kraken {
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
         if frame.starts_with(br#"{"channel":"book","#) {
-            return self.book_frame(parse_data_frame(Channel::Book, frame)?, out);
+            return self.decode_book_frame(parse_data_frame(Channel::Book, frame)?, out);
         }
         if frame.starts_with(br#"{"channel":"trade","#) {
-            return self.trade_frame(parse_data_frame(Channel::Trade, frame)?, out);
+            return self.decode_trade_frame(parse_data_frame(Channel::Trade, frame)?, out);
         }
         let envelope: Envelope<'_> =
             serde_json::from_slice(frame).map_err(|source| DecodeError::NotJson { source })?;
@@ -136,11 +136,13 @@ impl Kraken {
         match envelope.channel.as_deref() {
             Some("heartbeat") => out.push(VenueEvent::Heartbeat),
             Some("status") => status(&envelope, out)?,
-            Some("instrument") => self.instruments_frame(&envelope, out)?,
+            Some("instrument") => self.decode_instruments_frame(&envelope, out)?,
             Some("trade") => {
-                self.trade_frame(parse_envelope_data(Channel::Trade, &envelope)?, out)?
+                self.decode_trade_frame(parse_envelope_data(Channel::Trade, &envelope)?, out)?
             }
-            Some("book") => self.book_frame(parse_envelope_data(Channel::Book, &envelope)?, out)?,
+            Some("book") => {
+                self.decode_book_frame(parse_envelope_data(Channel::Book, &envelope)?, out)?
+            }
             Some("ticker" | "ohlc" | "level3") => out.push(VenueEvent::Ignored),
             Some(_) | None => out.push(VenueEvent::Unknown),
         }
@@ -149,7 +151,7 @@ impl Kraken {
 
     /// Decodes an `instrument` message. Its snapshot lists over a thousand pairs; those without a usable precision or
     /// name are skipped, so that they do not affect the others.
-    fn instruments_frame(
+    fn decode_instruments_frame(
         &mut self,
         envelope: &Envelope<'_>,
         out: &mut Vec<VenueEvent>,
@@ -174,19 +176,20 @@ impl Kraken {
         Ok(())
     }
 
-    fn trade_frame(
+    fn decode_trade_frame(
         &self,
         (snapshot, data): (bool, Vec<TradeData<'_>>),
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
-        let mut trades = data.iter().map(|item| self.trade(item)).collect::<Result<Vec<_>, _>>()?;
+        let mut trades =
+            data.iter().map(|item| self.parse_trade(item)).collect::<Result<Vec<_>, _>>()?;
         // The order within a snapshot is not documented, so sort by id.
         trades.sort_by(|a, b| (&a.source.symbol, a.id).cmp(&(&b.source.symbol, b.id)));
         out.push(VenueEvent::Trades { snapshot, trades });
         Ok(())
     }
 
-    fn trade(&self, item: &TradeData<'_>) -> Result<Trade, DecodeError> {
+    fn parse_trade(&self, item: &TradeData<'_>) -> Result<Trade, DecodeError> {
         let channel = Channel::Trade;
         let symbol = symbol_of(channel, &item.symbol)?;
         let fields = FieldParser { channel, instrument: self.instrument(channel, &symbol)? };
@@ -199,7 +202,7 @@ impl Kraken {
         fields.trade(VenueId::Kraken, item.trade_id, numbers, taker, at_us)
     }
 
-    fn book_frame(
+    fn decode_book_frame(
         &self,
         (snapshot, data): (bool, Vec<BookData<'_>>),
         out: &mut Vec<VenueEvent>,
@@ -208,10 +211,11 @@ impl Kraken {
         for item in data {
             let symbol = symbol_of(channel, &item.symbol)?;
             let instrument = self.instrument(channel, &symbol)?;
-            let bids = levels(instrument, &item.bids)?;
-            let asks = levels(instrument, &item.asks)?;
+            let bids = parse_levels(instrument, &item.bids)?;
+            let asks = parse_levels(instrument, &item.asks)?;
             let fields = FieldParser { channel, instrument };
-            let parse_time = |text| rfc3339_us(text).ok_or_else(|| fields.malformed("timestamp"));
+            let parse_time =
+                |text| rfc3339_us(text).ok_or_else(|| fields.malformed_field_error("timestamp"));
             let at_us = item.timestamp.as_deref().map(parse_time).transpose()?;
             out.push(VenueEvent::Book(BookMessage {
                 symbol,
@@ -227,7 +231,10 @@ impl Kraken {
     }
 }
 
-fn levels(instrument: &Instrument, data: &[LevelData<'_>]) -> Result<Vec<Level>, DecodeError> {
+fn parse_levels(
+    instrument: &Instrument,
+    data: &[LevelData<'_>],
+) -> Result<Vec<Level>, DecodeError> {
     let fields = FieldParser { channel: Channel::Book, instrument };
     data.iter().map(|level| fields.level(level.price.get(), level.qty.get())).collect()
 }
@@ -309,7 +316,7 @@ fn parse_data_frame<'a, T: Deserialize<'a>>(
     let text = str::from_utf8(frame).unwrap_or_default();
     let frame: DataFrame<'a, T> =
         serde_json::from_str(text).map_err(|source| match source.classify() {
-            Category::Data => DecodeError::Shape { channel, source },
+            Category::Data => DecodeError::UnexpectedShape { channel, source },
             Category::Io | Category::Syntax | Category::Eof => DecodeError::NotJson { source },
         })?;
     Ok((is_snapshot(channel, frame.kind.as_deref())?, frame.data))
@@ -321,21 +328,26 @@ fn parse_envelope_data<'a, T: Deserialize<'a>>(
     envelope: &Envelope<'a>,
 ) -> Result<(bool, T), DecodeError> {
     let Some(raw) = envelope.data else {
-        return Err(DecodeError::Field { channel, symbol: None, field: "data" });
+        return Err(DecodeError::InvalidField { channel, symbol: None, field: "data" });
     };
     let snapshot = is_snapshot(channel, envelope.kind.as_deref())?;
     let data = serde_json::from_str(raw.get());
-    data.map(|data| (snapshot, data)).map_err(|source| DecodeError::Shape { channel, source })
+    data.map(|data| (snapshot, data))
+        .map_err(|source| DecodeError::UnexpectedShape { channel, source })
 }
 
 fn is_snapshot(channel: Channel, kind: Option<&str>) -> Result<bool, DecodeError> {
     match kind {
         Some("snapshot") => Ok(true),
         Some("update") => Ok(false),
-        _ => Err(DecodeError::Field { channel, symbol: None, field: "type" }),
+        _ => Err(DecodeError::InvalidField { channel, symbol: None, field: "type" }),
     }
 }
 
 fn symbol_of(channel: Channel, text: &str) -> Result<Symbol, DecodeError> {
-    Symbol::parse_exact(text).or(Err(DecodeError::Field { channel, symbol: None, field: "symbol" }))
+    Symbol::parse_exact(text).or(Err(DecodeError::InvalidField {
+        channel,
+        symbol: None,
+        field: "symbol",
+    }))
 }

@@ -48,7 +48,7 @@ impl Kraken {
     /// Returns a new request id that encodes the channel, because a rejection names the symbol but not the channel.
     fn request_id(&mut self, channel: Channel) -> u64 {
         self.requests += 1;
-        self.requests * REQUEST_KINDS + channel_code(channel)
+        self.requests * CHANNEL_CODE_MODULUS + channel_code(channel)
     }
 
     fn instrument(&self, channel: Channel, symbol: &Symbol) -> Result<&Instrument, DecodeError> {
@@ -90,7 +90,7 @@ fn pair_status(status: Option<&str>) -> PairStatus {
     }
 }
 
-const REQUEST_KINDS: u64 = 4;
+const CHANNEL_CODE_MODULUS: u64 = 4;
 
 fn channel_code(channel: Channel) -> u64 {
     match channel {
@@ -102,7 +102,7 @@ fn channel_code(channel: Channel) -> u64 {
 
 fn channel_of_request(req_id: u64) -> Option<Channel> {
     let channels = [Channel::Instrument, Channel::Trade, Channel::Book];
-    channels.into_iter().find(|channel| channel_code(*channel) == req_id % REQUEST_KINDS)
+    channels.into_iter().find(|channel| channel_code(*channel) == req_id % CHANNEL_CODE_MODULUS)
 }
 
 impl VenueAdapter for Kraken {
@@ -118,7 +118,7 @@ impl VenueAdapter for Kraken {
             truncates_books: true,
             // The venue sends a message every second: a heartbeat if there is no data.
             silence_max: Duration::from_secs(10),
-            quiet_max: Duration::from_secs(10),
+            probe_after_no_data_for: Duration::from_secs(10),
             // Kraken bans an IP address, from REST too, after 150 connection attempts in 10 minutes. These limits allow
             // at most 130: a burst of 10, plus one every 5 s.
             connect_every: Duration::from_secs(5),
@@ -154,7 +154,7 @@ impl VenueAdapter for Kraken {
 
     fn ping(&mut self) -> Option<String> {
         self.requests += 1;
-        let req_id = self.requests * REQUEST_KINDS;
+        let req_id = self.requests * CHANNEL_CODE_MODULUS;
         Some(json!({ "method": "ping", "req_id": req_id }).to_string())
     }
 

@@ -10,9 +10,9 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::decimal::SCALE_MAX;
-use crate::fields::{FieldParser, read};
+use crate::fields::{FieldParser, parse_json};
 use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
-use crate::venue::{Channel, DecodeError, LATEST_TRADES, TradeCursor, TradePage};
+use crate::venue::{Channel, DecodeError, LATEST_TRADES_COUNT, TradeCursor, TradePage};
 use crate::venue_time::unix_seconds_us;
 
 /// The maximum number of trades in one response.
@@ -27,7 +27,7 @@ pub(super) fn trades_path(symbol: &Symbol, since_us: u64) -> String {
 }
 
 pub(super) fn latest_trades_path(symbol: &Symbol) -> String {
-    trades_query(symbol, &format!("count={LATEST_TRADES}"))
+    trades_query(symbol, &format!("count={LATEST_TRADES_COUNT}"))
 }
 
 fn trades_query(symbol: &Symbol, range: &str) -> String {
@@ -37,7 +37,7 @@ fn trades_query(symbol: &Symbol, range: &str) -> String {
 
 /// Returns whether a body reports a rate limit, which Kraken sends with status 200.
 pub(super) fn is_throttled(body: &[u8]) -> bool {
-    let Err(DecodeError::ErrorResponse { reason }) = result_of(Channel::Trade, body) else {
+    let Err(DecodeError::ErrorResponse { reason }) = parse_rest_result(Channel::Trade, body) else {
         return false;
     };
     ["EGeneral:Too many requests", "EAPI:Rate limit exceeded", "EService:Throttled"]
@@ -114,14 +114,19 @@ pub(super) fn decode_trades(
     body: &[u8],
 ) -> Result<TradePage, DecodeError> {
     let channel = Channel::Trade;
-    let shape = |source| DecodeError::Shape { channel, source };
-    let malformed =
-        |field| DecodeError::Field { channel, symbol: Some(instrument.symbol.clone()), field };
+    let shape = |source| DecodeError::UnexpectedShape { channel, source };
+    let malformed = |field| DecodeError::InvalidField {
+        channel,
+        symbol: Some(instrument.symbol.clone()),
+        field,
+    };
 
-    let result = result_of(channel, body)?;
+    let result = parse_rest_result(channel, body)?;
     let rows = result.iter().find(|(key, _)| *key != "last").ok_or_else(|| malformed("trades"))?.1;
     let rows: Vec<&RawValue> = serde_json::from_str(rows.get()).map_err(shape)?;
-    let page = TradePage::read(&rows, PAGE_SIZE, |row| trade(instrument, &read(channel, row)?));
+    let page = TradePage::read(&rows, PAGE_SIZE, |row| {
+        parse_trade(instrument, &parse_json(channel, row)?)
+    });
 
     let cursor = match result.get("last") {
         // `last` is usually a JSON string, but a number in some responses.
@@ -135,7 +140,7 @@ pub(super) fn decode_trades(
     Ok(TradePage { next, ..page })
 }
 
-fn trade(instrument: &Instrument, row: &Row<'_>) -> Result<Trade, DecodeError> {
+fn parse_trade(instrument: &Instrument, row: &Row<'_>) -> Result<Trade, DecodeError> {
     let Row(price, qty, time, side, _, _, id) = row;
     let taker = match side.as_ref() {
         "b" => Some(Side::Buy),
@@ -148,17 +153,18 @@ fn trade(instrument: &Instrument, row: &Row<'_>) -> Result<Trade, DecodeError> {
 
 pub(super) fn decode_instrument(symbol: &Symbol, body: &[u8]) -> Result<Instrument, DecodeError> {
     let channel = Channel::Instrument;
-    let malformed = |field| DecodeError::Field { channel, symbol: Some(symbol.clone()), field };
-    let result = result_of(channel, body)?;
+    let malformed =
+        |field| DecodeError::InvalidField { channel, symbol: Some(symbol.clone()), field };
+    let result = parse_rest_result(channel, body)?;
     let raw = result.values().next().ok_or_else(|| malformed("pair"))?;
-    let row: PairRow<'_> =
-        serde_json::from_str(raw.get()).map_err(|source| DecodeError::Shape { channel, source })?;
+    let row: PairRow<'_> = serde_json::from_str(raw.get())
+        .map_err(|source| DecodeError::UnexpectedShape { channel, source })?;
     row.instrument(symbol.clone()).ok_or_else(|| malformed("decimals"))
 }
 
 /// Decodes the list of pairs, skipping those without a valid `wsname` or precision.
 pub(super) fn decode_pairs(body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
-    let result = result_of(Channel::Instrument, body)?;
+    let result = parse_rest_result(Channel::Instrument, body)?;
     let pair = |raw: &&RawValue| {
         let row: PairRow<'_> = serde_json::from_str(raw.get()).ok()?;
         row.instrument(row.wsname.as_deref()?.parse().ok()?)
@@ -166,7 +172,10 @@ pub(super) fn decode_pairs(body: &[u8]) -> Result<Vec<Instrument>, DecodeError> 
     Ok(result.values().filter_map(pair).collect())
 }
 
-fn result_of(channel: Channel, body: &[u8]) -> Result<BTreeMap<String, &RawValue>, DecodeError> {
+fn parse_rest_result(
+    channel: Channel,
+    body: &[u8],
+) -> Result<BTreeMap<String, &RawValue>, DecodeError> {
     let envelope: RestEnvelope<'_> =
         serde_json::from_slice(body).map_err(|source| DecodeError::NotJson { source })?;
     // Each message begins with its severity: `E` for an error, `W` for a warning that accompanies a result.
@@ -183,7 +192,7 @@ fn result_of(channel: Channel, body: &[u8]) -> Result<BTreeMap<String, &RawValue
             Ok(result)
         }
         (None, Some(warning)) => Err(DecodeError::ErrorResponse { reason: short(warning) }),
-        (None, None) => Err(DecodeError::Field { channel, symbol: None, field: "result" }),
+        (None, None) => Err(DecodeError::InvalidField { channel, symbol: None, field: "result" }),
     }
 }
 

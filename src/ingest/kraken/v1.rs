@@ -47,10 +47,10 @@ impl V1BookFrame {
             let part: BookPayload = serde_json::from_str(part.get()).ok()?;
             book.snapshot |= part.snapshot_asks.is_some() || part.snapshot_bids.is_some();
             for levels in [part.snapshot_asks, part.a].into_iter().flatten() {
-                book.asks.extend(texts(levels)?);
+                book.asks.extend(price_volume_pairs(levels)?);
             }
             for levels in [part.snapshot_bids, part.b].into_iter().flatten() {
-                book.bids.extend(texts(levels)?);
+                book.bids.extend(price_volume_pairs(levels)?);
             }
             if let Some(text) = part.c {
                 book.checksum = Some(text.parse().ok()?);
@@ -61,7 +61,7 @@ impl V1BookFrame {
 }
 
 /// Parses (price, volume) texts into levels at the pair's precision.
-pub fn levels(
+pub fn parse_levels(
     texts: &[(String, String)],
     price_scale: u8,
     qty_scale: u8,
@@ -72,7 +72,7 @@ pub fn levels(
     texts.iter().map(level).collect()
 }
 
-fn texts(levels: Vec<Vec<String>>) -> Option<Vec<(String, String)>> {
+fn price_volume_pairs(levels: Vec<Vec<String>>) -> Option<Vec<(String, String)>> {
     let pair = |level: Vec<String>| {
         let mut fields = level.into_iter();
         Some((fields.next()?, fields.next()?))

@@ -24,8 +24,8 @@ const CROSSED_MAX: Duration = Duration::from_secs(1);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The wait after a failed REST snapshot; doubled each time, up to the maximum.
-const FETCH_RETRY: Duration = Duration::from_secs(1);
-const FETCH_RETRY_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_RETRY_FIRST: Duration = Duration::from_secs(1);
+const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// The number of levels per side in the first REST snapshot. This depth uses the least of the venue's rate limit, and
 /// is enough for a book with few orders.
@@ -64,7 +64,7 @@ enum State {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Snapshot {
+enum SnapshotRequest {
     #[default]
     NotNeeded,
     /// A snapshot must be fetched by REST.
@@ -83,11 +83,11 @@ pub(super) struct VerifiedBook {
     /// Levels per side to request by REST.
     rest_levels: usize,
     state: State,
-    snapshot: Snapshot,
+    snapshot: SnapshotRequest,
     fetch_failures: u32,
     /// The times at which the book became invalid within the last [`STABLE_AFTER`].
     recent_failures: VecDeque<BootTime>,
-    at_us: u64,
+    last_update_time_us: u64,
     /// The sequence number of the last applied update, if the venue numbers updates.
     last_update_id: Option<u64>,
     /// Whether the next update is the first after a snapshot, and so may overlap it.
@@ -108,7 +108,7 @@ impl VerifiedBook {
     /// Discards the state that belongs to a connection.
     pub(super) fn reset(&mut self, now: BootTime) {
         self.invalidate(now, State::Starting);
-        self.snapshot = Snapshot::NotNeeded;
+        self.snapshot = SnapshotRequest::NotNeeded;
         self.buffered_updates.clear();
     }
 
@@ -118,7 +118,7 @@ impl VerifiedBook {
         if self.state == State::Valid {
             self.invalidate(now, State::Discarded);
         }
-        self.snapshot = Snapshot::NotNeeded;
+        self.snapshot = SnapshotRequest::NotNeeded;
         self.buffered_updates.clear();
     }
 
@@ -127,17 +127,17 @@ impl VerifiedBook {
         self.unverified_since = self.unverified_since.or(Some(now));
     }
 
-    pub(super) fn subscribing(&mut self, now: BootTime) {
+    pub(super) fn on_subscription_requested(&mut self, now: BootTime) {
         if self.source == SnapshotSource::Stream {
-            self.snapshot = Snapshot::Requested { since: now };
+            self.snapshot = SnapshotRequest::Requested { since: now };
         }
     }
 
     /// Handles an acknowledged subscription by scheduling a REST snapshot, if the venue needs one. Updates arrive from
     /// now on, so they can be applied on top of that snapshot.
-    pub(super) fn subscribed(&mut self, now: BootTime) {
+    pub(super) fn on_subscribed(&mut self, now: BootTime) {
         if self.source != SnapshotSource::Stream {
-            self.snapshot = Snapshot::Due { at: now };
+            self.snapshot = SnapshotRequest::Due { at: now };
         }
     }
 
@@ -166,7 +166,13 @@ impl VerifiedBook {
     pub(super) fn quote(&self, (price_scale, qty_scale): (u8, u8)) -> Option<Quote> {
         let trusted = self.is_valid() && !self.levels.is_crossed();
         let (bid, ask) = (self.levels.best_bid()?, self.levels.best_ask()?);
-        trusted.then_some(Quote { bid, ask, price_scale, qty_scale, at_us: self.at_us })
+        trusted.then_some(Quote {
+            bid,
+            ask,
+            price_scale,
+            qty_scale,
+            at_us: self.last_update_time_us,
+        })
     }
 
     pub(super) fn unverified_for(&self, now: BootTime) -> Duration {
@@ -182,11 +188,11 @@ impl VerifiedBook {
     fn load_snapshot(&mut self, snapshot: &BookMessage) -> bool {
         self.levels.load_snapshot(&snapshot.bids, &snapshot.asks);
         if self.source != SnapshotSource::Stream {
-            self.levels.truncated_at(self.rest_levels);
+            self.levels.mark_truncated(self.rest_levels);
         }
         (self.last_update_id, self.may_overlap_snapshot) =
             (snapshot.update_range.map(|range| range.last), true);
-        (self.snapshot, self.fetch_failures) = (Snapshot::NotNeeded, 0);
+        (self.snapshot, self.fetch_failures) = (SnapshotRequest::NotNeeded, 0);
         while let Some(change) = self.buffered_updates.pop_front() {
             if !self.apply(&change) {
                 self.buffered_updates.push_front(change);
@@ -235,15 +241,15 @@ impl Stream {
         let book = &mut self.book;
         if message.snapshot {
             if !book.load_snapshot(message) {
-                return self.invalidate_book(now, BookGap::Missing, out);
+                return self.invalidate_book(now, BookGap::SequenceGap, out);
             }
         } else if book.is_valid() {
             let follows = book.apply(message);
-            if !follows || book.snapshot != Snapshot::NotNeeded {
+            if !follows || book.snapshot != SnapshotRequest::NotNeeded {
                 book.buffer_update(message);
             }
             if !follows {
-                return self.invalidate_book(now, BookGap::Missing, out);
+                return self.invalidate_book(now, BookGap::SequenceGap, out);
             }
         } else if book.state == State::Starting
             && book.source == SnapshotSource::Stream
@@ -257,21 +263,21 @@ impl Stream {
         match message.checksum.map(verify) {
             Some(ChecksumResult::Failed { .. }) => {
                 self.report.checksums_failed += 1;
-                return self.invalidate_book(now, BookGap::Checksum, out);
+                return self.invalidate_book(now, BookGap::ChecksumMismatch, out);
             }
             Some(ChecksumResult::Passed) => self.report.checksums_passed += 1,
             None => {}
         }
         if message.snapshot {
-            self.snapshot_verified(now, out);
+            self.on_snapshot_verified(now, out);
         }
-        let (scales, book) = (self.scales(), &mut self.book);
-        book.at_us = message.at_us.unwrap_or(0).max(book.at_us);
+        let (scales, book) = (self.price_and_qty_scales(), &mut self.book);
+        book.last_update_time_us = message.at_us.unwrap_or(0).max(book.last_update_time_us);
         book.crossed_since = book.levels.is_crossed().then(|| book.crossed_since.unwrap_or(now));
         book.last_quote = book.quote(scales).or(book.last_quote);
     }
 
-    fn snapshot_verified(&mut self, now: BootTime, out: &mut Actions) {
+    fn on_snapshot_verified(&mut self, now: BootTime, out: &mut Actions) {
         let book = &mut self.book;
         if let State::Broken { cause, .. } = std::mem::replace(&mut book.state, State::Valid) {
             let (source, gap) = (self.source.clone(), FeedGap::Book(cause));
@@ -297,12 +303,13 @@ impl Stream {
         out: &mut Actions,
     ) -> bool {
         let book = &mut self.book;
-        if !matches!(book.snapshot, Snapshot::Requested { .. }) {
+        if !matches!(book.snapshot, SnapshotRequest::Requested { .. }) {
             return false;
         }
         let Some(mut snapshot) = snapshot else {
-            let at = now + exponential_delay(FETCH_RETRY, book.fetch_failures, FETCH_RETRY_MAX);
-            book.snapshot = Snapshot::Due { at };
+            let at = now
+                + exponential_delay(SNAPSHOT_RETRY_FIRST, book.fetch_failures, SNAPSHOT_RETRY_MAX);
+            book.snapshot = SnapshotRequest::Due { at };
             book.fetch_failures = book.fetch_failures.saturating_add(1);
             return false;
         };
@@ -313,7 +320,7 @@ impl Stream {
         let oldest = book.buffered_updates.front().and_then(|it| it.update_range);
         let oldest = oldest.map(|it| it.after).or(book.last_update_id);
         if book.is_valid() && last < oldest {
-            book.snapshot = Snapshot::Due { at: now + FETCH_RETRY };
+            book.snapshot = SnapshotRequest::Due { at: now + SNAPSHOT_RETRY_FIRST };
             return false;
         }
         if last != book.last_update_id {
@@ -326,7 +333,7 @@ impl Stream {
     /// Marks the book as invalid, which withholds its quote. Then requests a new snapshot or, after repeated failures,
     /// unsubscribes from the book for a while.
     pub fn invalidate_book(&mut self, now: BootTime, cause: BookGap, out: &mut Actions) {
-        self.report.resyncs += 1;
+        self.report.book_resyncs += 1;
         // Report a new gap only if the book is not already invalid.
         if self.book.broken_since().is_none() {
             self.book.invalidate(now, State::Broken { since: now, cause });
@@ -351,23 +358,23 @@ impl Stream {
     pub fn refresh_book(&mut self, now: BootTime) {
         match (self.book.source, self.book.snapshot, &mut self.book_subscription) {
             (SnapshotSource::Stream, _, Some(subscription)) => {
-                self.book.snapshot = Snapshot::NotNeeded;
+                self.book.snapshot = SnapshotRequest::NotNeeded;
                 subscription.renew();
             }
-            (SnapshotSource::Rest { .. }, Snapshot::NotNeeded, _) => {
-                self.book.snapshot = Snapshot::Due { at: now };
+            (SnapshotSource::Rest { .. }, SnapshotRequest::NotNeeded, _) => {
+                self.book.snapshot = SnapshotRequest::Due { at: now };
             }
             _ => {}
         }
     }
 
     /// Returns whether the book is valid and no snapshot is on its way.
-    pub fn has_settled_book(&self) -> bool {
+    pub fn has_valid_book_without_pending_snapshot(&self) -> bool {
         let is_active = self.book_subscription.as_ref().is_some_and(|it| it.is_active());
         is_active
             && self.is_traded()
             && self.book.is_valid()
-            && self.book.snapshot == Snapshot::NotNeeded
+            && self.book.snapshot == SnapshotRequest::NotNeeded
     }
 
     pub fn has_valid_book(&self) -> bool {
@@ -382,7 +389,7 @@ impl Stream {
     }
 
     fn overdue_snapshot(&self, now: BootTime) -> Option<BootTime> {
-        let Snapshot::Requested { since } = self.book.snapshot else { return None };
+        let SnapshotRequest::Requested { since } = self.book.snapshot else { return None };
         let is_owed = self.book.source == SnapshotSource::Stream && self.is_traded();
         (is_owed && now - since >= SNAPSHOT_TIMEOUT).then_some(since)
     }
@@ -404,11 +411,11 @@ impl Stream {
             self.invalidate_book(now, BookGap::NoSnapshot, out);
         } else if self.book.crossed_since.is_some_and(|since| now - since > CROSSED_MAX) {
             self.invalidate_book(now, BookGap::Crossed, out);
-        } else if self.has_settled_book() {
+        } else if self.has_valid_book_without_pending_snapshot() {
             self.maintain_book(now);
         }
-        if matches!(self.book.snapshot, Snapshot::Due { at } if now >= at) {
-            self.book.snapshot = Snapshot::Requested { since: now };
+        if matches!(self.book.snapshot, SnapshotRequest::Due { at } if now >= at) {
+            self.book.snapshot = SnapshotRequest::Requested { since: now };
             let symbol = &self.source.symbol;
             if let Some(path) = venue.book_path(symbol, self.book.rest_levels) {
                 out.push(IntakeAction::fetch(symbol, FetchKind::Book, path, Priority::Book));

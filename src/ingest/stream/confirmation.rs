@@ -23,21 +23,21 @@ pub const REFRESH_AFTER: Duration = Duration::from_secs(10);
 /// are broken in an order that each region chooses at random.
 const URGENCY_BUCKET_NS: u64 = 30_000_000_000;
 /// How far the REST trade list may lag behind the stream.
-const LISTING_LAG: Duration = Duration::from_secs(2);
-const LISTING_LAG_US: u64 = LISTING_LAG.as_micros() as u64;
+const REST_TRADE_LIST_LAG: Duration = Duration::from_secs(2);
+const REST_TRADE_LIST_LAG_US: u64 = REST_TRADE_LIST_LAG.as_micros() as u64;
 /// The resolution of a response's `Date` header.
-const DATE_STEP_US: u64 = 1_000_000;
+const DATE_HEADER_RESOLUTION_US: u64 = 1_000_000;
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// The number of failed requests after which a delisted pair is assumed to have no further trades.
-const HALTED_ATTEMPTS: u32 = 3;
+const HALTED_PAIR_ATTEMPTS_MAX: u32 = 3;
 /// While the venue has halted a pair, the absence of trades is reported in steps of at least this length.
 const HALTED_STEP_US: u64 = 5_000_000;
 /// Venues list a pair's trades for at least this long. An empty list is therefore out of date if a more recent trade is
 /// known.
 const HISTORY_MIN_US: u64 = 24 * 3_600_000_000;
 /// The wait between resubscriptions of a subscription that stays silent; doubled each time.
-const RENEW_FIRST: Duration = Duration::from_secs(15);
-const RENEW_MAX: Duration = Duration::from_secs(300);
+const RESUBSCRIBE_DELAY_FIRST: Duration = Duration::from_secs(15);
+const RESUBSCRIBE_DELAY_MAX: Duration = Duration::from_secs(300);
 const MINUTE_US: u64 = 60_000_000;
 
 #[derive(Debug, Default)]
@@ -48,18 +48,18 @@ pub(super) struct Confirmation {
     /// No request is made before this time.
     not_before: BootTime,
     /// When a streamed trade or a REST check last showed which trade is the pair's latest.
-    proven_at: BootTime,
+    latest_trade_known_at: BootTime,
     /// `Some` while a request is in flight; the flag tells whether the pair was subscribed when it was made.
     requested: Option<bool>,
     failures: u32,
     /// The highest id that the stream has delivered or that REST has listed. `None` until known; `Some(None)` if the
     /// pair has no trades.
-    streamed_to: Option<Option<u64>>,
+    highest_known_id: Option<Option<u64>>,
     /// Whether REST has listed a trade that the stream lacked, and the stream has delivered nothing since.
     is_behind: bool,
     /// The number of resubscriptions since the stream last delivered a trade.
-    renewals: u32,
-    next_renewal: BootTime,
+    resubscriptions: u32,
+    next_resubscription_at: BootTime,
 }
 
 /// Whether the stream is up to date, judging by the latest trades that REST lists.
@@ -75,8 +75,8 @@ pub enum ConfirmationResult {
 impl Confirmation {
     /// Delays the first REST check after subscribing. A busy pair needs no check, because its first trade reveals any
     /// gap, and REST needs time to list the trades from before the subscription.
-    pub(super) fn subscribed(&mut self, now: BootTime) {
-        self.due = now + LISTING_LAG;
+    pub(super) fn on_subscribed(&mut self, now: BootTime) {
+        self.due = now + REST_TRADE_LIST_LAG;
         self.not_before = self.not_before.max(self.due);
     }
 
@@ -84,9 +84,9 @@ impl Confirmation {
         self.due = now + CONFIRM_AFTER;
     }
 
-    pub(super) fn streamed(&mut self, now: BootTime, id: u64) {
-        self.streamed_to = self.streamed_to.max(Some(Some(id)));
-        (self.proven_at, self.is_behind, self.renewals) = (now, false, 0);
+    pub(super) fn on_streamed_trade(&mut self, now: BootTime, id: u64) {
+        self.highest_known_id = self.highest_known_id.max(Some(Some(id)));
+        (self.latest_trade_known_at, self.is_behind, self.resubscriptions) = (now, false, 0);
     }
 }
 
@@ -106,40 +106,44 @@ impl Stream {
         let subscription = self.trade_subscription.as_ref()?;
         let is_needed = match self.is_traded() {
             true => subscription.is_active() || subscription.set_aside_reason.is_some(),
-            false => self.may_lack_last_trades() || self.is_suspended() && self.lacks_final_proof(),
+            false => {
+                self.may_lack_last_trades()
+                    || self.is_suspended() && self.are_last_trades_unconfirmed()
+            }
         };
-        let Confirmation { due, not_before, proven_at, requested, is_behind, .. } =
+        let Confirmation { due, not_before, latest_trade_known_at, requested, is_behind, .. } =
             self.confirmation;
         if !is_needed || requested.is_some() || now < not_before {
             return None;
         }
-        let is_idle = now >= due && !(self.is_synced && self.holds_watermark(now));
+        let is_idle = now >= due && !(self.is_latest_trade_known && self.is_watermark_blocked(now));
         let last_us = self.sequence.last().map(|last| last.at_us);
         let awaits_proof = last_us
             .map(|at_us| (at_us / MINUTE_US + 1).saturating_mul(MINUTE_US))
             .is_some_and(|end_us| {
                 self.confirmed_to_us < end_us
-                    && venue_us.saturating_sub(LISTING_LAG_US + DATE_STEP_US) >= end_us
+                    && venue_us.saturating_sub(REST_TRADE_LIST_LAG_US + DATE_HEADER_RESOLUTION_US)
+                        >= end_us
             });
         let refresh_after = if is_behind { CONFIRM_AFTER } else { REFRESH_AFTER };
         let priority = match () {
             () if is_idle && self.is_unconfirmed() => Priority::Subscription,
             () if awaits_proof => Priority::Candle,
-            () if is_idle || now - proven_at >= refresh_after => Priority::Refresh,
+            () if is_idle || now - latest_trade_known_at >= refresh_after => Priority::Refresh,
             () => return None,
         };
         // On an idle connection, check the most recently traded pair first, because it is the most likely to reveal
         // that the stream has stalled.
         let idle = (is_idle && priority != Priority::Candle).then_some((due, Reverse(last_us)));
-        let bucket = proven_at.0 / URGENCY_BUCKET_NS;
+        let bucket = latest_trade_known_at.0 / URGENCY_BUCKET_NS;
         Some((priority, (idle.is_none(), idle, bucket, self.confirmation_order)))
     }
 
     /// Returns whether the pair is subscribed, but has had neither a streamed trade nor a REST check of its latest
     /// trades yet.
     pub fn is_unconfirmed(&self) -> bool {
-        let Confirmation { streamed_to, failures, .. } = self.confirmation;
-        self.is_subscribed(Channel::Trade) && streamed_to.is_none() && failures == 0
+        let Confirmation { highest_known_id, failures, .. } = self.confirmation;
+        self.is_subscribed(Channel::Trade) && highest_known_id.is_none() && failures == 0
     }
 
     /// Returns whether a REST request for the pair's latest trades is in flight.
@@ -149,19 +153,24 @@ impl Stream {
 
     /// Returns whether a pair that is no longer traded should keep its candles open for trades that were missed.
     pub(super) fn may_lack_last_trades(&self) -> bool {
-        self.lacks_final_proof() && self.confirmation.failures < HALTED_ATTEMPTS
+        self.are_last_trades_unconfirmed() && self.confirmation.failures < HALTED_PAIR_ATTEMPTS_MAX
     }
 
-    fn lacks_final_proof(&self) -> bool {
-        !self.is_synced && self.instrument.is_some() && self.sequence.last().is_some()
+    fn are_last_trades_unconfirmed(&self) -> bool {
+        !self.is_latest_trade_known && self.instrument.is_some() && self.sequence.last().is_some()
     }
 
     fn is_suspended(&self) -> bool {
-        !self.absent
+        !self.is_unlisted
             && self.instrument.as_ref().is_some_and(|it| it.status == PairStatus::Suspended)
     }
 
-    pub fn confirm(&mut self, priority: Priority, venue: &dyn VenueAdapter, out: &mut Actions) {
+    pub fn request_latest_trades(
+        &mut self,
+        priority: Priority,
+        venue: &dyn VenueAdapter,
+        out: &mut Actions,
+    ) {
         self.confirmation.requested = Some(self.is_subscribed(Channel::Trade));
         let path = venue.latest_trades_path(&self.source.symbol);
         out.push(IntakeAction::fetch(&self.source.symbol, FetchKind::LatestTrades, path, priority));
@@ -180,7 +189,7 @@ impl Stream {
         let Some(was_subscribed) = self.confirmation.requested.take() else {
             return ConfirmationResult::Inconclusive;
         };
-        let to_us = at_us.saturating_sub(LISTING_LAG_US);
+        let to_us = at_us.saturating_sub(REST_TRADE_LIST_LAG_US);
         let mut trades: Vec<Trade> =
             page.trades.into_iter().filter_map(|it| self.assign_series(now, it, false)).collect();
         trades.sort_by_key(|trade| trade.id);
@@ -193,24 +202,24 @@ impl Stream {
             Some(newest) => newest == last.id,
             None => last.at_us.saturating_add(HISTORY_MIN_US) < to_us,
         });
-        if is_current && page.unreadable == 0 && self.renumbering.is_none() {
-            self.confirm_up_to(to_us, out);
+        if is_current && page.unreadable_rows == 0 && self.suspected_renumbering.is_none() {
+            self.report_no_newer_trade_before(to_us, out);
         }
         self.move_watermark_to(now, to_us, out);
         let confirmation = &mut self.confirmation;
-        (confirmation.failures, confirmation.proven_at, confirmation.not_before) =
-            (0, now, now + LISTING_LAG);
+        (confirmation.failures, confirmation.latest_trade_known_at, confirmation.not_before) =
+            (0, now, now + REST_TRADE_LIST_LAG);
         confirmation.postpone(now);
         if !self.is_traded() {
-            self.is_synced = true;
+            self.is_latest_trade_known = true;
             return ConfirmationResult::Inconclusive;
         }
         if !was_subscribed || !self.is_subscribed(Channel::Trade) {
             return ConfirmationResult::Inconclusive;
         }
-        self.is_synced |= trusted;
-        let streamed_to = self.confirmation.streamed_to;
-        self.confirmation.streamed_to = streamed_to.max(Some(newest));
+        self.is_latest_trade_known |= trusted;
+        let streamed_to = self.confirmation.highest_known_id;
+        self.confirmation.highest_known_id = streamed_to.max(Some(newest));
         let Some(streamed_to) = streamed_to else { return ConfirmationResult::Inconclusive };
         // Resubscribe only after REST was ahead twice in a row. One response may just have been faster than the stream.
         if std::mem::replace(&mut self.confirmation.is_behind, newest > streamed_to) {
@@ -230,22 +239,22 @@ impl Stream {
         if latest.last_id == self.sequence.last().map(|last| last.id)
             && latest.to_us > self.confirmed_to_us
         {
-            (self.confirmed_to_us, self.confirmation.proven_at) = (latest.to_us, now);
+            (self.confirmed_to_us, self.confirmation.latest_trade_known_at) = (latest.to_us, now);
         }
     }
 
     /// Reports that a halted pair has had no further trades up to `to_us`. Does nothing until the pair's final trades
     /// are known.
-    pub(super) fn prove_halted(&mut self, to_us: u64, out: &mut Actions) {
-        let is_known = !(self.is_suspended() && self.lacks_final_proof());
+    pub(super) fn report_no_trades_while_halted(&mut self, to_us: u64, out: &mut Actions) {
+        let is_known = !(self.is_suspended() && self.are_last_trades_unconfirmed());
         if is_known && to_us >= self.confirmed_to_us.saturating_add(HALTED_STEP_US) {
-            self.halted_after = self.sequence.last().map(|last| last.id);
-            self.confirm_up_to(to_us, out);
+            self.last_id_before_halt = self.sequence.last().map(|last| last.id);
+            self.report_no_newer_trade_before(to_us, out);
         }
     }
 
     /// Emits an event that states that the last trade seen is the pair's latest trade before `to_us`.
-    fn confirm_up_to(&mut self, to_us: u64, out: &mut Actions) {
+    fn report_no_newer_trade_before(&mut self, to_us: u64, out: &mut Actions) {
         if to_us > self.confirmed_to_us {
             self.confirmed_to_us = to_us;
             let last_id = self.sequence.last().map(|last| last.id);
@@ -255,11 +264,16 @@ impl Stream {
     }
 
     fn renew_silent_subscription(&mut self, now: BootTime) {
-        let Confirmation { renewals, next_renewal, .. } = &mut self.confirmation;
-        if now >= *next_renewal {
+        let Confirmation { resubscriptions, next_resubscription_at, .. } = &mut self.confirmation;
+        if now >= *next_resubscription_at {
             tracing::warn!(source = %self.source, "REST lists trades that the stream lacks; subscribing again");
-            *next_renewal = now + exponential_delay(RENEW_FIRST, *renewals, RENEW_MAX);
-            *renewals = renewals.saturating_add(1);
+            *next_resubscription_at = now
+                + exponential_delay(
+                    RESUBSCRIBE_DELAY_FIRST,
+                    *resubscriptions,
+                    RESUBSCRIBE_DELAY_MAX,
+                );
+            *resubscriptions = resubscriptions.saturating_add(1);
             self.trade_subscription.iter_mut().for_each(|it| it.renew());
         }
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// How long an open trade gap holds back the watermark. After that it is still reported and repaired, but no longer
 /// keeps candles from closing.
-const GAP_HOLDS_WATERMARK: Duration = Duration::from_secs(60);
+const GAP_BLOCKS_WATERMARK_FOR: Duration = Duration::from_secs(60);
 
 /// Missing ids are considered unused by the venue once this many REST responses list the trades before and after them
 /// with nothing in between. One response is not enough, because the venue may fill in its list out of order.
@@ -38,16 +38,23 @@ pub(super) struct OpenGap {
     /// When the gap was opened. `None` for a gap from before a restart, until the first connection.
     pub(super) opened: Option<BootTime>,
     retry_at: BootTime,
-    absences: u32,
+    responses_without_ids: u32,
     failures: u32,
 }
 
 impl OpenGap {
     pub(super) fn new(ids: IdRange, since_us: u64, opened: Option<BootTime>) -> Self {
-        Self { ids, since_us, opened, retry_at: BootTime::default(), absences: 0, failures: 0 }
+        Self {
+            ids,
+            since_us,
+            opened,
+            retry_at: BootTime::default(),
+            responses_without_ids: 0,
+            failures: 0,
+        }
     }
 
-    fn failed(&mut self, now: BootTime) {
+    fn schedule_retry(&mut self, now: BootTime) {
         self.retry_at = now + exponential_delay(REPAIR_WAIT, self.failures, REPAIR_WAIT_MAX);
         self.failures = self.failures.saturating_add(1);
     }
@@ -78,7 +85,12 @@ impl Stream {
 
     /// Requests the missing trades of the gap whose retry has been due for longest. Only one request is in flight at a
     /// time.
-    pub fn repair(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Actions) {
+    pub fn request_missing_trades(
+        &mut self,
+        now: BootTime,
+        venue: &dyn VenueAdapter,
+        out: &mut Actions,
+    ) {
         if self.page_request.is_some() || self.instrument.is_none() {
             return;
         }
@@ -86,13 +98,13 @@ impl Stream {
         let due = self.gaps.iter().filter(|gap| now >= gap.retry_at);
         let Some(gap) = due.min_by_key(|gap| gap.retry_at) else { return };
         let paging = venue.capabilities().paging;
-        if let Some(ids) = paging.next_range(&self.missing_of(gap.ids)) {
+        if let Some(ids) = paging.next_range(&self.missing_ids_in(gap.ids)) {
             let from = paging.cursor(ids, gap.since_us);
             self.request_page(now, PageRequest { gap: gap.ids, ids, from }, venue, out);
         }
     }
 
-    fn missing_of(&self, gap: IdRange) -> IdSet {
+    fn missing_ids_in(&self, gap: IdRange) -> IdSet {
         IdSet::span(gap.first, gap.last).within(self.sequence.missing())
     }
 
@@ -106,7 +118,7 @@ impl Stream {
         self.page_request = Some(request);
         let symbol = &self.source.symbol;
         let Some(path) = venue.trades_path(symbol, request.from) else {
-            return self.page_failed(now);
+            return self.on_gap_page_failed(now);
         };
         out.push(IntakeAction::fetch(symbol, FetchKind::Trades, path, Priority::GapRepair));
     }
@@ -135,47 +147,48 @@ impl Stream {
             }
         }
         self.close_filled_gaps(out);
-        let missing = self.missing_of(request.gap);
+        let missing = self.missing_ids_in(request.gap);
         let Some(gap) = self.gaps.iter_mut().find(|gap| gap.ids == request.gap) else { return };
         let before = page.trades.iter().rfind(|trade| Some(trade.id) < missing.first());
         gap.since_us = before.map_or(gap.since_us, |trade| trade.at_us.max(gap.since_us));
         if !missing.contains_all(request.ids) {
-            return self.repair(now, venue, out);
+            return self.request_missing_trades(now, venue, out);
         }
         if !page.extends_beyond(request.ids, venue.capabilities().paging) {
             // The page ends before the gap. Continue from the page's own cursor, because the gap's start time does not
             // advance if all trades of a full page have the same time.
             match page.next.filter(|next| next.id.is_none() && *next > request.from) {
                 Some(from) => self.request_page(now, PageRequest { from, ..request }, venue, out),
-                None => gap.failed(now),
+                None => gap.schedule_retry(now),
             }
             return;
         }
-        let skipped = missing.within(&page.skipped());
+        let skipped = missing.within(&page.skipped_ids());
         let is_skipped = skipped.contains_all(request.ids);
-        if gap.absences + 1
+        if gap.responses_without_ids + 1
             < if is_skipped { RESPONSES_UNTIL_NOT_ISSUED } else { RESPONSES_UNTIL_LOST }
         {
-            gap.retry_at = now + exponential_delay(REPAIR_WAIT, gap.absences, REPAIR_WAIT_MAX);
-            (gap.absences, gap.failures) = (gap.absences + 1, 0);
+            gap.retry_at =
+                now + exponential_delay(REPAIR_WAIT, gap.responses_without_ids, REPAIR_WAIT_MAX);
+            (gap.responses_without_ids, gap.failures) = (gap.responses_without_ids + 1, 0);
             return;
         }
         let source = self.source.clone();
         for ids in skipped.ranges() {
-            self.sequence.dismiss(ids);
+            self.sequence.remove_from_missing(ids);
             self.emit_evidence(Fact::NotIssued(ids), out);
         }
-        for ids in self.sequence.give_up(request.ids) {
+        for ids in self.sequence.mark_lost(request.ids) {
             out.push(IntakeAction::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
         }
         self.close_filled_gaps(out);
     }
 
     /// Handles a failed page request. The gap is retried indefinitely, with backoff.
-    pub fn page_failed(&mut self, now: BootTime) {
+    pub fn on_gap_page_failed(&mut self, now: BootTime) {
         let requested = self.page_request.take().map(|request| request.gap);
         if let Some(gap) = self.gaps.iter_mut().find(|gap| Some(gap.ids) == requested) {
-            gap.failed(now);
+            gap.schedule_retry(now);
         }
     }
 
@@ -191,9 +204,9 @@ impl Stream {
         });
     }
 
-    pub(super) fn holds_watermark(&self, now: BootTime) -> bool {
+    pub(super) fn is_watermark_blocked(&self, now: BootTime) -> bool {
         let gaps = self.gaps.iter().filter_map(|gap| gap.opened);
-        gaps.chain(self.renumbering.as_ref().map(|it| it.since))
-            .any(|at| now - at < GAP_HOLDS_WATERMARK)
+        gaps.chain(self.suspected_renumbering.as_ref().map(|it| it.suspected_since))
+            .any(|at| now - at < GAP_BLOCKS_WATERMARK_FOR)
     }
 }

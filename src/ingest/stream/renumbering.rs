@@ -10,7 +10,7 @@ use crate::feed::{Fact, FeedEvent, Via};
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade};
 use crate::rest::Priority;
-use crate::sequence::{SeriesAssignment, TradeMark};
+use crate::sequence::{SeriesAssignment, TradeIdAndTime};
 use crate::series::{self, SERIES_SPAN};
 use crate::venue::{TradePage, VenueAdapter};
 use cryptorun_platform::backoff::exponential_delay;
@@ -22,16 +22,16 @@ const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Renumbering {
-    pub(super) since: BootTime,
+    pub(super) suspected_since: BootTime,
     /// The earliest known trade after the suspected restart of the numbering. Its id is the venue's id, without an
     /// offset.
-    earliest: TradeMark,
+    earliest: TradeIdAndTime,
     /// Whether the stream delivered `earliest` directly after the last trade with the old numbering.
-    is_adjacent: bool,
+    directly_follows_old_series: bool,
     pub(super) is_requested: bool,
     retry_at: BootTime,
     failures: u32,
-    absences: u32,
+    unconfirming_responses: u32,
 }
 
 impl Stream {
@@ -48,16 +48,16 @@ impl Stream {
                 (!self.sequence.is_in_later_series(trade.id)).then_some(trade)
             }
             SeriesAssignment::Renumbered(trade) => {
-                let is_adjacent =
-                    is_streamed && self.last_streamed == self.sequence.last().map(|last| last.id);
-                self.renumbering.get_or_insert(Renumbering {
-                    since: now,
-                    earliest: trade.mark(),
-                    is_adjacent,
+                let directly_follows_old_series = is_streamed
+                    && self.last_streamed_id == self.sequence.last().map(|last| last.id);
+                self.suspected_renumbering.get_or_insert(Renumbering {
+                    suspected_since: now,
+                    earliest: trade.id_and_time(),
+                    directly_follows_old_series,
                     is_requested: false,
                     retry_at: now,
                     failures: 0,
-                    absences: 0,
+                    unconfirming_responses: 0,
                 });
                 None
             }
@@ -72,7 +72,8 @@ impl Stream {
         venue: &dyn VenueAdapter,
         out: &mut Actions,
     ) {
-        let due = self.renumbering.as_mut().filter(|it| !it.is_requested && now >= it.retry_at);
+        let due =
+            self.suspected_renumbering.as_mut().filter(|it| !it.is_requested && now >= it.retry_at);
         let Some((suspicion, last)) = due.zip(self.sequence.last()) else { return };
         let from = venue.capabilities().paging.cursor_up_to(suspicion.earliest.id, last.at_us);
         if let Some(path) = venue.trades_path(&self.source.symbol, from) {
@@ -89,20 +90,23 @@ impl Stream {
         page: Option<TradePage>,
         out: &mut Actions,
     ) {
-        let Some((mut suspicion, last)) = self.renumbering.take().zip(self.sequence.last()) else {
+        let Some((mut suspicion, last)) =
+            self.suspected_renumbering.take().zip(self.sequence.last())
+        else {
             return;
         };
         suspicion.is_requested = false;
-        let Some(TradePage { trades, unreadable, .. }) = page else {
+        let Some(TradePage { trades, unreadable_rows, .. }) = page else {
             suspicion.retry_at =
                 now + exponential_delay(REPAIR_WAIT, suspicion.failures, REPAIR_WAIT_MAX);
             suspicion.failures = suspicion.failures.saturating_add(1);
-            self.renumbering = Some(suspicion);
+            self.suspected_renumbering = Some(suspicion);
             return;
         };
         let (last_id, earliest) = (series::venue_id(last.id), suspicion.earliest);
-        let is_old_listed =
-            trades.iter().any(|it| it.id == last_id && !series::is_out_of_order(it.mark(), last));
+        let is_old_listed = trades
+            .iter()
+            .any(|it| it.id == last_id && !series::is_out_of_order(it.id_and_time(), last));
         // A venue that pages by time first lists the remaining trades with the old numbering. Emit those that were
         // missed.
         let is_old = |it: &&Trade| is_old_listed && it.id > last_id && it.at_us <= earliest.at_us;
@@ -115,24 +119,29 @@ impl Stream {
             // The page shows no trade with the old numbering, so the restart may be earlier still. Keep searching
             // backwards.
             Some(first) if first.id < earliest.id && !is_old_listed => {
-                (suspicion.earliest, suspicion.is_adjacent) = (first.mark(), false);
-                self.renumbering = Some(suspicion);
+                (suspicion.earliest, suspicion.directly_follows_old_series) =
+                    (first.id_and_time(), false);
+                self.suspected_renumbering = Some(suspicion);
             }
             Some(first) => {
-                let is_proven = unreadable == 0
+                let is_proven = unreadable_rows == 0
                     && (is_old_listed
-                        || suspicion.is_adjacent
-                        || self.halted_after == Some(old_end.id));
+                        || suspicion.directly_follows_old_series
+                        || self.last_id_before_halt == Some(old_end.id));
                 self.begin_series(old_end, first.clone(), is_proven, out);
             }
-            None if old_end != last => self.renumbering = Some(suspicion),
+            None if old_end != last => self.suspected_renumbering = Some(suspicion),
             // REST shows no restart of the numbering, but it may lag behind the stream, so retry. If the last attempt
             // wrongly dismisses a restart, the next trade starts a new search.
-            None if suspicion.absences + 1 < ATTEMPTS_MAX => {
-                suspicion.retry_at =
-                    now + exponential_delay(REPAIR_WAIT, suspicion.absences, REPAIR_WAIT_MAX);
-                suspicion.absences += 1;
-                self.renumbering = Some(suspicion);
+            None if suspicion.unconfirming_responses + 1 < ATTEMPTS_MAX => {
+                suspicion.retry_at = now
+                    + exponential_delay(
+                        REPAIR_WAIT,
+                        suspicion.unconfirming_responses,
+                        REPAIR_WAIT_MAX,
+                    );
+                suspicion.unconfirming_responses += 1;
+                self.suspected_renumbering = Some(suspicion);
             }
             None => {}
         }
@@ -142,7 +151,7 @@ impl Stream {
     /// certainly the last trade before the restart; otherwise the id after `old_end` is reported as lost.
     fn begin_series(
         &mut self,
-        old_end: TradeMark,
+        old_end: TradeIdAndTime,
         first: Trade,
         is_proven: bool,
         out: &mut Actions,
@@ -156,19 +165,19 @@ impl Stream {
             out.push(IntakeAction::Emit(FeedEvent::GapLost { source, ids }));
         }
         let not_issued = (unused.first <= unused.last).then_some(Fact::NotIssued(unused));
-        for fact in not_issued.into_iter().chain([Fact::SeriesBegan(first.mark())]) {
+        for fact in not_issued.into_iter().chain([Fact::SeriesBegan(first.id_and_time())]) {
             self.emit_evidence(fact, out);
         }
-        self.enter_series(first.mark(), out);
+        self.enter_series(first.id_and_time(), out);
         self.emit_trade(first, Via::History, out);
     }
 
     /// Continues after `first`, the first trade since the venue restarted its numbering. Earlier gaps are closed here,
     /// and left to the worker's background repair of stored data.
-    pub(super) fn enter_series(&mut self, first: TradeMark, out: &mut Actions) {
-        self.sequence.dismiss(IdRange { first: 0, last: first.id });
+    pub(super) fn enter_series(&mut self, first: TradeIdAndTime, out: &mut Actions) {
+        self.sequence.remove_from_missing(IdRange { first: 0, last: first.id });
         self.close_filled_gaps(out);
         self.sequence.begin_series(first);
-        (self.renumbering, self.page_request) = (None, None);
+        (self.suspected_renumbering, self.page_request) = (None, None);
     }
 }

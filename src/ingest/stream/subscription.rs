@@ -19,7 +19,7 @@ pub(super) struct Subscription {
     pub(super) set_aside_reason: Option<String>,
     /// The maximum number of pairs in the next request that includes this pair. Some venues reject a whole request for
     /// one bad pair, so a failed request is halved until the bad pair is alone.
-    request_max: Option<usize>,
+    max_pairs_per_request: Option<usize>,
     /// The number of pairs in the last request for this subscription.
     last_request_size: usize,
     /// Whether the last request timed out, so that its acknowledgement may still arrive.
@@ -29,9 +29,9 @@ pub(super) struct Subscription {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubscriptionFailure {
     /// The venue refused this pair.
-    Pair,
+    PairRefused,
     /// The venue rejected the whole request, which any of its pairs may have caused.
-    Request,
+    WholeRequestRefused,
     RateLimit,
     Unanswered,
 }
@@ -79,7 +79,7 @@ impl Subscription {
     }
 
     pub(super) fn reset_failures(&mut self) {
-        (self.failures, self.set_aside_reason, self.request_max) = (0, None, None);
+        (self.failures, self.set_aside_reason, self.max_pairs_per_request) = (0, None, None);
     }
 
     pub(super) fn set_aside(&mut self, now: BootTime, reason: String, subscribed: bool) {
@@ -134,8 +134,8 @@ impl Stream {
     }
 
     /// Returns the maximum number of pairs in a request that includes this pair.
-    pub fn request_max(&self, channel: Channel) -> usize {
-        self.subscription(channel).and_then(|it| it.request_max).unwrap_or(usize::MAX)
+    pub fn max_pairs_per_request(&self, channel: Channel) -> usize {
+        self.subscription(channel).and_then(|it| it.max_pairs_per_request).unwrap_or(usize::MAX)
     }
 
     /// Records that the request returned by [`Stream::due_request`] was sent. `pairs` is its number of pairs.
@@ -148,9 +148,9 @@ impl Stream {
         subscription.state = State::Requested { since: now };
         (subscription.last_request_size, subscription.is_unanswered) = (pairs, false);
         match channel {
-            Channel::Book => self.book.subscribing(now),
+            Channel::Book => self.book.on_subscription_requested(now),
             Channel::Trade | Channel::Instrument => {
-                (self.is_synced, self.last_streamed) = (false, None)
+                (self.is_latest_trade_known, self.last_streamed_id) = (false, None)
             }
         }
     }
@@ -168,7 +168,7 @@ impl Stream {
         matches!(state, Some(State::Active | State::Renewing))
     }
 
-    pub fn acknowledged(&mut self, now: BootTime, channel: Channel) {
+    pub fn on_subscription_acknowledged(&mut self, now: BootTime, channel: Channel) {
         let is_late = self.subscription(channel).is_some_and(|it| it.is_unanswered);
         if self.requested_since(channel).is_none() && !is_late {
             return; // Ignore an acknowledgement that was not requested: Coinbase repeats all subscriptions in each response.
@@ -181,13 +181,13 @@ impl Stream {
             // verification.
             Channel::Book => {
                 if is_late {
-                    self.book.subscribing(now);
+                    self.book.on_subscription_requested(now);
                 }
-                self.book.subscribed(now);
+                self.book.on_subscribed(now);
             }
             Channel::Trade | Channel::Instrument => {
                 subscription.reset_failures();
-                self.confirmation.subscribed(now);
+                self.confirmation.on_subscribed(now);
             }
         }
     }
@@ -207,15 +207,17 @@ impl Stream {
             return;
         };
         let half = subscription.last_request_size.div_ceil(2);
-        subscription.request_max = match failure {
-            SubscriptionFailure::Pair => Some(1),
-            SubscriptionFailure::Request | SubscriptionFailure::Unanswered => Some(half),
-            SubscriptionFailure::RateLimit => subscription.request_max,
+        subscription.max_pairs_per_request = match failure {
+            SubscriptionFailure::PairRefused => Some(1),
+            SubscriptionFailure::WholeRequestRefused | SubscriptionFailure::Unanswered => {
+                Some(half)
+            }
+            SubscriptionFailure::RateLimit => subscription.max_pairs_per_request,
         };
         subscription.is_unanswered = failure == SubscriptionFailure::Unanswered;
         match failure {
             SubscriptionFailure::RateLimit => subscription.state = State::Due,
-            SubscriptionFailure::Request | SubscriptionFailure::Unanswered
+            SubscriptionFailure::WholeRequestRefused | SubscriptionFailure::Unanswered
                 if subscription.last_request_size > 1 =>
             {
                 subscription.state = State::Due;

@@ -24,7 +24,7 @@ struct Recorded {
     symbols: Vec<Symbol>,
 }
 
-fn recorded(venue: &str, books: &str, symbols: [&str; 4]) -> Recorded {
+fn load_recording(venue: &str, books: &str, symbols: [&str; 4]) -> Recorded {
     let read = |name: &str| samples::read(&format!("cryptofeed/{venue}.{name}"));
     let (pairs, books) = (read("instruments.trimmed"), read(books));
     let name = |url: &str| {
@@ -41,7 +41,7 @@ fn recorded(venue: &str, books: &str, symbols: [&str; 4]) -> Recorded {
     }
 }
 
-fn name(symbol: &Symbol) -> String {
+fn binance_pair_name(symbol: &Symbol) -> String {
     symbol.as_str().replace('/', "")
 }
 
@@ -53,14 +53,16 @@ impl Recorded {
         assert_eq!(harness.fetches.len(), 1, "one request lists all pairs");
         harness.respond(FetchKind::Instrument, |_| self.pairs.clone());
         for request in harness.requests() {
-            harness.frame(json!({ "result": null, "id": request["id"] }));
+            harness.receive_frame(json!({ "result": null, "id": request["id"] }));
         }
         assert_eq!((harness.report().phase, harness.fetches.len()), (ConnectionPhase::Live, 4));
         harness
     }
 
     fn send_snapshots(&self, harness: &mut IntakeHarness) {
-        harness.respond(FetchKind::Book, |fetch| self.books[&name(&fetch.symbol)].clone());
+        harness.respond(FetchKind::Book, |fetch| {
+            self.books[&binance_pair_name(&fetch.symbol)].clone()
+        });
     }
 
     /// Compares our quotes with the venue's `bookTicker` for the same update id. Returns (matching, compared).
@@ -77,7 +79,7 @@ impl Recorded {
         self.send_snapshots(&mut harness);
         let (mut agreed, mut compared) = (0, 0);
         for frame in &self.frames {
-            harness.frame(frame);
+            harness.receive_frame(frame);
             let frame: Value = serde_json::from_str(frame).expect("json");
             let data = &frame["data"];
             let (Some("depthUpdate"), Some(last)) = (data["e"].as_str(), data["u"].as_u64()) else {
@@ -89,8 +91,8 @@ impl Recorded {
             if book["lastUpdateId"].as_u64() >= Some(last) {
                 continue; // The snapshot already includes this update.
             }
-            let of = self.symbols.iter().find(|symbol| self::name(symbol) == name);
-            let report = harness.pair(of.expect("one of ours").as_str());
+            let of = self.symbols.iter().find(|symbol| self::binance_pair_name(symbol) == name);
+            let report = harness.symbol_report(of.expect("one of ours").as_str());
             let quote = report.quote.unwrap_or_else(|| panic!("{report:?}, {:?}", harness.gaps()));
             let is = |text: &Value, scale, ours| {
                 parse_fixed(text.as_str().expect("a number"), scale) == Ok(ours)
@@ -103,19 +105,20 @@ impl Recorded {
                     && is(&best["A"], quote.qty_scale, quote.ask.qty),
             );
         }
-        assert_eq!((harness.gaps(), harness.report().quarantined), (vec![], 0));
+        assert_eq!((harness.gaps(), harness.report().undecodable_frames), (vec![], 0));
         (agreed, compared)
     }
 }
 
 fn binance_us_recording() -> Recorded {
-    recorded("BINANCE_US", "http.0.0", ["CRV/USDT", "COMP/USDT", "OMG/BUSD", "ZRX/USDT"])
+    load_recording("BINANCE_US", "http.0.0", ["CRV/USDT", "COMP/USDT", "OMG/BUSD", "ZRX/USDT"])
 }
 
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn books_match_the_venues_ticker() {
-    let com = recorded("BINANCE", "http.0.0.gz", ["NKN/USDT", "BLZ/ETH", "LRC/BTC", "RUNE/EUR"]);
+    let com =
+        load_recording("BINANCE", "http.0.0.gz", ["NKN/USDT", "BLZ/ETH", "LRC/BTC", "RUNE/EUR"]);
     assert_eq!(
         (com.compare_with_ticker(), binance_us_recording().compare_with_ticker()),
         ((26, 26), (56, 56))
@@ -132,12 +135,15 @@ fn updates_received_before_the_snapshot_are_applied() {
         if at == 40 {
             us.send_snapshots(&mut late);
         }
-        late.frame(frame);
-        early.frame(frame);
+        late.receive_frame(frame);
+        early.receive_frame(frame);
     }
     for symbol in &us.symbols {
-        assert_eq!(late.pair(symbol.as_str()).quote, early.pair(symbol.as_str()).quote);
-        assert!(early.pair(symbol.as_str()).quote.is_some());
+        assert_eq!(
+            late.symbol_report(symbol.as_str()).quote,
+            early.symbol_report(symbol.as_str()).quote
+        );
+        assert!(early.symbol_report(symbol.as_str()).quote.is_some());
     }
     assert_eq!(late.gaps(), []);
 }
@@ -156,11 +162,13 @@ fn dropped_update_is_detected_at_the_next_update() {
         us.send_snapshots(&mut harness);
         let rest = us.frames.iter().enumerate().filter(|(at, _)| *at != left_out);
         for (_, frame) in rest.filter(|(_, frame)| is_change(frame)) {
-            harness.frame(frame);
+            harness.receive_frame(frame);
         }
         harness.advance(Duration::from_millis(250));
         let gaps = harness.gaps();
-        assert!(gaps.iter().all(|gap| *gap == FeedGap::Book(BookGap::Missing)) && gaps.len() < 2);
+        assert!(
+            gaps.iter().all(|gap| *gap == FeedGap::Book(BookGap::SequenceGap)) && gaps.len() < 2
+        );
         let snapshots = harness.fetches.iter().filter(|fetch| fetch.kind == FetchKind::Book);
         assert_eq!(snapshots.count(), gaps.len(), "the book is reloaded");
         missed += gaps.len();
@@ -191,14 +199,14 @@ fn trades_are_listed_by_id_and_by_time() {
 const PAIRS: &str = r#"{"symbols":[{"symbol":"BTCUSD","status":"TRADING","baseAsset":"BTC",
     "quoteAsset":"USD","quotePrecision":8,"filters":[{"filterType":"LOT_SIZE","stepSize":"0.00001000"}]}]}"#;
 
-fn live() -> IntakeHarness {
+fn subscribed_harness() -> IntakeHarness {
     let pairs = [symbol("BTC/USD"), symbol("XYZ/USD")];
     let mut harness = IntakeHarness::open(Box::<Binance>::default(), &pairs, 100, RECORDED_AT_MS);
     harness.respond(FetchKind::Instrument, |_| PAIRS);
     let sent = std::mem::take(&mut harness.sent);
     assert!(sent[0].contains("btcusd@aggTrade") && sent[1].contains("btcusd@depth@100ms"));
     for id in 1..=sent.len() {
-        harness.frame(json!({ "result": null, "id": id }));
+        harness.receive_frame(json!({ "result": null, "id": id }));
     }
     harness.respond(
         FetchKind::Book,
@@ -209,17 +217,20 @@ fn live() -> IntakeHarness {
 
 #[test]
 fn unlisted_pair_is_set_aside_and_others_continue() {
-    let mut harness = live();
+    let mut harness = subscribed_harness();
     let trade = |id| {
         format!(
             r#"{{"stream":"btcusd@aggTrade","data":{{"e":"aggTrade","E":1,"s":"BTCUSD","a":{id},"p":"100.0",
             "q":"0.00500000","f":1,"l":9,"T":{RECORDED_AT_MS},"m":true,"M":true}}}}"#
         )
     };
-    harness.frame(trade(4));
-    harness.frame(trade(5));
-    assert_eq!(harness.pair("BTC/USD").state, SymbolState::Live);
-    assert_eq!(harness.pair("XYZ/USD").set_aside.unwrap().reason, "the venue lists no such pair");
+    harness.receive_frame(trade(4));
+    harness.receive_frame(trade(5));
+    assert_eq!(harness.symbol_report("BTC/USD").state, SymbolState::Live);
+    assert_eq!(
+        harness.symbol_report("XYZ/USD").set_aside.unwrap().reason,
+        "the venue lists no such pair"
+    );
     let FeedEvent::Trade(trade, Via::Feed) = &harness.events[0] else {
         panic!("{:?}", harness.events)
     };
@@ -234,17 +245,17 @@ fn unlisted_pair_is_set_aside_and_others_continue() {
 #[test]
 fn stalled_stream_reconnects_but_quiet_market_does_not() {
     for (last, ends) in [(7, None), (9, Some(EndReason::Stalled))] {
-        let mut harness = live();
+        let mut harness = subscribed_harness();
         for _ in 0..100 {
             harness.advance(Duration::from_millis(250));
             harness.respond(FetchKind::Book, |_| {
                 format!(r#"{{"lastUpdateId":{last},"bids":[["99.5","1.0"]],"asks":[]}}"#)
             });
             for ping in harness.requests() {
-                harness.frame(json!({ "result": [], "id": ping["id"] }));
+                harness.receive_frame(json!({ "result": [], "id": ping["id"] }));
             }
         }
-        assert_eq!(harness.ended, ends, "{last}");
+        assert_eq!(harness.end_reason, ends, "{last}");
     }
 }
 
@@ -254,7 +265,7 @@ fn connection_is_replaced_before_its_24_hour_limit() {
     let mut harness =
         IntakeHarness::open(Box::<Binance>::default(), &[symbol("BTC/USD")], 100, RECORDED_AT_MS);
     harness.advance(hours(22));
-    assert_eq!(harness.replaced, 0);
+    assert_eq!(harness.replacement_requests, 0);
     harness.advance(hours(1));
-    assert_eq!(harness.replaced, 1);
+    assert_eq!(harness.replacement_requests, 1);
 }

@@ -46,7 +46,7 @@ impl MockConnection {
         self.next_sequence += 1;
         let frame = json!({ "channel": channel, "client_id": "", "timestamp": timestamp,
             "sequence_num": sequence_num, "events": events });
-        self.harness.frame(frame);
+        self.harness.receive_frame(frame);
     }
 
     fn book(&mut self, kind: &str, product: &Value, updates: Vec<Value>) {
@@ -99,7 +99,8 @@ fn recorded_trades_are_complete_and_books_match_the_ticker() {
             // Skip each pair's first ticker, which predates the connection.
             Some("ticker") if !seen.insert(product.to_string()) => {
                 let of = symbol(product.as_str().expect("a name"));
-                let quote = connection.harness.pair(of.as_str()).quote.expect("a valid book");
+                let quote =
+                    connection.harness.symbol_report(of.as_str()).quote.expect("a valid book");
                 let is = |text: &Value, ours| {
                     parse_fixed(text.as_str().expect("a number"), quote.price_scale) == Ok(ours)
                 };
@@ -114,7 +115,7 @@ fn recorded_trades_are_complete_and_books_match_the_ticker() {
     }
     let report = connection.harness.report();
     let trades: u64 = report.symbols.values().map(|symbol| symbol.trades).sum();
-    assert_eq!((trades, connection.harness.gaps(), report.quarantined), (107, vec![], 0));
+    assert_eq!((trades, connection.harness.gaps(), report.undecodable_frames), (107, vec![], 0));
     assert_eq!((agreed, compared), (97, 97));
 }
 
@@ -138,11 +139,11 @@ fn lost_frame_of_any_channel_ends_the_connection() {
         panic!("a trade")
     };
     assert_eq!((first.id, first.taker), (7, Side::Sell), "the buyer was the maker");
-    assert_eq!(connection.harness.pair("BTC/USD").state, SymbolState::Live);
-    assert_eq!(connection.harness.ended, None);
+    assert_eq!(connection.harness.symbol_report("BTC/USD").state, SymbolState::Live);
+    assert_eq!(connection.harness.end_reason, None);
     connection.next_sequence += 1;
     connection.send("heartbeats", json!([{ "heartbeat_counter": 5 }]));
-    assert_eq!(connection.harness.ended, Some(EndReason::FramesLost));
+    assert_eq!(connection.harness.end_reason, Some(EndReason::FramesLost));
 }
 
 #[test]

@@ -31,13 +31,13 @@ fn run(harness: &mut IntakeHarness, seconds: u64, mut venue: impl FnMut(&mut Int
     }
 }
 
-fn cause(harness: &IntakeHarness, name: &str) -> Option<SetAsideCause> {
-    harness.pair(name).set_aside.map(|aside| aside.cause)
+fn set_aside_cause(harness: &IntakeHarness, name: &str) -> Option<SetAsideCause> {
+    harness.symbol_report(name).set_aside.map(|aside| aside.cause)
 }
 
 /// Returns how far a pair's watermark trails the clock.
-fn lag_ms(harness: &IntakeHarness, name: &str) -> u64 {
-    harness.now.wall.0 - harness.pair(name).watermark_us / 1_000
+fn watermark_lag_ms(harness: &IntakeHarness, name: &str) -> u64 {
+    harness.now.wall.0 - harness.symbol_report(name).watermark_us / 1_000
 }
 
 fn trade_ids(harness: &IntakeHarness, name: &str) -> BTreeSet<u64> {
@@ -50,16 +50,21 @@ fn trade_ids(harness: &IntakeHarness, name: &str) -> BTreeSet<u64> {
 
 /// A mock of OKX's trade connection, which sends neither snapshots nor the venue's time.
 struct OkxVenue {
-    odd_state: &'static str,
-    refuses_odd: bool,
+    odd_usd_listing_state: &'static str,
+    refuses_odd_usd: bool,
     /// The highest trade id of each pair; 0 if it has never traded.
-    newest: [u64; 2],
-    odd_requests: u32,
+    newest_trade_ids: [u64; 2],
+    odd_usd_request_count: u32,
 }
 
 impl OkxVenue {
     fn open() -> (Self, IntakeHarness) {
-        let venue = Self { odd_state: "live", refuses_odd: false, newest: [7, 0], odd_requests: 0 };
+        let venue = Self {
+            odd_usd_listing_state: "live",
+            refuses_odd_usd: false,
+            newest_trade_ids: [7, 0],
+            odd_usd_request_count: 0,
+        };
         (venue, IntakeHarness::open(Box::new(Okx::new(Channel::Trade)), &pairs(), 0, START_MS))
     }
 
@@ -72,25 +77,25 @@ impl OkxVenue {
         let pair = |base, state| json!({ "baseCcy": base, "quoteCcy": "USD", "tickSz": "0.1", "lotSz": "1", "state": state });
         let answer = |data: Vec<Value>| json!({ "code": "0", "data": data });
         harness.respond(FetchKind::Instrument, |_| {
-            answer(vec![pair("BTC", "live"), pair("ODD", self.odd_state)])
+            answer(vec![pair("BTC", "live"), pair("ODD", self.odd_usd_listing_state)])
         });
         harness.respond(FetchKind::LatestTrades, |fetch| {
-            let newest = self.newest[usize::from(fetch.symbol.base() == "ODD")];
+            let newest = self.newest_trade_ids[usize::from(fetch.symbol.base() == "ODD")];
             answer((1..=newest).rev().take(50).map(Self::row).collect())
         });
         for request in harness.requests() {
             if request == "ping" {
-                harness.frame("pong");
+                harness.receive_frame("pong");
             }
             for arg in request["args"].as_array().into_iter().flatten() {
                 let is_odd = arg["instId"] == "ODD-USD" && request["op"] == "subscribe";
-                self.odd_requests += u32::from(is_odd);
+                self.odd_usd_request_count += u32::from(is_odd);
                 let text = "Wrong URL or channel:trades-all,instId:ODD-USD doesn't exist.";
-                let answer = match is_odd && self.refuses_odd {
+                let answer = match is_odd && self.refuses_odd_usd {
                     true => json!({ "event": "error", "code": "60018", "msg": text }),
                     false => json!({ "event": request["op"], "arg": arg }),
                 };
-                harness.frame(answer);
+                harness.receive_frame(answer);
             }
         }
     }
@@ -104,21 +109,25 @@ fn quiet_pairs_stay_live_and_their_watermarks_advance() {
         venue.respond(harness);
         let summary = harness.report().summary(harness.now.boot);
         assert!(summary.live && summary.silent.0 < 10_000, "{summary:?}");
-        assert!(lag_ms(harness, "BTC/USD").max(lag_ms(harness, "ODD/USD")) < 10_000);
+        assert!(
+            watermark_lag_ms(harness, "BTC/USD").max(watermark_lag_ms(harness, "ODD/USD")) < 10_000
+        );
     });
-    assert!(pairs().iter().all(|pair| harness.pair(pair.as_str()).state == SymbolState::Live));
-    assert_eq!((trade_ids(&harness, "BTC/USD").len(), harness.ended), (7, None));
+    assert!(
+        pairs().iter().all(|pair| harness.symbol_report(pair.as_str()).state == SymbolState::Live)
+    );
+    assert_eq!((trade_ids(&harness, "BTC/USD").len(), harness.end_reason), (7, None));
 }
 
 #[test]
 fn a_trade_missed_while_disconnected_arrives_without_a_later_one() {
     let (mut venue, mut harness) = OkxVenue::open();
     run(&mut harness, 10, |harness| venue.respond(harness));
-    venue.newest = [9, 2];
+    venue.newest_trade_ids = [9, 2];
     harness.reconnect();
     run(&mut harness, 10, |harness| venue.respond(harness));
     assert_eq!(trade_ids(&harness, "BTC/USD"), (1..=9).collect());
-    assert_eq!((trade_ids(&harness, "ODD/USD"), harness.ended), ([1, 2].into(), None));
+    assert_eq!((trade_ids(&harness, "ODD/USD"), harness.end_reason), ([1, 2].into(), None));
 }
 
 #[test]
@@ -127,9 +136,9 @@ fn a_stream_that_withholds_trades_is_replaced_and_then_counts_as_down() {
     let mut stalls = 0;
     run(&mut harness, 10, |harness| venue.respond(harness));
     run(&mut harness, 60, |harness| {
-        venue.newest[0] += 1;
+        venue.newest_trade_ids[0] += 1;
         venue.respond(harness);
-        if harness.ended == Some(EndReason::Stalled) {
+        if harness.end_reason == Some(EndReason::Stalled) {
             stalls += 1;
             harness.reconnect();
         }
@@ -138,105 +147,114 @@ fn a_stream_that_withholds_trades_is_replaced_and_then_counts_as_down() {
     assert!(stalls > 2 && !summary.live && summary.silent.0 > 50_000, "{stalls}, {summary:?}");
     run(&mut harness, 1, |harness| venue.respond(harness));
     let arg = json!({ "channel": "trades-all", "instId": "BTC-USD" });
-    harness.frame(json!({ "arg": arg, "data": [OkxVenue::row(venue.newest[0])] }));
+    harness
+        .receive_frame(json!({ "arg": arg, "data": [OkxVenue::row(venue.newest_trade_ids[0])] }));
     assert!(harness.report().live);
 }
 
 #[test]
 fn refused_pair_is_retried_with_backoff_on_the_same_connection() {
     let (mut venue, mut harness) = OkxVenue::open();
-    venue.refuses_odd = true;
+    venue.refuses_odd_usd = true;
     run(&mut harness, 600, |harness| venue.respond(harness));
-    assert_eq!((cause(&harness, "ODD/USD"), harness.ended), (Some(SetAsideCause::Refused), None));
-    assert_eq!(venue.odd_requests, 6, "after 15, 30, 60, 120 and 240 s");
-    assert!(harness.report().live && cause(&harness, "BTC/USD").is_none());
+    assert_eq!(
+        (set_aside_cause(&harness, "ODD/USD"), harness.end_reason),
+        (Some(SetAsideCause::Refused), None)
+    );
+    assert_eq!(venue.odd_usd_request_count, 6, "after 15, 30, 60, 120 and 240 s");
+    assert!(harness.report().live && set_aside_cause(&harness, "BTC/USD").is_none());
     assert!(
-        lag_ms(&harness, "ODD/USD") < 10_000,
+        watermark_lag_ms(&harness, "ODD/USD") < 10_000,
         "REST confirmations advance the pair's watermark"
     );
-    venue.refuses_odd = false;
+    venue.refuses_odd_usd = false;
     run(&mut harness, 300, |harness| venue.respond(harness));
-    assert_eq!(harness.pair("ODD/USD").state, SymbolState::Live);
+    assert_eq!(harness.symbol_report("ODD/USD").state, SymbolState::Live);
 }
 
 #[test]
 fn suspended_pair_advances_its_watermark_and_later_resumes() {
     let (mut venue, mut harness) = OkxVenue::open();
-    venue.odd_state = "suspend";
+    venue.odd_usd_listing_state = "suspend";
     run(&mut harness, 100, |harness| venue.respond(harness));
     assert_eq!(
-        (cause(&harness, "ODD/USD"), venue.odd_requests),
+        (set_aside_cause(&harness, "ODD/USD"), venue.odd_usd_request_count),
         (Some(SetAsideCause::Unlisted), 0)
     );
     for (state, expected) in
         [("live", None), ("suspend", Some(SetAsideCause::Suspended)), ("live", None)]
     {
-        venue.odd_state = state;
+        venue.odd_usd_listing_state = state;
         run(&mut harness, 70, |harness| venue.respond(harness));
-        assert_eq!(cause(&harness, "ODD/USD"), expected);
-        assert!(lag_ms(&harness, "ODD/USD") < 20_000 && harness.report().live);
+        assert_eq!(set_aside_cause(&harness, "ODD/USD"), expected);
+        assert!(watermark_lag_ms(&harness, "ODD/USD") < 20_000 && harness.report().live);
     }
-    assert_eq!((venue.odd_requests, harness.ended), (2, None));
+    assert_eq!((venue.odd_usd_request_count, harness.end_reason), (2, None));
 }
 
 /// A mock of Kraken whose books have one level per side.
 struct KrakenVenue {
-    odd_is_corrupt: bool,
-    odd_snapshots: u32,
-    odd_decimals: u32,
+    is_odd_usd_book_corrupt: bool,
+    odd_usd_snapshot_count: u32,
+    odd_usd_decimals: u32,
     history: Vec<Value>,
 }
 
 impl KrakenVenue {
     fn open() -> (Self, IntakeHarness) {
         let history = Vec::new();
-        let venue = Self { odd_is_corrupt: false, odd_snapshots: 0, odd_decimals: 2, history };
+        let venue = Self {
+            is_odd_usd_book_corrupt: false,
+            odd_usd_snapshot_count: 0,
+            odd_usd_decimals: 2,
+            history,
+        };
         let mut harness = IntakeHarness::open(Box::new(Kraken::new(10)), &pairs(), 10, START_MS);
-        venue.list(&mut harness, "snapshot");
+        venue.send_instruments(&mut harness, "snapshot");
         (venue, harness)
     }
 
-    fn list(&self, harness: &mut IntakeHarness, kind: &str) {
+    fn send_instruments(&self, harness: &mut IntakeHarness, kind: &str) {
         let pair = |symbol, decimals| json!({ "symbol": symbol, "status": "online", "price_precision": decimals, "qty_precision": 0 });
-        let pairs = [pair("BTC/USD", 2), pair("ODD/USD", self.odd_decimals)];
+        let pairs = [pair("BTC/USD", 2), pair("ODD/USD", self.odd_usd_decimals)];
         let frame = json!({ "channel": "instrument", "type": kind, "data": { "pairs": pairs } });
-        harness.frame(frame);
+        harness.receive_frame(frame);
     }
 
     fn book(&self, harness: &mut IntakeHarness, kind: &str, name: &str) {
         let is_odd = name == "ODD/USD";
-        let unit = 10i64.pow(if is_odd { self.odd_decimals } else { 2 });
+        let unit = 10i64.pow(if is_odd { self.odd_usd_decimals } else { 2 });
         let mut book = Book::new(10);
         let levels = |price: i64| [Level { price: price * unit, qty: 1 }];
         book.load_snapshot(&levels(99), &levels(101));
-        let checksum = book_checksum(&book) ^ u32::from(is_odd && self.odd_is_corrupt);
+        let checksum = book_checksum(&book) ^ u32::from(is_odd && self.is_odd_usd_book_corrupt);
         let data = json!({ "symbol": name, "bids": [{ "price": 99, "qty": 1 }],
             "asks": [{ "price": 101, "qty": 1 }], "checksum": checksum });
-        harness.frame(json!({ "channel": "book", "type": kind, "data": [data] }));
+        harness.receive_frame(json!({ "channel": "book", "type": kind, "data": [data] }));
     }
 
     fn trade(harness: &mut IntakeHarness, id: u64) {
         let data = json!({ "symbol": "ODD/USD", "side": "buy", "price": 100.1, "qty": 1,
             "trade_id": id, "timestamp": "2026-07-10T00:00:00Z" });
-        harness.frame(json!({ "channel": "trade", "type": "update", "data": [data] }));
+        harness.receive_frame(json!({ "channel": "trade", "type": "update", "data": [data] }));
     }
 
     fn respond(&mut self, harness: &mut IntakeHarness) {
-        harness.frame(r#"{"channel":"heartbeat"}"#);
+        harness.receive_frame(r#"{"channel":"heartbeat"}"#);
         let page = |_: &Fetch| json!({ "result": { "ODD": self.history, "last": "0" } });
         harness.respond(FetchKind::Trades, page);
         for request in harness.requests() {
             let (method, channel) = (&request["method"], &request["params"]["channel"]);
             for name in request["params"]["symbol"].as_array().into_iter().flatten() {
                 let result = json!({ "channel": channel, "symbol": name });
-                harness.frame(json!({ "method": method, "result": result }));
+                harness.receive_frame(json!({ "method": method, "result": result }));
                 if method == "subscribe" && channel == "book" {
-                    self.odd_snapshots += u32::from(name == "ODD/USD");
+                    self.odd_usd_snapshot_count += u32::from(name == "ODD/USD");
                     self.book(harness, "snapshot", name.as_str().unwrap());
                 }
             }
         }
-        if harness.pair("BTC/USD").quote.is_some() {
+        if harness.symbol_report("BTC/USD").quote.is_some() {
             self.book(harness, "update", "BTC/USD");
         }
     }
@@ -245,21 +263,24 @@ impl KrakenVenue {
 #[test]
 fn corrupt_book_is_set_aside_without_affecting_other_data() {
     let (mut venue, mut harness) = KrakenVenue::open();
-    venue.odd_is_corrupt = true;
+    venue.is_odd_usd_book_corrupt = true;
     let mut id = 0;
     run(&mut harness, 600, |harness| {
         venue.respond(harness);
         id += 1;
         KrakenVenue::trade(harness, id);
-        assert!(harness.pair("BTC/USD").quote.is_some() && harness.report().live);
-        assert!(harness.pair("ODD/USD").quote.is_none());
+        assert!(harness.symbol_report("BTC/USD").quote.is_some() && harness.report().live);
+        assert!(harness.symbol_report("ODD/USD").quote.is_none());
     });
-    assert_eq!((cause(&harness, "ODD/USD"), harness.ended), (Some(SetAsideCause::Book), None));
+    assert_eq!(
+        (set_aside_cause(&harness, "ODD/USD"), harness.end_reason),
+        (Some(SetAsideCause::Book), None)
+    );
     assert_eq!(trade_ids(&harness, "ODD/USD"), (1..=id).collect());
-    assert_eq!(venue.odd_snapshots, 7 + 5, "seven quick attempts, then slow ones");
-    venue.odd_is_corrupt = false;
+    assert_eq!(venue.odd_usd_snapshot_count, 7 + 5, "seven quick attempts, then slow ones");
+    venue.is_odd_usd_book_corrupt = false;
     run(&mut harness, 300, |harness| venue.respond(harness));
-    assert_eq!(harness.pair("ODD/USD").state, SymbolState::Live);
+    assert_eq!(harness.symbol_report("ODD/USD").state, SymbolState::Live);
 }
 
 #[test]
@@ -267,11 +288,11 @@ fn tick_size_change_reloads_the_book_without_misscaled_quotes() {
     let (mut venue, mut harness) = KrakenVenue::open();
     run(&mut harness, 5, |harness| venue.respond(harness));
     for decimals in [1, 3] {
-        venue.odd_decimals = decimals;
-        venue.list(&mut harness, "update");
-        assert_eq!(harness.pair("ODD/USD").quote, None);
+        venue.odd_usd_decimals = decimals;
+        venue.send_instruments(&mut harness, "update");
+        assert_eq!(harness.symbol_report("ODD/USD").quote, None);
         run(&mut harness, 3, |harness| venue.respond(harness));
-        let quote = harness.pair("ODD/USD").quote.unwrap();
+        let quote = harness.symbol_report("ODD/USD").quote.unwrap();
         assert_eq!(quote.bid.price, 99 * 10i64.pow(quote.price_scale.into()));
     }
     assert_eq!(harness.gaps(), []);
@@ -280,8 +301,8 @@ fn tick_size_change_reloads_the_book_without_misscaled_quotes() {
 #[test]
 fn bad_history_row_is_skipped_and_older_precision_is_read() {
     let (mut venue, mut harness) = KrakenVenue::open();
-    venue.odd_decimals = 1;
-    venue.list(&mut harness, "update");
+    venue.odd_usd_decimals = 1;
+    venue.send_instruments(&mut harness, "update");
     let row = |id: u64| {
         let (price, qty) = (if id == 2 { "100.01" } else { "100.1" }, u8::from(id != 3));
         json!([price, qty.to_string(), START_MS / 1_000, "b", "l", "", id])
@@ -294,7 +315,7 @@ fn bad_history_row_is_skipped_and_older_precision_is_read() {
     let is_exact = |event: &FeedEvent| matches!(event, FeedEvent::Trade(it, _) if (it.id, it.price, it.price_scale) == (2, 10_001, 2));
     assert!(harness.events.iter().any(is_exact));
     run(&mut harness, 30, |harness| venue.respond(harness));
-    let odd = harness.pair("ODD/USD");
+    let odd = harness.symbol_report("ODD/USD");
     assert_eq!((odd.ids_lost, odd.gaps_open), (1, 0));
 }
 
@@ -303,33 +324,41 @@ fn maintenance_hides_prices_keeps_the_connection_and_ends_with_fresh_books() {
     let (mut venue, mut harness) = KrakenVenue::open();
     run(&mut harness, 5, |harness| venue.respond(harness));
     let status = |system| json!({ "channel": "status", "data": [{ "system": system }] });
-    harness.frame(status("maintenance"));
+    harness.receive_frame(status("maintenance"));
     run(&mut harness, 300, |harness| venue.respond(harness));
     let report = harness.report();
     assert_eq!((report.live, report.maintenance.as_deref()), (false, Some("maintenance")));
     assert!(report.symbols.values().all(|it| it.quote.is_none() && it.last_quote.is_some()));
-    let snapshots = venue.odd_snapshots;
-    harness.frame(status("online"));
+    let snapshots = venue.odd_usd_snapshot_count;
+    harness.receive_frame(status("online"));
     run(&mut harness, 2, |harness| venue.respond(harness));
     assert_eq!(
-        (harness.report().live, venue.odd_snapshots - snapshots, harness.ended),
+        (harness.report().live, venue.odd_usd_snapshot_count - snapshots, harness.end_reason),
         (true, 1, None)
     );
 }
 
 /// A mock of Binance with one order book that has a bid at every price up to `best_bid`.
 struct BinanceVenue {
-    top: u64,
-    change: u64,
+    best_bid: u64,
+    last_update_id: u64,
     rest_is_up: bool,
-    depths: Vec<u64>,
+    requested_depths: Vec<u64>,
 }
 
 impl BinanceVenue {
     fn open() -> (Self, IntakeHarness) {
         let harness =
             IntakeHarness::open(Box::<Binance>::default(), &[symbol("BTC/USD")], 1_000, START_MS);
-        (Self { top: 5_000, change: 1, rest_is_up: true, depths: Vec::new() }, harness)
+        (
+            Self {
+                best_bid: 5_000,
+                last_update_id: 1,
+                rest_is_up: true,
+                requested_depths: Vec::new(),
+            },
+            harness,
+        )
     }
 
     fn respond(&mut self, harness: &mut IntakeHarness) {
@@ -339,25 +368,25 @@ impl BinanceVenue {
                 "quotePrecision": 0, "filters": [{ "filterType": "LOT_SIZE", "stepSize": "1" }] }] }))
         });
         let limit = |fetch: &Fetch| fetch.path.rsplit('=').next().unwrap().parse::<u64>().unwrap();
-        self.depths
+        self.requested_depths
             .extend(harness.fetches.iter().filter(|it| it.kind == FetchKind::Book).map(limit));
         harness.respond(FetchKind::Book, |fetch| {
-            let bid = |below: u64| [(self.top - below).to_string(), "1".to_owned()];
+            let bid = |below: u64| [(self.best_bid - below).to_string(), "1".to_owned()];
             let bids: Vec<_> = (0..limit(fetch)).map(bid).collect();
-            rest(json!({ "lastUpdateId": self.change, "bids": bids, "asks": [["9000", "1"]] }))
+            rest(json!({ "lastUpdateId": self.last_update_id, "bids": bids, "asks": [["9000", "1"]] }))
         });
         for request in harness.requests() {
-            harness.frame(json!({ "result": null, "id": request["id"] }));
+            harness.receive_frame(json!({ "result": null, "id": request["id"] }));
         }
     }
 
     /// Sends a book update that removes the two best bids.
     fn sweep_bids(&mut self, harness: &mut IntakeHarness) {
-        let swept = [0, 1].map(|below| [(self.top - below).to_string(), "0".to_owned()]);
-        (self.top, self.change) = (self.top - 2, self.change + 1);
-        let data = json!({ "E": harness.now.wall.0, "s": "BTCUSD", "U": self.change, "u": self.change,
+        let swept = [0, 1].map(|below| [(self.best_bid - below).to_string(), "0".to_owned()]);
+        (self.best_bid, self.last_update_id) = (self.best_bid - 2, self.last_update_id + 1);
+        let data = json!({ "E": harness.now.wall.0, "s": "BTCUSD", "U": self.last_update_id, "u": self.last_update_id,
             "b": swept, "a": [] });
-        harness.frame(json!({ "stream": "btcusd@depth@100ms", "data": data }));
+        harness.receive_frame(json!({ "stream": "btcusd@depth@100ms", "data": data }));
     }
 }
 
@@ -368,11 +397,11 @@ fn moving_price_refills_the_book_without_losing_the_quote() {
     run(&mut harness, 200, |harness| {
         venue.sweep_bids(harness);
         venue.respond(harness);
-        let quote = harness.pair("BTC/USD").quote.expect("a quote at every moment");
-        assert_eq!(quote.bid.price.cast_unsigned(), venue.top);
+        let quote = harness.symbol_report("BTC/USD").quote.expect("a quote at every moment");
+        assert_eq!(quote.bid.price.cast_unsigned(), venue.best_bid);
     });
     assert_eq!(
-        (harness.gaps(), harness.ended, venue.depths),
+        (harness.gaps(), harness.end_reason, venue.requested_depths),
         (vec![], None, vec![100, 1_000, 1_000])
     );
 }
@@ -388,24 +417,24 @@ fn a_reconnect_while_rest_is_unavailable_keeps_the_trades_coming() {
         venue.respond(harness);
         id += 1;
         let data = json!({ "s": "BTCUSD", "a": id, "p": "5000", "q": "1", "T": harness.now.wall.0, "m": true });
-        harness.frame(json!({ "stream": "btcusd@aggTrade", "data": data }));
+        harness.receive_frame(json!({ "stream": "btcusd@aggTrade", "data": data }));
         assert!(harness.report().live);
     });
-    assert_eq!((trade_ids(&harness, "BTC/USD").len(), harness.ended), (480, None));
+    assert_eq!((trade_ids(&harness, "BTC/USD").len(), harness.end_reason), (480, None));
     venue.rest_is_up = true;
     run(&mut harness, 31, |harness| venue.respond(harness));
-    assert!(harness.pair("BTC/USD").quote.is_some());
+    assert!(harness.symbol_report("BTC/USD").quote.is_some());
 }
 
 #[test]
 fn rest_snapshot_gives_no_quote_while_the_stream_is_stalled() {
     let (mut venue, mut harness) = BinanceVenue::open();
-    let quote = |harness: &IntakeHarness| harness.pair("BTC/USD").quote;
+    let quote = |harness: &IntakeHarness| harness.symbol_report("BTC/USD").quote;
     run(&mut harness, 2, |harness| venue.respond(harness));
     assert!(quote(&harness).is_some_and(|quote| quote.at_us >= START_MS * 1_000));
-    venue.change += 1; // Change the book at the venue without sending the update on the stream.
+    venue.last_update_id += 1; // Change the book at the venue without sending the update on the stream.
     run(&mut harness, 20, |harness| venue.respond(harness));
-    assert_eq!(harness.ended, Some(EndReason::Stalled));
+    assert_eq!(harness.end_reason, Some(EndReason::Stalled));
     harness.reconnect();
     run(&mut harness, 3, |harness| venue.respond(harness));
     assert_eq!(quote(&harness), None);

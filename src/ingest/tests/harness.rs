@@ -20,9 +20,9 @@ pub struct IntakeHarness {
     pub sent: Vec<String>,
     pub fetches: Vec<Fetch>,
     pub events: Vec<FeedEvent>,
-    pub ended: Option<EndReason>,
+    pub end_reason: Option<EndReason>,
     /// How often the intake requested a replacement connection.
-    pub replaced: u32,
+    pub replacement_requests: u32,
 }
 
 impl IntakeHarness {
@@ -39,15 +39,15 @@ impl IntakeHarness {
             sent: Vec::new(),
             fetches: Vec::new(),
             events: Vec::new(),
-            ended: None,
-            replaced: 0,
+            end_reason: None,
+            replacement_requests: 0,
         };
         harness.run_step(|intake, now, actions| intake.connected(now, actions));
         harness.advance(Duration::from_millis(250));
         harness
     }
 
-    pub fn frame(&mut self, frame: impl ToString) {
+    pub fn receive_frame(&mut self, frame: impl ToString) {
         let frame = frame.to_string();
         self.run_step(|intake, now, actions| intake.on_frame(now, frame.as_bytes(), actions));
     }
@@ -71,7 +71,7 @@ impl IntakeHarness {
     /// Ends the connection and opens another.
     pub fn reconnect(&mut self) {
         self.intake.disconnected(self.now, "ended by the test".to_owned());
-        (self.sent, self.fetches, self.ended) = (Vec::new(), Vec::new(), None);
+        (self.sent, self.fetches, self.end_reason) = (Vec::new(), Vec::new(), None);
         self.run_step(|intake, now, actions| intake.connected(now, actions));
     }
 
@@ -89,8 +89,10 @@ impl IntakeHarness {
                 IntakeAction::Send(text) => self.sent.push(text),
                 IntakeAction::Fetch(fetch) => self.fetches.push(fetch),
                 IntakeAction::Emit(event) => self.events.push(event),
-                IntakeAction::Reconnect(reason) => self.ended = self.ended.or(Some(reason)),
-                IntakeAction::Replace => self.replaced += 1,
+                IntakeAction::Reconnect(reason) => {
+                    self.end_reason = self.end_reason.or(Some(reason))
+                }
+                IntakeAction::PrepareReplacement => self.replacement_requests += 1,
             }
         }
     }
@@ -99,7 +101,7 @@ impl IntakeHarness {
         self.intake.report(self.now)
     }
 
-    pub fn pair(&self, name: &str) -> SymbolReport {
+    pub fn symbol_report(&self, name: &str) -> SymbolReport {
         self.report().symbols[&symbol(name)].clone()
     }
 

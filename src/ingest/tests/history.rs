@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const START_S: u64 = 1_783_641_600;
 /// The newest trade id. The mock venue has one trade a second, whose id is its offset from `START_S`.
-const NEWEST: u64 = 500_000;
+const NEWEST_TRADE_ID: u64 = 500_000;
 
 #[derive(Default)]
 struct PagedByTime {
@@ -36,7 +36,7 @@ impl Web for PagedByTime {
             Some(since_ns) => {
                 let second = since_ns.parse::<u64>().unwrap() / 1_000_000_000;
                 let first = second.saturating_sub(START_S) + 1;
-                let last = NEWEST.min(first + 999);
+                let last = NEWEST_TRADE_ID.min(first + 999);
                 let row = |id| json!(["100.5", "0.25", START_S + id, "b", "l", "", id]);
                 let rows: Vec<_> = (first..=last).map(row).collect();
                 json!({"XXBTZUSD": rows, "last": format!("{}000000000", START_S + last)})
@@ -54,21 +54,21 @@ async fn ids_anywhere_in_a_long_span_are_found_in_few_requests() {
     let rest = RestClient::new(clock, venue.clone(), "http://rest", limits).unwrap();
     let history = VenueHistory::new(Box::new(Kraken::new(10)), Arc::new(rest));
     let find = async |first| {
-        let times = START_S * 1_000_000..=(START_S + NEWEST) * 1_000_000;
+        let times = START_S * 1_000_000..=(START_S + NEWEST_TRADE_ID) * 1_000_000;
         history.trades_by_id(&source(), IdRange { first, last: first + 2 }, times).await
     };
-    for first in [1, 1_001, 123_456, NEWEST - 2] {
+    for first in [1, 1_001, 123_456, NEWEST_TRADE_ID - 2] {
         let listed = find(first).await.unwrap();
         let ids: Vec<_> = listed.trades.iter().map(|trade| trade.id).collect();
         assert!(
-            ids.iter().copied().eq(first..=listed.covered.last().unwrap()) && !ids.is_empty(),
+            ids.iter().copied().eq(first..=listed.covered_ids.last().unwrap()) && !ids.is_empty(),
             "{ids:?}"
         );
         let requests = venue.requests.swap(0, Ordering::Relaxed);
         assert!(requests <= 16, "{requests} requests for trade {first}");
     }
     assert!(
-        find(NEWEST + 1).await.unwrap().covered.is_empty(),
+        find(NEWEST_TRADE_ID + 1).await.unwrap().covered_ids.is_empty(),
         "an id that is not listed yet is not lost"
     );
 }

@@ -5,7 +5,7 @@ use crate::feed::{Fact, FeedEvent, Latest, Via};
 use crate::ids::IdSet;
 use crate::intake::{Fetch, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade, VenueId};
-use crate::sequence::TradeMark;
+use crate::sequence::TradeIdAndTime;
 use crate::series::SERIES_SPAN;
 use crate::settings::VenueSettings;
 use crate::stream::{SnapshotSource, Stream};
@@ -65,7 +65,7 @@ impl Market {
             let (now, now_us, mut out) = (self.now, self.now_us(), Vec::new());
             if self.stream.due_request(now, Channel::Trade).is_some() {
                 self.stream.request_sent(now, Channel::Trade, 1);
-                self.stream.acknowledged(now, Channel::Trade);
+                self.stream.on_subscription_acknowledged(now, Channel::Trade);
                 self.subscriptions += 1;
             }
             for n in 0..trades {
@@ -77,9 +77,9 @@ impl Market {
                 }
             }
             self.stream.advance_watermark(now, now_us, 0, &mut out);
-            self.stream.repair(now, self.venue.as_ref(), &mut out);
+            self.stream.request_missing_trades(now, self.venue.as_ref(), &mut out);
             if let Some((priority, _)) = self.stream.confirmation_due(now, now_us) {
-                self.stream.confirm(priority, self.venue.as_ref(), &mut out);
+                self.stream.request_latest_trades(priority, self.venue.as_ref(), &mut out);
             }
             while !out.is_empty() {
                 for action in std::mem::take(&mut out) {
@@ -100,7 +100,7 @@ impl Market {
             FetchKind::SeriesStart => self.stream.on_series_start_page(now, Some(page), out),
             _ => _ = self.stream.on_latest_trades(now, page, self.now_us(), true, out),
         }
-        self.stream.repair(now, self.venue.as_ref(), out);
+        self.stream.request_missing_trades(now, self.venue.as_ref(), out);
     }
 
     fn page(&self, Fetch { kind, path, .. }: &Fetch) -> TradePage {
@@ -126,7 +126,7 @@ impl Market {
         let last = trades.last().filter(|_| pages_by_time && trades.len() == full);
         let next = last.map(|it| TradeCursor { at_us: it.at_us, id: None });
         trades.sort_by_key(|it| it.id);
-        TradePage { trades, next, unreadable: 0 }
+        TradePage { trades, next, unreadable_rows: 0 }
     }
 
     /// Restarts the trade ids at 1. Only a venue that pages by time keeps listing the trades from before the restart.
@@ -138,17 +138,17 @@ impl Market {
     }
 
     /// Returns the emitted trades, sorted by id.
-    fn stored(&self) -> Vec<TradeMark> {
+    fn emitted_trades(&self) -> Vec<TradeIdAndTime> {
         let mark = |event: &FeedEvent| {
-            if let FeedEvent::Trade(trade, _) = event { Some(trade.mark()) } else { None }
+            if let FeedEvent::Trade(trade, _) = event { Some(trade.id_and_time()) } else { None }
         };
-        let mut marks: Vec<TradeMark> = self.events.iter().filter_map(mark).collect();
+        let mut marks: Vec<TradeIdAndTime> = self.events.iter().filter_map(mark).collect();
         marks.sort_by_key(|it| it.id);
         marks
     }
 
     fn assert_every_trade_once_and_in_order(&self) {
-        let (stored, venue) = (self.stored(), self.venue.capabilities().venue);
+        let (stored, venue) = (self.emitted_trades(), self.venue.capabilities().venue);
         let times = self.trades.iter().map(|it| it.at_us);
         assert!(stored.iter().map(|it| it.at_us).eq(times), "{venue:?}");
         assert!(stored.iter().map(|it| it.id % SERIES_SPAN).eq(self.trades.iter().map(|it| it.id)));
@@ -157,7 +157,7 @@ impl Market {
 
     /// Returns the trade ids that the stream reported as never issued by the venue, and the ids that it reported as
     /// lost.
-    fn absent(&self) -> (IdSet, IdSet) {
+    fn unissued_and_lost_ids(&self) -> (IdSet, IdSet) {
         let (mut not_issued, mut lost) = (IdSet::new(), IdSet::new());
         for event in &self.events {
             match event {
@@ -217,7 +217,7 @@ fn skipped_ids_are_not_issued_and_dropped_trades_beside_them_are_fetched() {
             market.is_streamed = true;
             market.run(10, 1);
             market.assert_every_trade_once_and_in_order();
-            assert_eq!(market.absent(), (ids, IdSet::new()));
+            assert_eq!(market.unissued_and_lost_ids(), (ids, IdSet::new()));
         }
     }
 }
@@ -229,7 +229,7 @@ fn trades_before_the_start_of_the_venues_history_are_lost() {
         market.run(1, 300);
         (market.is_streamed, market.listed_from) = (true, 10 + 250);
         market.run(30, 1);
-        assert_eq!(market.absent(), (IdSet::new(), IdSet::span(5_011, 5_260)));
+        assert_eq!(market.unissued_and_lost_ids(), (IdSet::new(), IdSet::span(5_011, 5_260)));
     }
 }
 
@@ -237,13 +237,13 @@ fn trades_before_the_start_of_the_venues_history_are_lost() {
 fn restarted_ids_begin_a_new_series_and_no_trade_is_dropped() {
     for mut market in VENUES.map(Market::open) {
         for series in 1..=2 {
-            let last = market.stored().last().unwrap().id;
+            let last = market.emitted_trades().last().unwrap().id;
             market.run(2, 0);
             market.restart_ids();
             market.run(30, 3);
             market.run(30, 0);
             market.assert_every_trade_once_and_in_order();
-            let (not_issued, lost) = market.absent();
+            let (not_issued, lost) = market.unissued_and_lost_ids();
             assert!(lost.is_empty());
             assert!(
                 not_issued.contains_all(IdRange { first: last + 1, last: series * SERIES_SPAN })
@@ -253,7 +253,7 @@ fn restarted_ids_begin_a_new_series_and_no_trade_is_dropped() {
 }
 
 #[test]
-fn missed_id_restart_is_proven_only_if_both_series_are_listed() {
+fn missed_id_restart_counts_as_lossless_only_if_old_and_new_trades_are_listed() {
     for mut market in VENUES.map(Market::open) {
         market.is_streamed = false;
         market.run(1, 5);
@@ -262,14 +262,14 @@ fn missed_id_restart_is_proven_only_if_both_series_are_listed() {
         market.run(30, 0);
         let is_listed = market.listed_from == 0;
         let lost = if is_listed { IdSet::new() } else { IdSet::span(5_011, 5_011) };
-        assert_eq!(market.absent().1, lost);
+        assert_eq!(market.unissued_and_lost_ids().1, lost);
         market.trades.drain(10..if is_listed { 10 } else { 15 });
         market.assert_every_trade_once_and_in_order();
     }
 }
 
 #[test]
-fn one_wrongly_dated_frame_begins_no_series() {
+fn one_wrongly_dated_frame_is_not_taken_for_an_id_restart() {
     for mut market in VENUES.map(Market::open) {
         market.run(5, 0);
         let again = Trade { at_us: market.now_us(), ..market.trades[3].clone() };
@@ -277,7 +277,7 @@ fn one_wrongly_dated_frame_begins_no_series() {
         market.run(30, 1);
         market.run(30, 0);
         market.assert_every_trade_once_and_in_order();
-        assert!(market.absent().0.is_empty());
+        assert!(market.unissued_and_lost_ids().0.is_empty());
         assert!(market.confirmations().last().unwrap().to_us + 15_000_000 > market.now_us());
     }
 }
@@ -287,7 +287,11 @@ fn new_worker_adopts_the_id_series_of_another_region() {
     let mut stream =
         Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
     let (now, mut out) = (BootTime::default(), Vec::new());
-    stream.on_fact(now, Fact::SeriesBegan(TradeMark { id: SERIES_SPAN + 1, at_us: 1 }), &mut out);
+    stream.on_region_evidence(
+        now,
+        Fact::SeriesBegan(TradeIdAndTime { id: SERIES_SPAN + 1, at_us: 1 }),
+        &mut out,
+    );
     stream.on_trade(now, trade(700), &mut out);
     let stored = Trade { id: SERIES_SPAN + 700, ..trade(700) };
     assert_eq!(out, [IntakeAction::Emit(FeedEvent::Trade(stored, Via::Feed))]);

@@ -46,7 +46,7 @@ fn open(channel: Channel, pairs: &Value) -> IntakeHarness {
     harness.respond(FetchKind::Instrument, |_| pairs);
     for request in harness.requests().into_iter().filter(|request| request != "ping") {
         for argument in request["args"].as_array().expect("arguments") {
-            harness.frame(json!({ "event": "subscribe", "arg": argument }));
+            harness.receive_frame(json!({ "event": "subscribe", "arg": argument }));
         }
     }
     assert_eq!(harness.report().phase, ConnectionPhase::Live);
@@ -67,13 +67,13 @@ fn every_recorded_checksum_agrees_and_no_trade_is_missing() {
         for (_, frame) in recorded_lines(&frames) {
             let frame = rename_contracts(frame);
             if frame.contains(r#""channel":"books""#) && frame.contains(r#""data""#) {
-                books.frame(&frame);
+                books.receive_frame(&frame);
             } else if frame.contains(r#""channel":"trades""#) && frame.contains(r#""data""#) {
-                all.frame(frame.replace(r#""trades""#, r#""trades-all""#));
+                all.receive_frame(frame.replace(r#""trades""#, r#""trades-all""#));
             }
         }
         let report = books.report();
-        assert_eq!((report.quarantined, books.gaps(), all.gaps()), (0, vec![], vec![]));
+        assert_eq!((report.undecodable_frames, books.gaps(), all.gaps()), (0, vec![], vec![]));
         sums.push(report.symbols.values().map(|symbol| symbol.checksums_passed).sum::<u64>());
         trades.push(all.report().symbols.values().map(|symbol| symbol.trades).sum::<u64>());
     }
@@ -91,16 +91,19 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
             "asks": [["101", "1", "0", "1"]], "bids": [[bid, "1", "0", "1"]], "ts": RECORDED_AT_MS.to_string(),
             "checksum": 0, "prevSeqId": before, "seqId": last }] })
     };
-    harness.frame(book("snapshot", -1, 10, "99"));
-    harness.frame(book("update", 10, 17, "99.5"));
-    harness.frame(book("update", 17, 17, "99.5"));
-    harness.frame(book("update", 17, 3, "99.6"));
-    harness.frame(book("update", 3, 9, "99.7"));
-    assert_eq!((harness.gaps(), harness.pair("BTC/USD").state), (vec![], SymbolState::Live));
-    harness.frame(book("update", 12, 15, "99.8"));
+    harness.receive_frame(book("snapshot", -1, 10, "99"));
+    harness.receive_frame(book("update", 10, 17, "99.5"));
+    harness.receive_frame(book("update", 17, 17, "99.5"));
+    harness.receive_frame(book("update", 17, 3, "99.6"));
+    harness.receive_frame(book("update", 3, 9, "99.7"));
     assert_eq!(
-        (harness.gaps(), harness.pair("BTC/USD").quote),
-        (vec![FeedGap::Book(BookGap::Missing)], None)
+        (harness.gaps(), harness.symbol_report("BTC/USD").state),
+        (vec![], SymbolState::Live)
+    );
+    harness.receive_frame(book("update", 12, 15, "99.8"));
+    assert_eq!(
+        (harness.gaps(), harness.symbol_report("BTC/USD").quote),
+        (vec![FeedGap::Book(BookGap::SequenceGap)], None)
     );
 
     let mut harness = open(Channel::Trade, &pairs);
@@ -110,7 +113,7 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
     };
     for id in [7, 10] {
         let arg = json!({ "channel": "trades-all", "instId": "BTC-USD" });
-        harness.frame(json!({ "arg": arg, "data": [trade(id)] }));
+        harness.receive_frame(json!({ "arg": arg, "data": [trade(id)] }));
     }
     assert_eq!(harness.gaps(), [FeedGap::Trades(IdRange { first: 8, last: 9 })]);
     assert!(harness.fetches[0].path.ends_with("instId=BTC-USD&type=1&after=108&limit=100"));
@@ -119,7 +122,7 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
         |_| json!({ "code": "0", "data": [trade(10), trade(9), trade(8), trade(7)] }),
     );
     assert_eq!(
-        (harness.pair("BTC/USD").trades, harness.pair("BTC/USD").state),
+        (harness.symbol_report("BTC/USD").trades, harness.symbol_report("BTC/USD").state),
         (4, SymbolState::Live)
     );
 }
@@ -130,9 +133,11 @@ fn disconnect_notice_triggers_a_replacement_connection() {
         "state": "live" });
     let mut harness = open(Channel::Book, &json!({ "code": "0", "msg": "", "data": [pair] }));
     harness.advance(Duration::from_secs(1));
-    assert_eq!(harness.replaced, 0);
-    harness.frame(r#"{"event":"notice","code":"64008","msg":"Please reconnect.","connId":"a"}"#);
+    assert_eq!(harness.replacement_requests, 0);
+    harness.receive_frame(
+        r#"{"event":"notice","code":"64008","msg":"Please reconnect.","connId":"a"}"#,
+    );
     harness.advance(Duration::from_secs(1));
     harness.advance(Duration::from_secs(1));
-    assert_eq!((harness.replaced, harness.ended), (1, None));
+    assert_eq!((harness.replacement_requests, harness.end_reason), (1, None));
 }

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::samples;
 use crate::book::Book;
-use crate::decimal::{decimals_of, parse_fixed};
+use crate::decimal::{count_decimals, parse_fixed};
 use crate::kraken::checksum::{book_checksum, text_checksum};
 use crate::kraken::{Kraken, v1};
 use crate::model::Side;
@@ -96,13 +96,14 @@ fn replay_v1<'a>(
         if frame.snapshot {
             // v1 writes every number with all its decimals, so any level shows the pair's precision.
             let (price, qty) = frame.asks.first().expect("a level");
-            let scales = (decimals_of(price).expect("digits"), decimals_of(qty).expect("digits"));
+            let scales =
+                (count_decimals(price).expect("digits"), count_decimals(qty).expect("digits"));
             pairs.insert(frame.pair.clone(), Pair { book: Book::new(depth), scales });
         }
         let pair = pairs.get_mut(&frame.pair).expect("a snapshot came first");
         let (price_scale, qty_scale) = pair.scales;
-        let bids = v1::levels(&frame.bids, price_scale, qty_scale).expect("exact text");
-        let asks = v1::levels(&frame.asks, price_scale, qty_scale).expect("exact text");
+        let bids = v1::parse_levels(&frame.bids, price_scale, qty_scale).expect("exact text");
+        let asks = v1::parse_levels(&frame.asks, price_scale, qty_scale).expect("exact text");
         if frame.snapshot {
             pair.book.load_snapshot(&bids, &asks);
             continue;
@@ -161,14 +162,14 @@ fn checksums_match_krakens_documented_examples() {
     /// A book level as price, volume and time.
     type Row = (String, String, String);
     #[derive(Deserialize)]
-    struct Vector<'a> {
+    struct ChecksumExample<'a> {
         #[serde(borrow)]
         frame: Option<&'a RawValue>,
         book: Option<BTreeMap<String, Vec<Row>>>,
         checksum_input: String,
         checksum: u32,
     }
-    let vectors: Vec<Vector<'_>> = serde_json::from_str(&text).expect("vectors");
+    let vectors: Vec<ChecksumExample<'_>> = serde_json::from_str(&text).expect("vectors");
     let mut agreed = 0;
     for vector in vectors {
         assert_eq!(crc32fast::hash(vector.checksum_input.as_bytes()), vector.checksum);
@@ -221,8 +222,8 @@ fn decoded_frames_match_tardis_node_records() {
                     assert!(!snapshot);
                     assert_eq!(expected["id"], trade.id.to_string());
                     assert_eq!(expected["symbol"], trade.source.symbol.as_str());
-                    assert_eq!(Some(trade.price), fixed(&expected["price"], 1));
-                    assert_eq!(Some(trade.qty), fixed(&expected["amount"], 8));
+                    assert_eq!(Some(trade.price), parse_json_fixed(&expected["price"], 1));
+                    assert_eq!(Some(trade.qty), parse_json_fixed(&expected["amount"], 8));
                     assert_eq!((trade.taker, &expected["side"]), (Side::Buy, &Value::from("buy")));
                     assert_eq!(Some(trade.at_us), time(&expected["timestamp"]));
                 }
@@ -236,8 +237,11 @@ fn decoded_frames_match_tardis_node_records() {
                         let wanted = expected[side].as_array().expect("levels");
                         assert_eq!(levels.len(), wanted.len());
                         for (level, wanted) in levels.iter().zip(wanted) {
-                            assert_eq!(Some(level.price), fixed(&wanted["price"], scale));
-                            assert_eq!(Some(level.qty), fixed(&wanted["amount"], 8));
+                            assert_eq!(
+                                Some(level.price),
+                                parse_json_fixed(&wanted["price"], scale)
+                            );
+                            assert_eq!(Some(level.qty), parse_json_fixed(&wanted["amount"], 8));
                         }
                     }
                 }
@@ -251,7 +255,7 @@ fn decoded_frames_match_tardis_node_records() {
     }
 }
 
-fn fixed(number: &Value, scale: u8) -> Option<i64> {
+fn parse_json_fixed(number: &Value, scale: u8) -> Option<i64> {
     parse_fixed(&number.to_string(), scale).ok()
 }
 

@@ -21,19 +21,20 @@ use tokio::time::{Instant, sleep};
 #[derive(Default)]
 struct Server {
     requests: Mutex<Vec<(Instant, String)>>,
-    script: Mutex<VecDeque<Response<Bytes>>>,
+    scripted_responses: Mutex<VecDeque<Response<Bytes>>>,
 }
 
 #[async_trait]
 impl Web for Server {
     async fn send(&self, request: Request<Bytes>, _: usize) -> io::Result<Response<Bytes>> {
         self.requests.lock().unwrap().push((Instant::now(), request.uri().to_string()));
-        Ok(self.script.lock().unwrap().pop_front().unwrap_or_default())
+        Ok(self.scripted_responses.lock().unwrap().pop_front().unwrap_or_default())
     }
 }
 
 fn client(venue: VenueId, script: Vec<Response<Bytes>>) -> (RestClient, Arc<Server>) {
-    let server = Arc::new(Server { script: Mutex::new(script.into()), ..Server::default() });
+    let server =
+        Arc::new(Server { scripted_responses: Mutex::new(script.into()), ..Server::default() });
     let limits = VenueSettings::of(venue).adapter().capabilities().rest;
     let clock = Arc::new(TokioClock::new(WallTime(0)));
     (RestClient::new(clock, server.clone(), "http://venue?key=k", limits).unwrap(), server)
@@ -98,20 +99,25 @@ async fn a_rate_limit_pauses_every_request_including_those_already_waiting() {
 #[tokio::test(start_paused = true)]
 async fn an_ordinary_error_pauses_nothing_and_connections_share_one_list_of_pairs() {
     let (rest, server) = client(VenueId::Okx, vec![response(500, None, "")]);
-    assert!(matches!(rest.listing("/pairs").await, Err(RestError::Status { status: 500, .. })));
-    assert!(join_all((0..5).map(|_| rest.listing("/pairs"))).await.iter().all(Result::is_ok));
+    assert!(matches!(
+        rest.cached_listing("/pairs").await,
+        Err(RestError::Status { status: 500, .. })
+    ));
+    assert!(
+        join_all((0..5).map(|_| rest.cached_listing("/pairs"))).await.iter().all(Result::is_ok)
+    );
     assert_eq!(server.requests.lock().unwrap().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirmations_yield_to_urgent_requests_and_keep_their_budget_share() {
+async fn recurring_trade_checks_yield_to_urgent_requests_and_keep_their_budget_share() {
     for (priority, seconds) in [(Priority::Subscription, 75), (Priority::Refresh, 149)] {
         let (rest, _) = client(VenueId::Okx, Vec::new());
         let (pairs, begun): (Vec<String>, _) =
             ((0..600).map(|pair| format!("P{pair}/USD")).collect(), Instant::now());
         let urgent = async {
             sleep(Duration::from_secs(5)).await;
-            rest.listing("/pairs").await.unwrap();
+            rest.cached_listing("/pairs").await.unwrap();
             rest.get(Priority::GapRepair, "P599/USD", "/").await.unwrap();
             begun.elapsed()
         };

@@ -35,7 +35,7 @@ use crate::kraken::checksum::book_checksum;
 use crate::model::{IdRange, Level, VenueId};
 use crate::region_updates::{RegionUpdate, Update};
 use crate::rest::{RestClient, RestLimits};
-use crate::sequence::{MissingIds, ResumePoint, TradeMark};
+use crate::sequence::{MissingIds, ResumePoint, TradeIdAndTime};
 use crate::session::{EVENTS_MAX, Feed};
 use crate::settings::VenueSettings;
 use cryptorun_platform::dial::{ByteStream, Dial, Endpoint};
@@ -117,13 +117,13 @@ struct MockVenue {
 /// The venue's end of one connection.
 struct MockConnection(WebSocketStream<DuplexStream>);
 
-fn venue(resume: Option<ResumePoint>) -> MockVenue {
+fn start_kraken_session(resume: Option<ResumePoint>) -> MockVenue {
     start_session(VenueId::Kraken, resume, true)
 }
 
 /// Starts a Kraken session and acknowledges its subscriptions.
 async fn subscribed() -> (MockVenue, MockConnection) {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     let connection = venue.accept_live().await;
     (venue, connection)
 }
@@ -227,7 +227,7 @@ impl MockVenue {
     }
 
     async fn wait_until_live(&mut self) -> Arc<FeedReport> {
-        self.wait_for_report(|report| btc(report).state == SymbolState::Live).await
+        self.wait_for_report(|report| btc_report(report).state == SymbolState::Live).await
     }
 
     async fn wait_for_report(
@@ -294,7 +294,7 @@ fn trades(kind: &str, ids: impl IntoIterator<Item = u64>) -> Value {
 /// Returns stored trades that end at id 20 and lack the ids 11 to 13.
 fn resume_point_with_gap() -> ResumePoint {
     let gap = MissingIds { ids: IdRange { first: 11, last: 13 }, since_us: START_MS * 1_000 };
-    let last = TradeMark { id: 20, at_us: START_MS * 1_000 + 20_000_000 };
+    let last = TradeIdAndTime { id: 20, at_us: START_MS * 1_000 + 20_000_000 };
     ResumePoint { last, missing: vec![gap] }
 }
 
@@ -309,7 +309,7 @@ fn book(kind: &str, ask: i64, is_valid: bool) -> Value {
         "checksum":checksum,"timestamp":"2026-07-10T00:00:01.000000Z"}]})
 }
 
-fn btc(report: &FeedReport) -> &crate::feed::SymbolReport {
+fn btc_report(report: &FeedReport) -> &crate::feed::SymbolReport {
     &report.symbols[&symbol("BTC/USD")]
 }
 
@@ -322,8 +322,11 @@ async fn feed_goes_live_and_deduplicates_snapshot_trades() {
     assert_eq!(venue.trade_ids(4).await, [1, 2, 3, 4]);
     let report = venue.wait_until_live().await;
     assert_eq!(report.phase, ConnectionPhase::Live);
-    assert_eq!((btc(&report).trades, btc(&report).duplicates), (4, 1));
-    assert_eq!(btc(&report).quote.map(|quote| quote.ask), Some(Level { price: 1_010, qty: 100 }));
+    assert_eq!((btc_report(&report).trades, btc_report(&report).duplicates), (4, 1));
+    assert_eq!(
+        btc_report(&report).quote.map(|quote| quote.ask),
+        Some(Level { price: 1_010, qty: 100 })
+    );
     assert!(report.maintenance.is_none() && report.summary(BootTime::default()).live);
     let mark = venue.event().await;
     assert!(
@@ -335,7 +338,7 @@ async fn feed_goes_live_and_deduplicates_snapshot_trades() {
 
 #[tokio::test(start_paused = true)]
 async fn gap_is_reported_and_filled_before_the_watermark_advances() {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     venue.rest.list_trades(1..=9);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
@@ -357,30 +360,30 @@ async fn gap_is_reported_and_filled_before_the_watermark_advances() {
 
 #[tokio::test(start_paused = true)]
 async fn trades_missed_during_downtime_are_fetched_on_resume() {
-    let mut venue = venue(Some(resume_point_with_gap()));
+    let mut venue = start_kraken_session(Some(resume_point_with_gap()));
     venue.rest.list_trades(1..=60);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", 50..=60)).await;
     let mut ids = venue.trade_ids(43).await;
     ids.sort_unstable();
     assert_eq!(ids, (11..=13).chain(21..=60).collect::<Vec<_>>());
-    venue.wait_for_report(|report| btc(report).gaps_open == 0).await;
+    venue.wait_for_report(|report| btc_report(report).gaps_open == 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gap_left_by_an_earlier_run_is_still_a_gap() {
-    let mut venue = venue(Some(resume_point_with_gap()));
+async fn gap_from_before_a_restart_stays_open() {
+    let mut venue = start_kraken_session(Some(resume_point_with_gap()));
     let mut connection = venue.accept_live().await;
     connection.send(book("snapshot", 1_010, true)).await;
     connection.send(trades("snapshot", [21])).await;
-    let report = venue.wait_for_report(|report| btc(report).trades == 1).await;
-    assert!(matches!(btc(&report).state, SymbolState::Gap { .. }));
-    assert_eq!((btc(&report).ids_missing, btc(&report).watermark_us), (3, 0));
+    let report = venue.wait_for_report(|report| btc_report(report).trades == 1).await;
+    assert!(matches!(btc_report(&report).state, SymbolState::Gap { .. }));
+    assert_eq!((btc_report(&report).ids_missing, btc_report(&report).watermark_us), (3, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn ids_that_the_venues_list_skips_are_not_issued() {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     venue.rest.list_trades([1, 2, 4, 6]);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
@@ -404,14 +407,14 @@ async fn ids_that_the_venues_list_skips_are_not_issued() {
         }
     }
     assert_eq!(skipped, [(3, 3), (5, 5)]);
-    let report = venue.wait_for_report(|report| btc(report).gaps_open == 0).await;
-    assert_eq!((btc(&report).ids_lost, btc(&report).backfilled), (0, 1));
+    let report = venue.wait_for_report(|report| btc_report(report).gaps_open == 0).await;
+    assert_eq!((btc_report(&report).ids_lost, btc_report(&report).backfilled), (0, 1));
     feeding.abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn gap_holds_the_watermark_for_a_minute_and_repair_continues() {
-    let mut venue = venue(None); // No REST response is set up, so every request for missing trades fails with 503.
+    let mut venue = start_kraken_session(None); // No REST response is set up, so every request for missing trades fails with 503.
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
     connection.send(trades("update", [6])).await;
@@ -431,7 +434,7 @@ async fn gap_holds_the_watermark_for_a_minute_and_repair_continues() {
     venue.rest.list_trades(1..=6);
     let report = venue.feed.report.clone();
     while !matches!(venue.next_non_watermark().await, FeedEvent::GapClosed { .. }) {}
-    assert_eq!(btc(&report.borrow()).ids_lost, 0);
+    assert_eq!(btc_report(&report.borrow()).ids_lost, 0);
     assert!(begun.elapsed() < Duration::from_secs(100));
     feeding.abort();
 }
@@ -443,11 +446,14 @@ async fn a_failed_checksum_hides_the_book_until_a_new_snapshot_passes() {
     assert_eq!(venue.trade_ids(1).await, [1]);
 
     connection.send(book("update", 1_009, false)).await;
-    let gap = FeedGap::Book(BookGap::Checksum);
+    let gap = FeedGap::Book(BookGap::ChecksumMismatch);
     assert_eq!(venue.next_non_watermark().await, FeedEvent::GapOpened { source: source(), gap });
-    let report = venue.wait_for_report(|report| btc(report).checksums_failed == 1).await;
-    assert!(matches!(btc(&report).state, SymbolState::Gap { .. }));
-    assert_eq!((btc(&report).quote.map(|quote| quote.ask), btc(&report).gaps_open), (None, 1));
+    let report = venue.wait_for_report(|report| btc_report(report).checksums_failed == 1).await;
+    assert!(matches!(btc_report(&report).state, SymbolState::Gap { .. }));
+    assert_eq!(
+        (btc_report(&report).quote.map(|quote| quote.ask), btc_report(&report).gaps_open),
+        (None, 1)
+    );
 
     for method in ["unsubscribe", "subscribe"] {
         let request = connection.expect_request(method, "book").await;
@@ -457,7 +463,10 @@ async fn a_failed_checksum_hides_the_book_until_a_new_snapshot_passes() {
     connection.send(book("snapshot", 1_020, true)).await;
     assert_eq!(venue.next_non_watermark().await, FeedEvent::GapClosed { source: source(), gap });
     let report = venue.wait_until_live().await;
-    assert_eq!(btc(&report).quote.map(|quote| quote.ask), Some(Level { price: 1_020, qty: 100 }));
+    assert_eq!(
+        btc_report(&report).quote.map(|quote| quote.ask),
+        Some(Level { price: 1_020, qty: 100 })
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -471,7 +480,7 @@ async fn lost_book_snapshot_is_requested_again() {
     connection.send(trades("snapshot", [1])).await;
     connection.send(book("snapshot", 1_020, true)).await;
     let report = venue.wait_until_live().await;
-    assert_eq!((btc(&report).resyncs, report.connections), (1, 1));
+    assert_eq!((btc_report(&report).book_resyncs, report.connections), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -531,7 +540,7 @@ async fn silent_connection_is_closed() {
     let report =
         venue.wait_for_report(|report| report.phase == ConnectionPhase::Disconnected).await;
     assert!((10..=11).contains(&silent_from.elapsed().as_secs()));
-    assert!(matches!(btc(&report).state, SymbolState::Stale { .. }));
+    assert!(matches!(btc_report(&report).state, SymbolState::Stale { .. }));
     assert!(!report.summary(BootTime::default()).live);
 }
 
@@ -575,13 +584,13 @@ async fn quiet_connection_is_kept_while_snapshot_probes_succeed() {
         report = ended => report,
         () = beating => unreachable!("the heartbeat loop never ends"),
     };
-    assert_eq!((report.connections, btc(&report).checksums_failed), (1, 0));
+    assert_eq!((report.connections, btc_report(&report).checksums_failed), (1, 0));
     assert!((40..=42).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn history_ending_before_a_gap_does_not_mark_trades_lost() {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     venue.rest.list_trades([1, 2]);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
@@ -599,7 +608,7 @@ async fn history_ending_before_a_gap_does_not_mark_trades_lost() {
     let requests = venue.rest.requested_paths.lock().expect("a lock").clone();
     let requests = requests.iter().filter(|path| path.contains("since=")).count();
     assert!((10..20).contains(&requests), "asked {requests} times within five minutes");
-    assert_eq!(btc(&venue.feed.report.borrow()).ids_lost, 0);
+    assert_eq!(btc_report(&venue.feed.report.borrow()).ids_lost, 0);
     venue.rest.list_trades(1..=5); // A page that ends exactly at the gap's end is enough to fill it.
     assert_eq!(venue.trade_ids(3).await, [3, 4, 5]);
     assert_eq!(venue.next_non_watermark().await, FeedEvent::GapClosed { source: source(), gap });
@@ -627,19 +636,19 @@ async fn history_query_fails_until_the_list_covers_the_minute() {
 #[tokio::test(start_paused = true)]
 async fn reconnect_does_not_count_as_market_data() {
     let (mut venue, connection) = with_snapshots().await;
-    let first_data_at = venue.wait_until_live().await.last_data;
+    let first_data_at = venue.wait_until_live().await.last_data_at;
     assert!(first_data_at.is_some());
     connection.wait_for_close().await;
     let _connection = venue.accept_live().await;
     let again = venue
         .wait_for_report(|report| report.phase == ConnectionPhase::Live && report.connections == 2)
         .await;
-    assert_eq!(again.last_data, first_data_at, "acknowledgements are not market data");
+    assert_eq!(again.last_data_at, first_data_at, "acknowledgements are not market data");
 }
 
 #[tokio::test(start_paused = true)]
 async fn unacknowledged_subscription_times_out_and_reconnects() {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     let begun = Instant::now();
     let mut connection = venue.accept().await;
     connection.expect_request("subscribe", "instrument").await;
@@ -651,7 +660,7 @@ async fn unacknowledged_subscription_times_out_and_reconnects() {
 
 #[tokio::test(start_paused = true)]
 async fn precision_is_fetched_by_rest_if_the_stream_omits_it() {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     let pair = json!({"error":[],"result":{"XXBTZUSD":
         {"pair_decimals":1,"lot_decimals":8,"status":"online"}}});
     venue.rest.respond("/0/public/AssetPairs", pair);
@@ -665,7 +674,7 @@ async fn precision_is_fetched_by_rest_if_the_stream_omits_it() {
 
 #[tokio::test(start_paused = true)]
 async fn reconnects_keep_to_the_venues_budget() {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     let mut moments = Vec::new();
     for _ in 0..14 {
         drop(venue.accept().await);
@@ -678,7 +687,7 @@ async fn reconnects_keep_to_the_venues_budget() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handshake_refused_with_retry_after_is_not_repeated_earlier() {
-    let mut venue = venue(None);
+    let mut venue = start_kraken_session(None);
     let mut far = venue.sockets.recv().await.expect("a connection");
     let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\n") {
@@ -700,8 +709,11 @@ async fn unreadable_frames_invalidate_the_book_but_keep_the_connection() {
         connection.0.send(frame).await.expect("the pipe accepts the write");
     }
     connection.send(json!({"channel":"tomorrow"})).await;
-    let report = venue.wait_for_report(|report| report.unknown == 1).await;
-    assert_eq!((report.quarantined, report.connections, btc(&report).resyncs), (2, 1, 1));
+    let report = venue.wait_for_report(|report| report.unknown_messages == 1).await;
+    assert_eq!(
+        (report.undecodable_frames, report.connections, btc_report(&report).book_resyncs),
+        (2, 1, 1)
+    );
     let gap = FeedGap::Book(BookGap::Unreadable);
     assert_eq!(venue.trade_ids(1).await, [1]);
     assert_eq!(venue.next_non_watermark().await, FeedEvent::GapOpened { source: source(), gap });

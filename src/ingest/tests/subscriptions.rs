@@ -37,8 +37,9 @@ fn subscribe_at_kraken(limit: usize, delay: u64) -> (u64, usize) {
     let mut harness = IntakeHarness::open(Box::new(Kraken::new(10)), &pairs, 10, 1_783_641_600_000);
     let pair = |it| json!({ "symbol": it, "price_precision": 1, "qty_precision": 1 });
     let listed: Vec<_> = pairs.iter().map(pair).collect();
-    harness
-        .frame(json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": listed } }));
+    harness.receive_frame(
+        json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": listed } }),
+    );
     let (mut responses, mut subscribed, mut taken, mut most) =
         (VecDeque::new(), BTreeSet::new(), 0, 0);
     for tick in 0..400 {
@@ -49,7 +50,7 @@ fn subscribe_at_kraken(limit: usize, delay: u64) -> (u64, usize) {
             taken += 1;
             let (id, channel) = (&request["req_id"], &request["params"]["channel"]);
             if taken > limit {
-                harness.frame(json!({ "method": "subscribe", "req_id": id, "success": false, "error": "Exceeded msg rate" }));
+                harness.receive_frame(json!({ "method": "subscribe", "req_id": id, "success": false, "error": "Exceeded msg rate" }));
                 continue;
             }
             let due =
@@ -58,15 +59,18 @@ fn subscribe_at_kraken(limit: usize, delay: u64) -> (u64, usize) {
             responses.extend(results.map(|it| (due, json!({ "channel": channel, "symbol": it }))));
         }
         while let Some((_, result)) = responses.pop_front_if(|(due, _)| *due <= tick) {
-            harness.frame(json!({ "method": "subscribe", "success": true, "result": result }));
+            harness
+                .receive_frame(json!({ "method": "subscribe", "success": true, "result": result }));
             if result["channel"] == "book" {
                 let book = json!({ "symbol": result["symbol"], "bids": [{ "price": 1, "qty": 1 }], "asks": [{ "price": 2, "qty": 1 }] });
-                harness.frame(json!({ "channel": "book", "type": "snapshot", "data": [book] }));
+                harness.receive_frame(
+                    json!({ "channel": "book", "type": "snapshot", "data": [book] }),
+                );
             }
             subscribed.insert(result.to_string());
         }
-        harness.frame(r#"{"channel":"trade","type":"update","data":[]}"#);
-        assert_eq!(harness.ended, None);
+        harness.receive_frame(r#"{"channel":"trade","type":"update","data":[]}"#);
+        assert_eq!(harness.end_reason, None);
         if subscribed.len() == 1_200 && harness.intake.is_fully_subscribed() {
             assert!(harness.report().symbols.values().all(|it| it.set_aside.is_none()));
             return (tick / 4, most);
@@ -95,7 +99,7 @@ fn next_batch_waits_a_second_after_a_delayed_response() {
     assert_eq!(first.len(), 4);
     (0..3).for_each(|_| harness.advance(TICK));
     for request in first {
-        harness.frame(json!({ "id": request["id"], "result": null }));
+        harness.receive_frame(json!({ "id": request["id"], "result": null }));
     }
     (0..4).for_each(|_| harness.advance(TICK));
     assert_eq!(harness.requests().len(), 0);
@@ -111,8 +115,10 @@ fn a_refused_request_is_halved_until_the_pair_at_fault_is_alone() {
         for request in harness.requests() {
             assert!(request.to_string().len() < 4_096);
             match request.to_string().contains("p077usd@aggTrade") {
-                true => harness.frame(json!({ "id": request["id"], "msg": "Invalid request" })),
-                false => harness.frame(json!({ "id": request["id"], "result": null })),
+                true => {
+                    harness.receive_frame(json!({ "id": request["id"], "msg": "Invalid request" }))
+                }
+                false => harness.receive_frame(json!({ "id": request["id"], "result": null })),
             }
         }
         harness.advance(TICK);
@@ -121,5 +127,5 @@ fn a_refused_request_is_halved_until_the_pair_at_fault_is_alone() {
     let set_aside = report.symbols.iter().filter(|(_, it)| it.set_aside.is_some());
     let set_aside: Vec<_> = set_aside.map(|(it, _)| it.as_str()).collect();
     assert_eq!(set_aside, ["P077/USD"]);
-    assert!(report.refused <= 8, "{}", report.refused);
+    assert!(report.refused_requests <= 8, "{}", report.refused_requests);
 }

@@ -107,7 +107,11 @@ fn write_files(lab: &Lab, options: &DemoOptions, console: Option<String>) -> std
     }
     write("demo", USERS[0], &endpoints)?;
     for site in lab.sites.iter().filter(|_| options.application) {
-        write(&site.service(), &site.service(), &lab.endpoints_from(site))?;
+        write(
+            &site.service_certificate_name(),
+            &site.service_certificate_name(),
+            &lab.endpoints_from(site),
+        )?;
     }
     let file = DemoFile {
         folder: lab.folder.clone(),

@@ -10,7 +10,7 @@ use crate::netns::Namespaces;
 use crate::ports::PortBlock;
 use crate::protocol::Addresses;
 use crate::supervisor::{ChildSettings, Supervisor, SupervisorSettings};
-use crate::wan::{HOLD_BYTES, Links, PathSettings, RouteSettings, Wan, WanSettings};
+use crate::wan::{Links, PathSettings, RELAY_BUFFER_BYTES, RouteSettings, Wan, WanSettings};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::identity::{Class, SpiffeId};
@@ -39,7 +39,7 @@ const MARKER_FILE: &str = "cryptorun-demo";
 /// The default first port of the demo's port block.
 pub const BASE_PORT: u16 = 17_400;
 /// The default of `lab venue --pairs`, and the only number of pairs that the first release can simulate.
-pub const RELEASED_PAIRS: u16 = 2;
+pub const FIRST_RELEASE_PAIR_COUNT: u16 = 2;
 /// The size of a lab's port block.
 pub const PORT_COUNT: u16 = 64;
 /// The offset, within the lab's port block, of the first spare port that is left for additional servers.
@@ -67,7 +67,7 @@ impl Site {
     }
 
     /// Returns the name of the region's service certificate.
-    pub fn service(&self) -> String {
+    pub fn service_certificate_name(&self) -> String {
         format!("{SERVICE}-{}", self.name)
     }
 
@@ -85,7 +85,7 @@ pub struct Lab {
     pub links: Links,
     pub routes: Vec<RouteSettings>,
     /// The number of leaf certificates issued.
-    pub certificates: usize,
+    pub certificate_count: usize,
     /// The address of the demo's control API, which `cryptorun lab` calls.
     pub control: SocketAddr,
     pub venue_control: Option<SocketAddr>,
@@ -111,7 +111,7 @@ impl Lab {
     pub async fn prepare(options: &DemoOptions) -> Result<Self, DemoError> {
         options.check()?;
         // Check the ports first: if another demo is still running, this fails before its folder is emptied.
-        let mut ports = PortBlock::take(options.base_port, PORT_COUNT)?;
+        let mut ports = PortBlock::check_free(options.base_port, PORT_COUNT)?;
         let folder = empty_folder(&options.data)?;
         let namespaces = options.namespaces.as_ref();
         let mut next = |region: Option<&str>| -> Result<SocketAddr, DemoError> {
@@ -174,9 +174,9 @@ impl Lab {
             supervisor,
             links,
             routes,
-            certificates,
+            certificate_count: certificates,
             control,
-            venue_control: (!options.live).then_some(venue.control),
+            venue_control: (!options.use_live_venue).then_some(venue.control),
             namespaces: options.namespaces.clone(),
             plan: Vec::new(),
             stop,
@@ -283,14 +283,14 @@ impl Lab {
                 plan.push(ChildSettings { addresses: addresses(listens), stop_order, ..child });
             }
         }
-        if !options.live {
+        if !options.use_live_venue {
             let mut args: Vec<String> = ["lab", "venue", "--websocket"].map(str::to_owned).to_vec();
             args.extend([venue.websocket.to_string(), "--rest".into(), venue.rest.to_string()]);
             args.extend(["--control".into(), venue.control.to_string()]);
             if options.trade_rate_factor != 1 {
                 args.extend(["--busy".into(), options.trade_rate_factor.to_string()]);
             }
-            if options.pairs != RELEASED_PAIRS {
+            if options.pairs != FIRST_RELEASE_PAIR_COUNT {
                 args.extend(["--pairs".into(), options.pairs.to_string()]);
             }
             if let Some(frames) = &options.frames {
@@ -360,7 +360,7 @@ fn issue_certificates(
         issue(Class::Node, site.name, &site.node.to_string(), &site.node_process_name())?;
         issue(Class::Worker, site.name, &format!("w-{}", site.name), &site.worker_process_name())?;
         if application {
-            issue(Class::Service, site.name, SERVICE, &site.service())?;
+            issue(Class::Service, site.name, SERVICE, &site.service_certificate_name())?;
         }
     }
     for user in USERS {
@@ -387,7 +387,7 @@ async fn start_wan(
         paths: paths.collect(),
         routes,
         control: None,
-        hold_bytes: HOLD_BYTES,
+        buffer_bytes: RELAY_BUFFER_BYTES,
         clock,
     })
     .await?;

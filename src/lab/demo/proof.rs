@@ -30,7 +30,7 @@ const AUDIT_READ_TIMEOUT: Duration = Duration::from_secs(20);
 pub type TokensAroundCut = (Vec<(ScopeId, Token)>, Vec<(ScopeId, Token)>);
 
 /// The data from which the invariants are checked.
-pub struct ProofEvidence {
+pub struct InvariantInputs {
     pub status: Status,
     pub promotions: Vec<PromotionStatus>,
     /// Each region's journal of `warm/global`.
@@ -42,11 +42,11 @@ pub struct ProofEvidence {
 
 /// Collects the cluster status, promotions, journals and process restarts.
 #[boxed]
-pub async fn gather(
+pub async fn gather_invariant_inputs(
     lab: &Lab,
     ana: &Operator,
     tokens_around_cut: TokensAroundCut,
-) -> Result<ProofEvidence, DemoError> {
+) -> Result<InvariantInputs, DemoError> {
     let stage = |error| stage_error("proof", error);
     let mut journals = BTreeMap::new();
     for site in &lab.sites {
@@ -63,7 +63,7 @@ pub async fn gather(
         .filter(|process| process.starts > 1)
         .map(|process| format!("{} started {} times", process.name, process.starts))
         .collect();
-    Ok(ProofEvidence {
+    Ok(InvariantInputs {
         status: ana.status().await.map_err(stage)?,
         promotions: ana.promotions().await.map_err(stage)?,
         journals,
@@ -76,7 +76,7 @@ pub async fn gather(
 pub async fn check_invariants(
     lab: &Lab,
     ana: &Operator,
-    evidence: &ProofEvidence,
+    evidence: &InvariantInputs,
 ) -> Vec<Invariant> {
     let visible = accepted_ranges(&evidence.journals);
     vec![
@@ -187,7 +187,7 @@ pub fn nothing_visible_after_a_higher_token(visible: &[(String, JournalRange)]) 
     )
 }
 
-fn tokens_only_grow(evidence: &ProofEvidence) -> Invariant {
+fn tokens_only_grow(evidence: &InvariantInputs) -> Invariant {
     let shrunk = evidence.journals.iter().filter(|(_, journal)| {
         let accepted = |r: &&JournalRange| matches!(r.fate, Fate::Visible | Fate::Replicated);
         !journal.ranges.iter().filter(accepted).map(|range| range.token).is_sorted()
@@ -197,7 +197,7 @@ fn tokens_only_grow(evidence: &ProofEvidence) -> Invariant {
     no_violations("tokens only grow", "not in ", shrunk.map(|(region, _)| region), text)
 }
 
-fn promotions_had_two_approvals(evidence: &ProofEvidence) -> Invariant {
+fn promotions_had_two_approvals(evidence: &InvariantInputs) -> Invariant {
     let is_manual_scope = |id: &ScopeId| {
         evidence.status.scopes.iter().any(|scope| scope.scope == *id && scope.mode != Mode::Auto)
     };
@@ -213,13 +213,13 @@ fn promotions_had_two_approvals(evidence: &ProofEvidence) -> Invariant {
     Invariant { holds: all.holds && !moved.is_empty(), ..all }
 }
 
-fn promotions_end(evidence: &ProofEvidence) -> Invariant {
+fn promotions_end(evidence: &InvariantInputs) -> Invariant {
     let open = evidence.promotions.iter().filter(|p| p.promotion.is_open()).map(|p| p.promotion.id);
     let text = format!("{} promotions, all ended", evidence.promotions.len());
     no_violations("every promotion ends", "still open: ", open, text)
 }
 
-fn link_cut_moves_no_lease(evidence: &ProofEvidence) -> Invariant {
+fn link_cut_moves_no_lease(evidence: &InvariantInputs) -> Invariant {
     let (before, after) = &evidence.tokens_around_cut;
     invariant(
         "a cut link moves nothing",
@@ -229,7 +229,7 @@ fn link_cut_moves_no_lease(evidence: &ProofEvidence) -> Invariant {
 }
 
 /// Checks that every forked range in a journal is kept in a named fork.
-fn forks_are_kept(evidence: &ProofEvidence) -> Invariant {
+fn forks_are_kept(evidence: &InvariantInputs) -> Invariant {
     let mut missing = Vec::new();
     let mut kept = 0;
     for (region, journal) in &evidence.journals {
@@ -250,14 +250,14 @@ fn forks_are_kept(evidence: &ProofEvidence) -> Invariant {
 }
 
 /// Checks that the amount of data that could be lost was known for every promotion that granted a lease.
-fn promotion_loss_was_known(evidence: &ProofEvidence) -> Invariant {
+fn promotion_loss_was_known(evidence: &InvariantInputs) -> Invariant {
     let promotions = evidence.promotions.iter().map(|p| &p.promotion);
     let unknown = promotions.filter(|p| p.is_past_grant() && !p.loss.known).map(|p| p.id);
     let text = "every move had its loss listed beforehand".to_owned();
     no_violations("nothing lost in silence", "loss unknown: ", unknown, text)
 }
 
-fn eu_data_stays_resident(evidence: &ProofEvidence) -> Invariant {
+fn eu_data_stays_resident(evidence: &InvariantInputs) -> Invariant {
     let eu = ScopeId::new(Tier::Warm, "eu");
     let scope = evidence.status.scopes.iter().find(|scope| scope.scope == eu);
     let regions = scope.into_iter().flat_map(|scope| scope.regions.keys());
@@ -315,7 +315,7 @@ pub async fn nodes_agree(lab: &Lab, ana: &Operator) -> Invariant {
     invariant(name, false, "the three were never seen at one index".to_owned())
 }
 
-fn no_process_died(evidence: &ProofEvidence) -> Invariant {
+fn no_process_died(evidence: &InvariantInputs) -> Invariant {
     let text = "every process was started once".to_owned();
     no_violations("no process died by itself", "", &evidence.crashes, text)
 }

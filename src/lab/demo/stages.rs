@@ -66,7 +66,7 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
     printer.headline(&format!(
         "cryptorun demo · 3 regions, 3 control nodes, 3 workers, {} · RTT {} ms · profile {profile}{} · \
          data in {}",
-        match options.live {
+        match options.use_live_venue {
             true => "Kraken".to_owned(),
             false => format!("{} pairs at 4 simulated venues", options.pairs),
         },
@@ -86,7 +86,7 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
         scenario.automatic_failover(lost_at).await?;
         scenario.resume_old_primary().await?;
         let cut = scenario.link_cut().await?;
-        let invariants = scenario.proof(cut).await?;
+        let invariants = scenario.check_final_invariants(cut).await?;
         report_invariants(&mut printer, invariants);
     }
     printer.report.took_ms = (now() - started).as_millis();
@@ -174,10 +174,10 @@ pub fn is_in_sync(status: &Status) -> bool {
 
 impl Scenario<'_> {
     async fn set_up(&mut self) -> Result<(), DemoError> {
-        self.certificates();
-        self.control_plane().await?;
-        self.feeds().await?;
-        self.replication().await
+        self.report_certificates();
+        self.start_control_plane().await?;
+        self.wait_for_feeds().await?;
+        self.wait_for_replication().await
     }
 
     /// Polls until `check` succeeds. On timeout, the error includes the last failure of `check`.
@@ -197,13 +197,13 @@ impl Scenario<'_> {
         })
     }
 
-    fn certificates(&mut self) {
-        let count = self.lab.certificates;
+    fn report_certificates(&mut self) {
+        let count = self.lab.certificate_count;
         let line = format!("demo CA and {count} leaf certificates");
         self.printer.stage("certificates", vec![line], &[("leaves", json!(count))]);
     }
 
-    async fn control_plane(&mut self) -> Result<(), DemoError> {
+    async fn start_control_plane(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "control plane";
         self.lab.start("node").await?;
         self.lab.start("venue").await?;
@@ -241,7 +241,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    async fn feeds(&mut self) -> Result<(), DemoError> {
+    async fn wait_for_feeds(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "feeds";
         if self.options.is_old_release {
             self.lab.start("worker").await?;
@@ -280,7 +280,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    async fn replication(&mut self) -> Result<(), DemoError> {
+    async fn wait_for_replication(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "replication";
         // Wait for candles that are newer than the first trades. The holder writes its first batch at once, possibly
         // before most pairs have traded.
@@ -290,7 +290,7 @@ impl Scenario<'_> {
             let is_newer = |age: Millis| live_since + age.to_duration() < asked;
             let has_candles = scope_of(&status, &warm_scope())
                 .is_some_and(|scope| scope.regions.values().all(|it| it.age.is_some_and(is_newer)));
-            ensure(has_candles, diagnostics(&status))
+            ensure(has_candles, summarize_status(&status))
         })
         .await?;
         let status = self.wait_until_in_sync(STAGE, Millis::secs(90)).await?;
@@ -305,7 +305,7 @@ impl Scenario<'_> {
         let mut missed = Vec::new();
         // Skip the service levels with the default timers, because the cold tier's level is first measured after a
         // table commit, which takes three minutes.
-        if self.options.tables && !self.options.shipped_timers {
+        if self.options.cold_tables && !self.options.shipped_timers {
             let levels = self.service_levels(STAGE).await?;
             missed = levels.iter().filter(|it| !it.is_met()).map(ServiceLevel::to_string).collect();
             let (met, all) = (levels.len() - missed.len(), levels.len());
@@ -344,7 +344,7 @@ impl Scenario<'_> {
     ) -> Result<Status, DemoError> {
         self.poll_until(stage, "every sink to catch up", timeout, async |ana| {
             let status = ana.status().await?;
-            if is_in_sync(&status) { Ok(status) } else { fail(diagnostics(&status)) }
+            if is_in_sync(&status) { Ok(status) } else { fail(summarize_status(&status)) }
         })
         .await
     }
@@ -426,7 +426,7 @@ impl Scenario<'_> {
         let lost = now();
         self.lab.supervisor.freeze("us-west-2")?;
         self.printer.print_waiting("us-west-2 frozen; waiting for the detection time");
-        let detection = Millis(self.options.detection().0 + 60_000);
+        let detection = Millis(self.options.detection_time().0 + 60_000);
         let asked = self
             .poll_until(STAGE, "a request of the controller", detection, async |ana| {
                 let found = ana.promotions().await?.into_iter().find(|p| {
@@ -434,7 +434,7 @@ impl Scenario<'_> {
                 });
                 match found {
                     Some(found) => Ok(found),
-                    None => fail(diagnostics(&ana.status().await?)),
+                    None => fail(summarize_status(&ana.status().await?)),
                 }
             })
             .await?;
@@ -462,7 +462,10 @@ impl Scenario<'_> {
         expect_approved(STAGE, &self.users.eve.run_cli(&approve).await?)?;
         self.poll_until(STAGE, "a new holder", Millis::secs(60), async |ana| {
             let status = ana.status().await?;
-            ensure(holder_of(&status, &warm_scope()) == Some(to.as_str()), diagnostics(&status))
+            ensure(
+                holder_of(&status, &warm_scope()) == Some(to.as_str()),
+                summarize_status(&status),
+            )
         })
         .await?;
         let moved = now() - second;
@@ -555,7 +558,9 @@ impl Scenario<'_> {
                     }
                     _ => false,
                 });
-                found.map(|diagnosis| diagnosis.class.to_string()).or_fail(diagnostics(&status))
+                found
+                    .map(|diagnosis| diagnosis.class.to_string())
+                    .or_fail(summarize_status(&status))
             })
             .await?;
         sleep_until_elapsed(started, span).await;
@@ -578,10 +583,13 @@ impl Scenario<'_> {
         Ok((before, after))
     }
 
-    async fn proof(&mut self, cut: TokensAroundCut) -> Result<Vec<Invariant>, DemoError> {
+    async fn check_final_invariants(
+        &mut self,
+        cut: TokensAroundCut,
+    ) -> Result<Vec<Invariant>, DemoError> {
         const STAGE: &str = "proof";
         let status = self.wait_until_in_sync(STAGE, Millis::secs(60)).await?;
-        let evidence = proof::gather(self.lab, &self.users.ana, cut).await?;
+        let evidence = proof::gather_invariant_inputs(self.lab, &self.users.ana, cut).await?;
         let invariants = proof::check_invariants(self.lab, &self.users.ana, &evidence).await;
         let held = invariants.iter().filter(|i| i.holds).count();
         let end = scope_of(&status, &warm_scope()).map_or(String::new(), |scope| {
@@ -590,7 +598,7 @@ impl Scenario<'_> {
             format!("e{}/{newest}", scope.token.epoch)
         });
         let line = format!("at {end} · invariants {held} of {} checked", invariants.len());
-        let (stored, sent) = tiers::traffic(self.lab, &self.users.ana).await;
+        let (stored, sent) = tiers::stored_and_sent_bytes(self.lab, &self.users.ana).await;
         let shared = format!(
             "trades shared between regions: {} kB sent beside {} kB of events",
             sent / 1000,
@@ -649,7 +657,7 @@ impl Scenario<'_> {
 }
 
 /// Summarizes the scopes, sinks and diagnoses, for the error message of a timeout.
-pub fn diagnostics(status: &Status) -> String {
+pub fn summarize_status(status: &Status) -> String {
     let describe = |scope: &ScopeStatus| {
         let sinks = scope.regions.iter().map(|(region, sink)| {
             let age = sink.age.map_or("no data".to_owned(), |age| age.to_string());

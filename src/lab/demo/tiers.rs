@@ -121,7 +121,7 @@ impl Scenario<'_> {
 }
 
 /// Returns the bytes of events stored and the bytes of hot tier traffic sent, summed over all regions.
-pub async fn traffic(lab: &Lab, ana: &Operator) -> (u64, u64) {
+pub async fn stored_and_sent_bytes(lab: &Lab, ana: &Operator) -> (u64, u64) {
     let (mut stored, mut sent) = (0, 0);
     for site in &lab.sites {
         let worker = site.worker_api.to_string();
@@ -162,7 +162,7 @@ pub fn table_files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
     let last = log.iter().rposition(|path| of(path, ".checkpoint.parquet"));
     let mut files = BTreeMap::new();
     if let Some(last) = last {
-        let named = checkpoint::files(std::fs::read(&log[last])?.into());
+        let named = checkpoint::parse_data_files(std::fs::read(&log[last])?.into());
         files.extend(
             named.map_err(|it| other(it.into()))?.into_iter().map(|it| (it.path(), it.hash)),
         );
@@ -188,14 +188,14 @@ pub fn read_trades(table: &Path) -> Result<Vec<trades::TableTrade>> {
 }
 
 /// For each region, the hash of the newest entry in a table's log, and the number of missing files.
-type Heads = BTreeMap<RegionName, (Hash, u64)>;
+type LogHeadsByRegion = BTreeMap<RegionName, (Hash, u64)>;
 
 /// Checks that, at a common version of each table, all regions have the same hash of the newest log entry and no
 /// missing files.
 #[boxed]
 pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "history is the same everywhere";
-    let mut seen: BTreeMap<String, BTreeMap<u64, Heads>> = BTreeMap::new();
+    let mut seen: BTreeMap<String, BTreeMap<u64, LogHeadsByRegion>> = BTreeMap::new();
     let started = now();
     while now() - started < SAME_VERSION_TIMEOUT {
         for table in tables(lab, ana).await.unwrap_or_default() {

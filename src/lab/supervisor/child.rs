@@ -47,7 +47,7 @@ struct RunState {
     frozen: bool,
     started: BootTime,
     starts: u64,
-    last_end: Option<String>,
+    last_exit: Option<String>,
 }
 
 impl Child {
@@ -136,7 +136,7 @@ impl Child {
                 Err(error) => {
                     tracing::warn!(child = self.settings.name, %error, "cannot start");
                     let end = format!("cannot start: {error}");
-                    self.run_state.send_modify(|run_state| run_state.last_end = Some(end));
+                    self.run_state.send_modify(|run_state| run_state.last_exit = Some(end));
                 }
             }
             if process.is_some() && *desired.borrow() == DesiredState::Gone {
@@ -152,8 +152,8 @@ impl Child {
         self.run_state.send_modify(|run_state| {
             left = run_state.pid.take();
             run_state.frozen = false;
-            run_state.last_end = Some(match &ended {
-                Ok(status) => describe(*status),
+            run_state.last_exit = Some(match &ended {
+                Ok(status) => describe_exit(*status),
                 Err(error) => format!("cannot be waited for: {error}"),
             });
         });
@@ -161,7 +161,7 @@ impl Child {
             let _ = kill_process_group(group, Signal::KILL); // Also kill the process's descendants.
         }
         let run_state = self.run_state.borrow();
-        let end = run_state.last_end.as_deref().unwrap_or_default();
+        let end = run_state.last_exit.as_deref().unwrap_or_default();
         self.log_message(end);
         if *self.desired.borrow() == DesiredState::Up {
             tracing::warn!(child = self.settings.name, end, "ended");
@@ -243,7 +243,7 @@ impl Child {
             pid: run_state.pid.map(|pid| pid.as_raw_nonzero().get()),
             up_ms: run_state.pid.map(|_| (now - run_state.started).as_millis() as u64),
             starts: run_state.starts,
-            last_end: run_state.last_end,
+            last_end: run_state.last_exit,
             addresses: self.settings.addresses.clone(),
             log: self.log.clone(),
         }
@@ -255,7 +255,7 @@ impl Child {
     }
 }
 
-fn describe(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit {code}"),
         (None, Some(signal)) => format!("signal {signal}"),

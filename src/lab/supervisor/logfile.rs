@@ -9,13 +9,13 @@ use std::path::PathBuf;
 pub struct LogFile {
     path: PathBuf,
     bytes_max: u64,
-    open: Option<(File, u64)>,
+    open_file_and_size: Option<(File, u64)>,
     failed: bool,
 }
 
 impl LogFile {
     pub fn new(path: PathBuf, bytes_max: u64) -> Self {
-        Self { path, bytes_max, open: None, failed: false }
+        Self { path, bytes_max, open_file_and_size: None, failed: false }
     }
 
     pub fn write(&mut self, text: &[u8]) {
@@ -23,15 +23,15 @@ impl LogFile {
             Ok(()) => self.failed = false,
             Err(error) if !self.failed => {
                 self.failed = true;
-                self.open = None;
+                self.open_file_and_size = None;
                 tracing::warn!(path = %self.path.display(), %error, "cannot keep a log");
             }
-            Err(_) => self.open = None,
+            Err(_) => self.open_file_and_size = None,
         }
     }
 
     fn try_write(&mut self, text: &[u8]) -> io::Result<()> {
-        let (file, bytes) = match &mut self.open {
+        let (file, bytes) = match &mut self.open_file_and_size {
             Some(open) => open,
             closed => {
                 let file = OpenOptions::new().create(true).append(true).open(&self.path)?;
@@ -42,7 +42,7 @@ impl LogFile {
         file.write_all(text)?;
         *bytes += text.len() as u64;
         if *bytes >= self.bytes_max / 2 {
-            self.open = None;
+            self.open_file_and_size = None;
             let mut before = self.path.clone().into_os_string();
             before.push(".1");
             std::fs::rename(&self.path, before)?;

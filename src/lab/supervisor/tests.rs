@@ -3,7 +3,7 @@
 use super::*;
 use crate::control::{ControlServer, send_request};
 use crate::protocol::{Direction, LabRequest, LabResponse, LinkCommand, ProcessState};
-use crate::wan::{HOLD_BYTES, PathSettings, Wan, WanSettings};
+use crate::wan::{PathSettings, RELAY_BUFFER_BYTES, Wan, WanSettings};
 use cryptorun_platform::clock::SystemClock;
 use rustix::process::{Pid, test_kill_process};
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ fn new_fixture() -> Fixture {
     Fixture { supervisor: supervisor.unwrap(), _logs: logs }
 }
 
-fn shell(name: &str, script: &str) -> ChildSettings {
+fn shell_child_settings(name: &str, script: &str) -> ChildSettings {
     let child = ChildSettings::new(name, "worker", "/bin/sh", vec!["-c".into(), script.into()]);
     ChildSettings { region: Some("us-east-1".into()), stop_order: 1, grace: TIMEOUT, ..child }
 }
@@ -69,7 +69,7 @@ async fn wait_for_exit(pid: i32) {
 #[tokio::test]
 async fn a_killed_child_is_started_again_unless_it_is_kept_down() {
     let world = new_fixture();
-    world.supervisor.start(shell("w1", ENDLESS_SCRIPT)).await.unwrap();
+    world.supervisor.start(shell_child_settings("w1", ENDLESS_SCRIPT)).await.unwrap();
     let first = world.wait_until("w1", |process| process.state == ProcessState::Running).await;
     world.supervisor.kill("w1", KillSignal::Kill, false).unwrap();
     let second = world.wait_until("w1", |process| process.starts == 2).await;
@@ -87,7 +87,7 @@ async fn a_killed_child_is_started_again_unless_it_is_kept_down() {
 
     world.supervisor.shutdown().await;
     assert!(!is_running(third.pid.unwrap()));
-    let late = world.supervisor.start(shell("w2", ENDLESS_SCRIPT)).await;
+    let late = world.supervisor.start(shell_child_settings("w2", ENDLESS_SCRIPT)).await;
     assert!(matches!(late, Err(SupervisorError::ShuttingDown)));
 }
 
@@ -96,8 +96,12 @@ async fn shutdown_stops_frozen_and_unresponsive_children_and_their_descendants()
     let world = new_fixture();
     let stubborn = "trap '' TERM; sleep 1000 & echo child $!; while :; do sleep 1; done";
     let grace = Duration::from_millis(100); // Use a short grace period, because this child ignores SIGTERM.
-    world.supervisor.start(ChildSettings { grace, ..shell("stubborn", stubborn) }).await.unwrap();
-    world.supervisor.start(shell("frozen", ENDLESS_SCRIPT)).await.unwrap();
+    world
+        .supervisor
+        .start(ChildSettings { grace, ..shell_child_settings("stubborn", stubborn) })
+        .await
+        .unwrap();
+    world.supervisor.start(shell_child_settings("frozen", ENDLESS_SCRIPT)).await.unwrap();
     let log = world.status_of("stubborn").log;
     let grandchild = async {
         loop {
@@ -122,7 +126,7 @@ async fn shutdown_stops_frozen_and_unresponsive_children_and_their_descendants()
 #[tokio::test]
 async fn dropping_the_last_handle_leaves_no_process() {
     let world = new_fixture();
-    world.supervisor.start(shell("w1", ENDLESS_SCRIPT)).await.unwrap();
+    world.supervisor.start(shell_child_settings("w1", ENDLESS_SCRIPT)).await.unwrap();
     let child = world.supervisor.resolve_target("w1").unwrap().remove(0);
     let pid = world.status_of("w1").pid.unwrap();
     drop(world);
@@ -133,18 +137,19 @@ async fn dropping_the_last_handle_leaves_no_process() {
 #[tokio::test]
 async fn failing_children_are_retried_and_wrong_programs_are_refused() {
     let world = new_fixture();
-    world.supervisor.start(shell("fails", "exit 8")).await.unwrap();
+    world.supervisor.start(shell_child_settings("fails", "exit 8")).await.unwrap();
     let tried = world.wait_until("fails", |process| process.starts >= 3).await;
     assert_eq!(tried.last_end.as_deref(), Some("exit 8"));
-    let once = ChildSettings { restart: false, ..shell("once", "exit 0") };
+    let once = ChildSettings { restart: false, ..shell_child_settings("once", "exit 0") };
     world.supervisor.start(once).await.unwrap();
     let done = world.wait_until("once", |process| process.state == ProcessState::Down).await;
     assert_eq!((done.starts, done.last_end.as_deref()), (1, Some("exit 0")));
-    let missing = ChildSettings { program: "/no/such".into(), ..shell("missing", "") };
+    let missing =
+        ChildSettings { program: "/no/such".into(), ..shell_child_settings("missing", "") };
     let error = world.supervisor.start(missing).await.unwrap_err();
     assert_eq!(error.to_string(), "cannot start missing: /no/such");
     assert!(matches!(
-        world.supervisor.start(shell("once", "")).await,
+        world.supervisor.start(shell_child_settings("once", "")).await,
         Err(SupervisorError::NameTaken { .. })
     ));
     world.supervisor.shutdown().await;
@@ -153,13 +158,13 @@ async fn failing_children_are_retried_and_wrong_programs_are_refused() {
 #[tokio::test]
 async fn control_api_acts_on_processes_and_links() {
     let world = new_fixture();
-    world.supervisor.start(shell("w1", ENDLESS_SCRIPT)).await.unwrap();
+    world.supervisor.start(shell_child_settings("w1", ENDLESS_SCRIPT)).await.unwrap();
     let rtt = Duration::from_millis(70);
     let wan = Wan::bind(WanSettings {
         paths: PathSettings::both_directions("us-east-1", "us-west-2", rtt, None).into(),
         routes: Vec::new(),
         control: None,
-        hold_bytes: HOLD_BYTES,
+        buffer_bytes: RELAY_BUFFER_BYTES,
         clock: Arc::new(SystemClock),
     });
     let control = ControlServer {
@@ -208,7 +213,7 @@ fn helper_command(helper: &str) -> (PathBuf, Vec<String>) {
 async fn helper_supervisor() {
     let world = new_fixture();
     let (program, args) = helper_command("helper_child");
-    let child = ChildSettings { program, args, ..shell("child", "") };
+    let child = ChildSettings { program, args, ..shell_child_settings("child", "") };
     world.supervisor.start(child).await.unwrap();
     let log = world.status_of("child").log;
     // The child prints "bound" after it has called `die_with_parent`.

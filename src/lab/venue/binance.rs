@@ -53,7 +53,7 @@ impl SimulatorSession {
             _ => return self.send_response(answer(json!([]))).await,
         };
         for (name, kind) in request.params.iter().filter_map(|stream| stream.split_once('@')) {
-            let Some(index) = by_name(&name.to_uppercase()) else { continue };
+            let Some(index) = index_by_binance_name(&name.to_uppercase()) else { continue };
             // Binance acknowledges any stream name, and sends nothing for a stream that it does not serve.
             match (kind, subscribe && self.market.subscribable(Some(index)).is_some()) {
                 ("aggTrade", true) => {
@@ -69,17 +69,17 @@ impl SimulatorSession {
     }
 }
 
-pub fn trade(pair: &Pair, trade: &SimulatedTrade) -> String {
+pub fn trade_frame(pair: &Pair, trade: &SimulatedTrade) -> String {
     let mut data = trade_json(pair, trade);
     data["e"] = "aggTrade".into();
     data["E"] = (trade.at_us / 1_000).into();
-    data["s"] = name(pair).into();
+    data["s"] = binance_name(pair).into();
     combined_stream_frame(pair, "aggTrade", data)
 }
 
 /// Returns a depth update that covers the update ids `before + 1..=last`.
-pub fn book(pair: &Pair, changes: &BookLevels, before: u64, last: u64, at_us: u64) -> String {
-    let data = json!({ "e": "depthUpdate", "E": at_us / 1_000, "s": name(pair), "U": before + 1,
+pub fn book_frame(pair: &Pair, changes: &BookLevels, before: u64, last: u64, at_us: u64) -> String {
+    let data = json!({ "e": "depthUpdate", "E": at_us / 1_000, "s": binance_name(pair), "U": before + 1,
         "u": last, "b": levels(pair, &changes.bids), "a": levels(pair, &changes.asks) });
     combined_stream_frame(pair, "depth@100ms", data)
 }
@@ -91,7 +91,7 @@ pub fn routes() -> Router<Arc<SimulatorState>> {
         .route("/api/v3/aggTrades", get(trades))
 }
 
-pub fn cost(path: &str, params: &Params) -> Cost<'static> {
+pub fn request_cost(path: &str, params: &Params) -> Cost<'static> {
     let weight = match (path, number_param(params, "limit").unwrap_or(100)) {
         ("/api/v3/exchangeInfo", _) | ("/api/v3/depth", 501..=1_000) => 10,
         ("/api/v3/depth", 101..=500) => 5,
@@ -109,10 +109,10 @@ async fn pairs(State(shared): State<Arc<SimulatorState>>) -> Response {
             PairListingStatus::Suspended => "HALT",
             PairListingStatus::Delisted | PairListingStatus::Absent => "BREAK",
         };
-        json!({ "symbol": name(&pair), "status": status, "baseAsset": pair.base,
+        json!({ "symbol": binance_name(&pair), "status": status, "baseAsset": pair.base,
             "baseAssetPrecision": 8, "quoteAsset": pair.quote, "quotePrecision": 8, "filters": [
-                { "filterType": "PRICE_FILTER", "tickSize": padded(1, pair.price_decimals) },
-                { "filterType": "LOT_SIZE", "stepSize": padded(1, pair.qty_decimals) }] })
+                { "filterType": "PRICE_FILTER", "tickSize": format_eight_decimals(1, pair.price_decimals) },
+                { "filterType": "LOT_SIZE", "stepSize": format_eight_decimals(1, pair.qty_decimals) }] })
     };
     let pairs: Vec<Value> = shared.market(Binance).listing().into_iter().map(pair).collect();
     axum::Json(json!({ "timezone": "UTC", "symbols": pairs })).into_response()
@@ -121,10 +121,10 @@ async fn pairs(State(shared): State<Arc<SimulatorState>>) -> Response {
 async fn depth(State(shared): SharedState, Query(params): Query<Params>) -> Response {
     let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
     let limit = number_param(&params, "limit").unwrap_or(100).clamp(1, DEPTH_MAX) as usize;
-    let SimulatedBookSnapshot { pair, window, step, .. } =
+    let SimulatedBookSnapshot { pair, top_levels, step, .. } =
         shared.market(Binance).snapshot(index, limit);
-    axum::Json(json!({ "lastUpdateId": step, "bids": levels(&pair, &window.bids),
-        "asks": levels(&pair, &window.asks) }))
+    axum::Json(json!({ "lastUpdateId": step, "bids": levels(&pair, &top_levels.bids),
+        "asks": levels(&pair, &top_levels.asks) }))
     .into_response()
 }
 
@@ -132,8 +132,8 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Res
     let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
     let market = shared.market(Binance);
     let limit = number_param(&params, "limit").unwrap_or(500).clamp(1, TRADES_MAX);
-    let at = |ms: u64| market.first_at(index, ms.saturating_mul(1_000));
-    let from_id = number_param(&params, "fromId").map(|id| market.first_from_id(index, id));
+    let at = |ms: u64| market.first_trade_at(index, ms.saturating_mul(1_000));
+    let from_id = number_param(&params, "fromId").map(|id| market.first_trade_from_id(index, id));
     let end = number_param(&params, "endTime").map_or(u64::MAX, |ms| at(ms.saturating_add(1)));
     let rows = match from_id.or_else(|| number_param(&params, "startTime").map(at)) {
         Some(first) => market.oldest_rows(index, first..end, limit),
@@ -144,7 +144,7 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Res
 }
 
 fn named_pair(shared: &SimulatorState, params: &Params) -> Option<usize> {
-    shared.market(Binance).listed(by_name(params.get("symbol")?))
+    shared.market(Binance).listed(index_by_binance_name(params.get("symbol")?))
 }
 
 fn invalid_symbol_response() -> Response {
@@ -153,32 +153,35 @@ fn invalid_symbol_response() -> Response {
 }
 
 fn combined_stream_frame(pair: &Pair, kind: &str, data: Value) -> String {
-    let stream = format!("{}@{kind}", name(pair).to_lowercase());
+    let stream = format!("{}@{kind}", binance_name(pair).to_lowercase());
     json!({ "stream": stream, "data": data }).to_string()
 }
 
-fn name(pair: &Pair) -> String {
+fn binance_name(pair: &Pair) -> String {
     format!("{}{}", pair.base, pair.quote)
 }
 
-fn by_name(text: &str) -> Option<usize> {
+fn index_by_binance_name(text: &str) -> Option<usize> {
     PAIRS.iter().position(|pair| text.strip_prefix(pair.base) == Some(pair.quote))
 }
 
 /// Formats a number with eight decimals, as Binance does regardless of the pair's precision.
-fn padded(value: i64, decimals: u8) -> String {
+fn format_eight_decimals(value: i64, decimals: u8) -> String {
     format_fixed(value * 10i64.pow(u32::from(8 - decimals)), 8)
 }
 
 fn levels(pair: &Pair, levels: &[PriceAndQuantity]) -> Vec<[String; 2]> {
     let level = |(price, qty): &PriceAndQuantity| {
-        [padded(*price, pair.price_decimals), padded(*qty, pair.qty_decimals)]
+        [
+            format_eight_decimals(*price, pair.price_decimals),
+            format_eight_decimals(*qty, pair.qty_decimals),
+        ]
     };
     levels.iter().map(level).collect()
 }
 
 fn trade_json(pair: &Pair, trade: &SimulatedTrade) -> Value {
-    json!({ "a": trade.id, "p": padded(trade.price, trade.price_decimals),
-        "q": padded(trade.qty, pair.qty_decimals), "f": trade.id, "l": trade.id,
+    json!({ "a": trade.id, "p": format_eight_decimals(trade.price, trade.price_decimals),
+        "q": format_eight_decimals(trade.qty, pair.qty_decimals), "f": trade.id, "l": trade.id,
         "T": trade.at_us / 1_000, "m": !trade.buy, "M": true })
 }

@@ -20,7 +20,7 @@ pub struct SimulatedBook {
     bids: BTreeMap<i64, i64>,
     asks: BTreeMap<i64, i64>,
     /// Every level that was set since the last call to [`Self::take_changes`], in order.
-    journal: BookLevels,
+    pending_changes: BookLevels,
 }
 
 /// The top levels of both sides, best first. Also used for a list of changes, in which quantity 0 deletes a level.
@@ -41,8 +41,8 @@ impl SimulatedBook {
     /// Sets the quantity at a price. Quantity 0 deletes the level.
     pub fn set(&mut self, side: SimulatedBookSide, (price, qty): PriceAndQuantity) {
         let (levels, journal) = match side {
-            SimulatedBookSide::Bid => (&mut self.bids, &mut self.journal.bids),
-            SimulatedBookSide::Ask => (&mut self.asks, &mut self.journal.asks),
+            SimulatedBookSide::Bid => (&mut self.bids, &mut self.pending_changes.bids),
+            SimulatedBookSide::Ask => (&mut self.asks, &mut self.pending_changes.asks),
         };
         journal.push((price, qty));
         if qty == 0 {
@@ -56,7 +56,7 @@ impl SimulatedBook {
     pub fn take_changes(&mut self) -> BookLevels {
         let last =
             |levels: Vec<PriceAndQuantity>| BTreeMap::from_iter(levels).into_iter().collect();
-        let BookLevels { bids, asks } = std::mem::take(&mut self.journal);
+        let BookLevels { bids, asks } = std::mem::take(&mut self.pending_changes);
         BookLevels { bids: last(bids), asks: last(asks) }
     }
 

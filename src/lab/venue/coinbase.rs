@@ -5,7 +5,7 @@ use super::limits::Limit;
 use super::market::{ALL_LEVELS, SimulatedBookSnapshot, TradeListRow};
 use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
 use super::profile::PairListingStatus;
-use super::rest::{Cost, Params, between_ids, number_param};
+use super::rest::{Cost, Params, number_param, trade_range_from_params};
 use super::schedule::SimulatedTrade;
 use super::session::{SessionResult, SimulatorSession};
 use super::shared::SimulatorState;
@@ -60,15 +60,15 @@ impl SimulatorSession {
             let is_served = subscribe && self.market.subscribable(Some(index)).is_some();
             match (request.channel.as_str(), is_served) {
                 ("level2", true) => {
-                    let SimulatedBookSnapshot { pair, window, .. } =
+                    let SimulatedBookSnapshot { pair, top_levels, .. } =
                         self.watch_book(index, ALL_LEVELS);
-                    let event = book(&pair, "snapshot", &window, at_us);
+                    let event = book_event(&pair, "snapshot", &top_levels, at_us);
                     snapshots.push((VenueChannel::Book, "l2_data", event));
                 }
                 ("market_trades", true) => {
                     let (recent, last) = self.market.recent_trades(index);
                     self.trades.insert(index, last);
-                    let event = trades(&PAIRS[index], "snapshot", &recent);
+                    let event = trades_event(&PAIRS[index], "snapshot", &recent);
                     snapshots.push((VenueChannel::Trade, "market_trades", event));
                 }
                 ("level2", false) => drop(self.books.remove(&index)),
@@ -100,7 +100,7 @@ impl SimulatorSession {
     }
 }
 
-pub fn book(pair: &Pair, kind: &str, changes: &BookLevels, at_us: u64) -> Value {
+pub fn book_event(pair: &Pair, kind: &str, changes: &BookLevels, at_us: u64) -> Value {
     let time = rfc3339(at_us);
     let level = |side: &str, (price, qty): &PriceAndQuantity| {
         json!({ "side": side, "event_time": time,
@@ -114,7 +114,7 @@ pub fn book(pair: &Pair, kind: &str, changes: &BookLevels, at_us: u64) -> Value 
 }
 
 /// Returns a `market_trades` event with the newest trade first, as Coinbase sends it.
-pub fn trades(pair: &Pair, kind: &str, trades: &[SimulatedTrade]) -> Value {
+pub fn trades_event(pair: &Pair, kind: &str, trades: &[SimulatedTrade]) -> Value {
     let trade = |trade: &SimulatedTrade| {
         let mut row = trade_json(pair, trade);
         row["trade_id"] = trade.id.to_string().into();
@@ -157,7 +157,7 @@ async fn trade_page(
             .into_response();
     };
     let limit = number_param(&params, "limit").unwrap_or(TRADES_MAX).clamp(1, TRADES_MAX);
-    let rows = market.newest_rows(index, between_ids(market, index, &params), limit);
+    let rows = market.newest_rows(index, trade_range_from_params(market, index, &params), limit);
     let cursors = rows.first().zip(rows.last()).map(|(oldest, newest)| {
         [("cb-after", oldest.trade.id.to_string()), ("cb-before", newest.trade.id.to_string())]
     });

@@ -54,7 +54,8 @@ async fn trades(
     let Some(index) = market.listed(index_by_symbol(&query.symbol)) else {
         return Ok(Json(Vec::new()));
     };
-    let numbers = market.first_at(index, query.from_us)..market.first_at(index, query.to_us);
+    let numbers =
+        market.first_trade_at(index, query.from_us)..market.first_trade_at(index, query.to_us);
     if numbers.end.saturating_sub(numbers.start) > TRADES_MAX {
         return Err((StatusCode::BAD_REQUEST, format!("more than {TRADES_MAX} trades")));
     }
@@ -65,7 +66,7 @@ async fn trades(
         buy: row.trade.buy,
         price: format_fixed(row.trade.price, row.trade.price_decimals),
         quantity: format_fixed(row.trade.qty, PAIRS[index].qty_decimals),
-        unreadable: row.is_bad,
+        unreadable: row.has_bad_quantity,
     });
     Ok(Json(rows.collect()))
 }

@@ -7,14 +7,14 @@ use super::book::{SimulatedBook, SimulatedBookSide};
 use super::schedule::seeded_hash;
 
 #[derive(Debug)]
-pub struct Generator {
+pub struct BookGenerator {
     seed: u64,
     random_count: u64,
     /// The number of levels to keep on each side.
     levels: usize,
 }
 
-impl Generator {
+impl BookGenerator {
     /// Creates a generator. Its random sequence starts over when the simulator restarts, which is harmless because
     /// clients cannot query an order book's history.
     pub fn new(seed: u64, levels: usize) -> Self {
@@ -35,7 +35,7 @@ impl Generator {
         }
         let changes = 1 + self.next_random() % 3;
         for _ in 0..changes {
-            self.change(book);
+            self.change_top_level(book);
         }
         self.change_deep_level(book);
     }
@@ -85,7 +85,7 @@ impl Generator {
     }
 
     /// Changes, removes or adds one of the ten best levels of a side.
-    fn change(&mut self, book: &mut SimulatedBook) {
+    fn change_top_level(&mut self, book: &mut SimulatedBook) {
         let draw = self.next_random();
         let side = if draw & 1 == 0 { SimulatedBookSide::Bid } else { SimulatedBookSide::Ask };
         // Take the smaller of two random indexes, so that levels near the top change more often.
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn subscribers_stay_in_sync_and_the_book_never_crosses() {
-        let (mut generator, walk) = (Generator::new(11, 1_100), PriceWalk::new(11, 600_000));
+        let (mut generator, walk) = (BookGenerator::new(11, 1_100), PriceWalk::new(11, 600_000));
         let (mut book, mut whole) = (SimulatedBook::default(), SimulatedBook::default());
         generator.step(&mut book, walk.mid(1_800_000_000_000));
         for depth in [10, 25, 100, 1_000] {

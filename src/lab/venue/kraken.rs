@@ -38,13 +38,13 @@ struct Params {
 
 impl SimulatorSession {
     pub(super) async fn kraken_request(&mut self, text: &str) -> SessionResult {
-        let in_us = self.market.now_us();
-        let out_us = self.catch_up().await?;
+        let received_at_us = self.market.now_us();
+        let sent_at_us = self.catch_up().await?;
         let Ok(request) = serde_json::from_str::<Request>(text) else {
-            let envelope = Envelope { req_id: None, in_us: out_us, out_us };
+            let envelope = Envelope { req_id: None, received_at_us: sent_at_us, sent_at_us };
             return self.send_response(envelope.refused("error", None, "Malformed request")).await;
         };
-        let envelope = Envelope { req_id: request.req_id, in_us, out_us };
+        let envelope = Envelope { req_id: request.req_id, received_at_us, sent_at_us };
         if self.count_for_connection(MESSAGE_LIMIT).is_err() {
             let refusal = envelope.refused(&request.method, None, "Exceeded msg rate");
             return self.send_response(refusal).await;
@@ -61,7 +61,8 @@ impl SimulatorSession {
         let params = request.params;
         match params.channel.as_deref() {
             Some("instrument") => {
-                self.instrument(subscribe, params.snapshot != Some(false), envelope).await
+                self.handle_instrument_request(subscribe, params.snapshot != Some(false), envelope)
+                    .await
             }
             Some(channel @ ("book" | "trade")) => {
                 if params.symbol.is_empty() || params.symbol.len() > SYMBOLS_MAX {
@@ -125,11 +126,11 @@ impl SimulatorSession {
             let result =
                 json!({"channel": "book", "depth": depth, "snapshot": wanted, "symbol": symbol});
             self.send_response(envelope.accepted("subscribe", result)).await?;
-            let SimulatedBookSnapshot { pair: listed, window, at_us, .. } =
+            let SimulatedBookSnapshot { pair: listed, top_levels, at_us, .. } =
                 self.watch_book(pair, depth);
             if wanted {
-                let sum = checksum(&window) ^ u32::from(self.market.has_bad_book(pair));
-                let snapshot = frames::book(&listed, "snapshot", &window, sum, at_us);
+                let sum = checksum(&top_levels) ^ u32::from(self.market.has_bad_book(pair));
+                let snapshot = frames::book(&listed, "snapshot", &top_levels, sum, at_us);
                 self.send_market_data(VenueChannel::Book, 0, snapshot).await?;
             }
         } else {
@@ -167,7 +168,7 @@ impl SimulatorSession {
         self.send_response(response).await
     }
 
-    async fn instrument(
+    async fn handle_instrument_request(
         &mut self,
         subscribe: bool,
         snapshot: bool,

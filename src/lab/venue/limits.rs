@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The grace period for requests that were already in flight when a client was throttled.
-const IN_FLIGHT_MAX: Duration = Duration::from_secs(2);
+const IN_FLIGHT_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Binance's shortest ban for a client that ignores a 429 response.
 const BAN_DURATION: Duration = Duration::from_secs(120);
 /// When the limiter tracks this many sliding windows, it removes the expired ones.
@@ -93,7 +93,7 @@ impl VenueRateLimiter {
         let injected =
             self.lock().injected.get(&exchange).copied().filter(|(until, _)| now < *until);
         let (since, until, is_ban) = match (throttled, injected) {
-            (Some((since, until, _)), _) if now - since > IN_FLIGHT_MAX => {
+            (Some((since, until, _)), _) if now - since > IN_FLIGHT_GRACE_PERIOD => {
                 self.count_exceeded("requests before Retry-After");
                 (since, until.max(now + BAN_DURATION), true)
             }

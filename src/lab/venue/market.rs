@@ -18,7 +18,7 @@ use super::pair::Pair;
 use super::profile::{MarketShape, PairListingStatus};
 use super::rest::BAD_QTY;
 use super::schedule::SimulatedTrade;
-use super::tape::{DEPTHS, Tape};
+use super::tape::{BookRecording, DEPTHS};
 use crate::protocol::{Exchange, VenueFault, VenuePair};
 use cryptorun_platform::clock::Clock;
 use listing::{BookSource, ListedPair};
@@ -52,14 +52,14 @@ pub enum MarketEvent {
 }
 
 pub struct TradeFrame {
-    pub index: usize,
+    pub pair_index: usize,
     pub trades: Vec<SimulatedTrade>,
 }
 
 pub struct SimulatedBookSnapshot {
     /// The pair, with its current precision.
     pub pair: Pair,
-    pub window: BookLevels,
+    pub top_levels: BookLevels,
     pub step: u64,
     pub at_us: u64,
 }
@@ -68,7 +68,7 @@ pub struct SimulatedBookSnapshot {
 pub struct TradeListRow {
     pub trade: SimulatedTrade,
     /// Whether a fault makes the trade's quantity unparsable.
-    pub is_bad: bool,
+    pub has_bad_quantity: bool,
 }
 
 impl TradeListRow {
@@ -76,7 +76,7 @@ impl TradeListRow {
     /// an unparsable quantity.
     pub fn to_json(&self, qty_field: &str, render: impl Fn(&SimulatedTrade) -> Value) -> Value {
         let mut row = render(&self.trade);
-        if self.is_bad {
+        if self.has_bad_quantity {
             row[qty_field] = BAD_QTY.into();
         }
         row
@@ -101,10 +101,10 @@ impl SimulatedMarket {
         exchange: Exchange,
         shape: MarketShape,
         seed: u64,
-        tapes: Vec<Option<Tape>>,
+        tapes: Vec<Option<BookRecording>>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let delay_us = shape.delay(exchange).as_micros() as u64;
+        let delay_us = shape.publishing_delay(exchange).as_micros() as u64;
         let now_us = clock.wall().0 * 1_000 - delay_us;
         let tapes = tapes.into_iter().chain(std::iter::repeat_with(|| None));
         let listed = |(index, tape)| ListedPair::new((exchange, index), shape, seed, tape, now_us);
@@ -176,28 +176,29 @@ impl SimulatedMarket {
         let mut state = self.lock();
         let at_us = self.advance_locked(&mut state);
         let listed = &mut state.pairs[index];
-        let token = listed.watched.get(&depth).and_then(Weak::upgrade).unwrap_or_default();
-        listed.watched.insert(depth, Arc::downgrade(&token));
-        let window = listed.book.top_levels(depth);
-        (SimulatedBookSnapshot { pair: listed.pair, window, step: listed.step, at_us }, token)
+        let token =
+            listed.subscribed_depths.get(&depth).and_then(Weak::upgrade).unwrap_or_default();
+        listed.subscribed_depths.insert(depth, Arc::downgrade(&token));
+        let top_levels = listed.book.top_levels(depth);
+        (SimulatedBookSnapshot { pair: listed.pair, top_levels, step: listed.step, at_us }, token)
     }
 
     /// Returns the position in the trade schedule of the pair's last published trade.
     pub fn last_published(&self, index: usize) -> u64 {
         let mut state = self.lock();
         self.advance_locked(&mut state);
-        state.pairs[index].published
+        state.pairs[index].last_published_trade
     }
 
     /// Returns the position in the trade schedule of the pair's first trade at or after the time `us`.
-    pub fn first_at(&self, index: usize, us: u64) -> u64 {
-        self.lock().pairs[index].schedule.last_at(us.saturating_sub(1).min(self.now_us())) + 1
+    pub fn first_trade_at(&self, index: usize, us: u64) -> u64 {
+        self.lock().pairs[index].schedule.last_trade_at(us.saturating_sub(1).min(self.now_us())) + 1
     }
 
     /// Returns the position in the trade schedule of the first trade whose id is at least `id`. Ignores trades from
     /// before the last restart of the ids.
-    pub fn first_from_id(&self, index: usize, id: u64) -> u64 {
-        self.lock().pairs[index].numbering.first_from(id)
+    pub fn first_trade_from_id(&self, index: usize, id: u64) -> u64 {
+        self.lock().pairs[index].numbering.first_position_from_id(id)
     }
 
     /// Returns the published trades at the schedule positions `numbers`, including trades that clients can no longer
@@ -206,7 +207,8 @@ impl SimulatedMarket {
         let end = numbers.end.min(self.last_published(index) + 1);
         let listed = &self.lock().pairs[index];
         let is_bad = |number| listed.faults.bad_rows.contains(&number);
-        let row = |number| TradeListRow { trade: listed.trade(number), is_bad: is_bad(number) };
+        let row =
+            |number| TradeListRow { trade: listed.trade(number), has_bad_quantity: is_bad(number) };
         (numbers.start.max(1)..end).map(row).collect()
     }
 
@@ -228,7 +230,7 @@ impl SimulatedMarket {
     /// the trade ids, only Kraken still lists the earlier trades, because it pages by time.
     fn still_listed(&self, index: usize, numbers: Range<u64>) -> Range<u64> {
         let oldest =
-            if self.exchange == Exchange::Kraken { 1 } else { self.first_from_id(index, 1) };
+            if self.exchange == Exchange::Kraken { 1 } else { self.first_trade_from_id(index, 1) };
         let start = numbers.start.max(oldest).max(self.lock().pairs[index].faults.oldest_listed);
         start..numbers.end.min(self.last_published(index) + 1)
     }
@@ -238,7 +240,7 @@ impl SimulatedMarket {
     pub fn recent_trades(&self, index: usize) -> (Vec<SimulatedTrade>, u64) {
         let last = self.last_published(index);
         let rows = self.newest_rows(index, 1..last + 1, SNAPSHOT_TRADES);
-        (rows.into_iter().filter(|row| !row.is_bad).map(|row| row.trade).collect(), last)
+        (rows.into_iter().filter(|row| !row.has_bad_quantity).map(|row| row.trade).collect(), last)
     }
 
     /// Publishes events as they become due, forever.
@@ -289,17 +291,24 @@ impl SimulatedMarket {
         let mut due = Vec::new();
         let pairs = state.pairs.iter_mut().enumerate();
         for (index, listed) in pairs.filter(|(_, it)| it.next_trade_us <= now_us) {
-            let last = listed.schedule.last_at(now_us);
-            let first = (listed.published + 1).max(last.saturating_sub(LATE_TRADES_MAX - 1));
+            let last = listed.schedule.last_trade_at(now_us);
+            let first =
+                (listed.last_published_trade + 1).max(last.saturating_sub(LATE_TRADES_MAX - 1));
             let numbers = (first..=last).filter(|it| !listed.faults.bad_rows.contains(it));
             let trades = numbers.map(|number| (index, listed.trade(number)));
-            due.extend(trades.filter(|(_, trade)| !listed.faults.silent.contains(&trade.at_us)));
-            (listed.published, listed.next_trade_us) = (last, listed.schedule.at_us(last + 1));
+            due.extend(
+                trades.filter(|(_, trade)| !listed.faults.silent_period_us.contains(&trade.at_us)),
+            );
+            (listed.last_published_trade, listed.next_trade_us) =
+                (last, listed.schedule.at_us(last + 1));
         }
         due.sort_by_key(|(index, trade)| (trade.at_us, *index));
         for part in due.chunk_by(|a, b| a.0 == b.0).flat_map(|run| run.chunks(TRADES_PER_FRAME)) {
             let trades = part.iter().map(|(_, trade)| *trade).collect();
-            self.publish(MarketEvent::Trades(Arc::new(TradeFrame { index: part[0].0, trades })));
+            self.publish(MarketEvent::Trades(Arc::new(TradeFrame {
+                pair_index: part[0].0,
+                trades,
+            })));
         }
     }
 

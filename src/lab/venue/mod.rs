@@ -187,7 +187,7 @@ async fn serve_websocket(
                 let stop = shutdown.clone();
                 sessions.spawn(async move {
                     let open = OpenConnectionGuard::new(&shared);
-                    session::serve(stream, open.number, shared.clone(), stop).await;
+                    session::serve(stream, open.connection_id, shared.clone(), stop).await;
                 });
             }
             Ok(_) => tracing::warn!(limit = CONNECTIONS_MAX, "connection refused: too many"),

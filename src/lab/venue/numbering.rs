@@ -11,18 +11,18 @@ struct IdRun {
 }
 
 #[derive(Clone, Debug)]
-pub struct Numbering {
+pub struct TradeIdMap {
     /// The runs in order of trade number. Never empty.
     runs: Vec<IdRun>,
 }
 
-impl Default for Numbering {
+impl Default for TradeIdMap {
     fn default() -> Self {
         Self { runs: vec![IdRun { number: 1, series: 0, id: 1 }] }
     }
 }
 
-impl Numbering {
+impl TradeIdMap {
     /// Returns how often the ids had restarted before the trade at schedule position `number`, and that trade's id.
     pub fn id(&self, number: u64) -> (u32, u64) {
         let run = self.runs.iter().rfind(|run| run.number <= number);
@@ -43,7 +43,7 @@ impl Numbering {
 
     /// Returns the schedule position of the first trade whose id is at least `id`. Ignores trades from before the last
     /// restart of the ids.
-    pub fn first_from(&self, id: u64) -> u64 {
+    pub fn first_position_from_id(&self, id: u64) -> u64 {
         let newest = self.id(u64::MAX / 2).0;
         let ends = self.runs.iter().skip(1).map(|run| run.number).chain([u64::MAX]);
         let within = |(run, end): (&IdRun, u64)| {
@@ -60,13 +60,19 @@ mod tests {
 
     #[test]
     fn ids_are_found_across_skips_and_only_in_the_newest_series() {
-        let mut numbering = Numbering::default();
+        let mut numbering = TradeIdMap::default();
         numbering.skip(10, 5);
         numbering.skip(10, 1);
         assert_eq!([9, 10, 11].map(|it| numbering.id(it)), [(0, 9), (0, 16), (0, 17)]);
-        assert_eq!([0, 9, 10, 16, 17].map(|it| numbering.first_from(it)), [1, 9, 10, 10, 11]);
+        assert_eq!(
+            [0, 9, 10, 16, 17].map(|it| numbering.first_position_from_id(it)),
+            [1, 9, 10, 10, 11]
+        );
         numbering.restart(20);
         assert_eq!([19, 20].map(|it| numbering.id(it)), [(0, 25), (1, 1)]);
-        assert_eq!([0, 1, 9, u64::MAX].map(|it| numbering.first_from(it)), [20, 20, 28, u64::MAX]);
+        assert_eq!(
+            [0, 1, 9, u64::MAX].map(|it| numbering.first_position_from_id(it)),
+            [20, 20, 28, u64::MAX]
+        );
     }
 }

@@ -5,7 +5,7 @@ use super::limits::Limit;
 use super::market::{SimulatedBookSnapshot, TradeListRow};
 use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
 use super::profile::PairListingStatus;
-use super::rest::{Cost, Params, between_ids, number_param};
+use super::rest::{Cost, Params, number_param, trade_range_from_params};
 use super::schedule::SimulatedTrade;
 use super::session::{SessionResult, SimulatorSession};
 use super::shared::{SharedState, SimulatorState};
@@ -64,9 +64,9 @@ impl SimulatorSession {
             self.send_response(response.to_string()).await?;
             match (channel.as_str(), op.as_str()) {
                 ("books", "subscribe") => {
-                    let SimulatedBookSnapshot { pair, window, step, at_us } =
+                    let SimulatedBookSnapshot { pair, top_levels, step, at_us } =
                         self.watch_book(index, BOOK_LEVELS);
-                    let snapshot = book(&pair, &window, None, step, at_us);
+                    let snapshot = book_frame(&pair, &top_levels, None, step, at_us);
                     self.send_market_data(VenueChannel::Book, 0, snapshot).await?;
                 }
                 ("trades-all", "subscribe") => {
@@ -86,13 +86,13 @@ fn refusal(id: Option<&str>, code: &str, message: &str) -> String {
 }
 
 /// Returns the notice that OKX sends a minute before it closes a connection.
-pub fn notice() -> String {
+pub fn closing_notice() -> String {
     let text = "The connection will soon be closed for a service upgrade. Please reconnect.";
     json!({ "event": "notice", "code": "64008", "msg": text, "connId": "a4d3ae55" }).to_string()
 }
 
 /// Returns a book update from sequence id `before` to `last`, or a snapshot if `before` is `None`.
-pub fn book(
+pub fn book_frame(
     pair: &Pair,
     changes: &BookLevels,
     before: Option<u64>,
@@ -115,7 +115,7 @@ pub fn book(
     json!({ "arg": arg, "action": action, "data": [data] }).to_string()
 }
 
-pub fn trades(pair: &Pair, trades: &[SimulatedTrade]) -> String {
+pub fn trades_frame(pair: &Pair, trades: &[SimulatedTrade]) -> String {
     let data: Vec<Value> = trades.iter().map(|trade| trade_json(pair, trade)).collect();
     let arg = json!({ "channel": "trades-all", "instId": pair.dashed_name() });
     json!({ "arg": arg, "data": data }).to_string()
@@ -135,7 +135,7 @@ pub fn routes() -> Router<Arc<SimulatorState>> {
 }
 
 /// Returns a request's rate limit cost. Each route has its own limit.
-pub fn cost(path: &str) -> Cost<'_> {
+pub fn request_cost(path: &str) -> Cost<'_> {
     let weight = if path == "/api/v5/market/trades" { 100 } else { 20 };
     (Limit::new("okx requests", weight, 2), path, 1)
 }
@@ -176,8 +176,8 @@ fn trade_page(shared: &SimulatorState, params: &Params, limit_max: u64) -> Respo
     };
     let limit = number_param(params, "limit").unwrap_or(TRADES_MAX).clamp(1, limit_max);
     let numbers = match (number_param(params, "type"), number_param(params, "after")) {
-        (Some(2), Some(ms)) => 1..market.first_at(index, ms.saturating_mul(1_000)),
-        _ => between_ids(market, index, params),
+        (Some(2), Some(ms)) => 1..market.first_trade_at(index, ms.saturating_mul(1_000)),
+        _ => trade_range_from_params(market, index, params),
     };
     let rows = market.newest_rows(index, numbers, limit);
     let row = |row: TradeListRow| row.to_json("sz", |trade| trade_json(&PAIRS[index], trade));

@@ -20,7 +20,7 @@ pub struct Pair {
     pub price_decimals: u8,
     pub qty_decimals: u8,
     /// The price, in ticks, around which the generated price moves.
-    pub anchor: i64,
+    pub central_price: i64,
     pub qty_min: &'static str,
 }
 
@@ -50,7 +50,7 @@ fn fictional_pair(number: usize) -> Pair {
         rest_quote: "ZUSD",
         price_decimals: 3,
         qty_decimals: 8,
-        anchor: 50_000 + 1_000 * number as i64,
+        central_price: 50_000 + 1_000 * number as i64,
         qty_min: "0.1",
     }
 }
@@ -67,7 +67,7 @@ const REAL_PAIRS: [Pair; 2] = [
         rest_quote: "ZUSD",
         price_decimals: 1,
         qty_decimals: 8,
-        anchor: 600_000,
+        central_price: 600_000,
         qty_min: "0.00005",
     },
     Pair {
@@ -81,7 +81,7 @@ const REAL_PAIRS: [Pair; 2] = [
         rest_quote: "ZUSD",
         price_decimals: 2,
         qty_decimals: 8,
-        anchor: 300_000,
+        central_price: 300_000,
         qty_min: "0.001",
     },
 ];

@@ -12,8 +12,8 @@ use super::schedule::seeded_hash;
 use crate::protocol::Exchange;
 use std::time::Duration;
 
-const MODERATE_FROM: usize = 2;
-const TAIL_FROM: usize = 6;
+const FIRST_MODERATE_PAIR: usize = 2;
+const FIRST_QUIET_PAIR: usize = 6;
 
 /// The number of pairs in a simulated market and their activity. It must not change when the simulator is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl MarketShape {
     }
 
     pub fn listing_status(self, exchange: Exchange, pair: usize) -> PairListingStatus {
-        if pair < TAIL_FROM || matches!(self, Self::Uniform { .. }) {
+        if pair < FIRST_QUIET_PAIR || matches!(self, Self::Uniform { .. }) {
             return PairListingStatus::Trading;
         }
         // Each venue shifts this pattern by three pairs, so a pair is absent, delisted or suspended at no more than one
@@ -77,7 +77,7 @@ impl MarketShape {
     }
 
     /// Returns how long after an event the venue publishes it.
-    pub fn delay(self, exchange: Exchange) -> Duration {
+    pub fn publishing_delay(self, exchange: Exchange) -> Duration {
         Duration::from_millis(match (self, exchange) {
             (Self::Uniform { .. }, _) | (_, Exchange::Kraken) => 0,
             (_, Exchange::Coinbase) => 15,
@@ -90,7 +90,7 @@ impl MarketShape {
 fn realistic_activity(exchange: Exchange, pair: usize) -> Activity {
     let draw = seeded_hash(exchange as u64, 11, pair as u64);
     let second = Duration::from_secs(1);
-    if pair < MODERATE_FROM {
+    if pair < FIRST_MODERATE_PAIR {
         // Binance and OKX publish book changes every 100 ms.
         let (changes, trades) = match exchange {
             Exchange::Kraken => [(52, 5), (26, 3)][pair],
@@ -101,7 +101,7 @@ fn realistic_activity(exchange: Exchange, pair: usize) -> Activity {
         let (book_every, trade_every) = (Some(second / changes), Some(second / trades));
         return Activity { book_every, trade_every, levels: 3_000 };
     }
-    if pair < TAIL_FROM {
+    if pair < FIRST_QUIET_PAIR {
         let trade_every = Some(second * (1 + draw % 4) as u32);
         return Activity { book_every: Some(second / 2), trade_every, levels: 1_100 };
     }

@@ -44,10 +44,14 @@ pub fn number_param(params: &Params, key: &str) -> Option<u64> {
 
 /// Returns the positions in the trade schedule of the trades whose ids are above the query parameter `before` and below
 /// the query parameter `after`.
-pub fn between_ids(market: &SimulatedMarket, index: usize, params: &Params) -> Range<u64> {
+pub fn trade_range_from_params(
+    market: &SimulatedMarket,
+    index: usize,
+    params: &Params,
+) -> Range<u64> {
     let first = number_param(params, "before").map_or(0, |id| id.saturating_add(1));
     let end = number_param(params, "after").unwrap_or(u64::MAX);
-    market.first_from_id(index, first)..market.first_from_id(index, end)
+    market.first_trade_from_id(index, first)..market.first_trade_from_id(index, end)
 }
 
 async fn apply_faults_and_limits(
@@ -69,10 +73,10 @@ async fn apply_faults_and_limits(
         }
     }
     let cost = match exchange {
-        Exchange::Kraken => kraken::rest::cost(path, &params),
-        Exchange::Binance => binance::cost(path, &params),
+        Exchange::Kraken => kraken::rest::request_cost(path, &params),
+        Exchange::Binance => binance::request_cost(path, &params),
         Exchange::Coinbase => coinbase::REQUEST_COST,
-        Exchange::Okx => okx::cost(path),
+        Exchange::Okx => okx::request_cost(path),
     };
     let admit = |client: &String| shared.limits.admit_request(exchange, client, cost);
     match params.get("client").map_or(Ok(()), admit) {

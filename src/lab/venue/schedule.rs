@@ -43,7 +43,7 @@ pub struct SimulatedTrade {
     /// Whether the taker was the buyer.
     pub buy: bool,
     /// Whether the taker sent a market order instead of a limit order.
-    pub market: bool,
+    pub is_market_order: bool,
 }
 
 impl SimulatedTrade {
@@ -63,14 +63,21 @@ pub struct TradeSchedule {
     /// Periods without trading, sorted and disjoint. Each one postpones all later trades.
     pauses: Vec<Range<u64>>,
     /// Periods in which prices have one decimal less.
-    coarse: Vec<Range<u64>>,
+    large_tick_periods: Vec<Range<u64>>,
 }
 
 impl TradeSchedule {
     /// Creates a schedule with a mean interval of `every` between trades, but at least 100 µs.
     pub fn new(seed: u64, every: Option<Duration>, walk: PriceWalk, price_decimals: u8) -> Self {
         let block_us = every.map(|every| TRADES_PER_BLOCK * (every.as_micros() as u64).max(100));
-        Self { seed, block_us, walk, price_decimals, pauses: Vec::new(), coarse: Vec::new() }
+        Self {
+            seed,
+            block_us,
+            walk,
+            price_decimals,
+            pauses: Vec::new(),
+            large_tick_periods: Vec::new(),
+        }
     }
 
     /// Stops trading during `span`, which must not begin before an earlier pause.
@@ -82,14 +89,14 @@ impl TradeSchedule {
     }
 
     /// Makes the tick ten times as large during `span`.
-    pub fn coarsen(&mut self, span: Range<u64>) {
-        self.coarse.push(span);
+    pub fn enlarge_tick(&mut self, span: Range<u64>) {
+        self.large_tick_periods.push(span);
     }
 
     /// Returns the mid price at an instant, and the number of its decimals.
     pub fn mid(&self, us: u64) -> (i64, u8) {
         let mid = self.walk.mid(us / 1_000);
-        match self.coarse.iter().any(|span| span.contains(&us)) {
+        match self.large_tick_periods.iter().any(|span| span.contains(&us)) {
             true => (mid / 10, self.price_decimals - 1),
             false => (mid, self.price_decimals),
         }
@@ -126,12 +133,12 @@ impl TradeSchedule {
             price_decimals,
             qty: size + ((draw >> 8) as i64 & (size - 1)),
             buy,
-            market: sweep || leader & 6 == 0,
+            is_market_order: sweep || leader & 6 == 0,
         }
     }
 
     /// Returns the id of the last trade at or before time `us`, or 0 if there is none.
-    pub fn last_at(&self, us: u64) -> u64 {
+    pub fn last_trade_at(&self, us: u64) -> u64 {
         let begun = self.pauses.iter().filter(|pause| pause.start <= us);
         let paused: u64 = begun.map(|it| it.end.min(us.saturating_add(1)) - it.start).sum();
         let us = us - paused;
@@ -168,7 +175,7 @@ impl TradeSchedule {
 #[derive(Clone, Debug)]
 pub struct PriceWalk {
     seed: u64,
-    anchor: i64,
+    central_price: i64,
 }
 
 impl PriceWalk {
@@ -178,12 +185,12 @@ impl PriceWalk {
 
     /// Creates a price series that stays within about ±6 % of `anchor`.
     pub fn new(seed: u64, anchor: i64) -> Self {
-        Self { seed, anchor: anchor.max(10_000) }
+        Self { seed, central_price: anchor.max(10_000) }
     }
 
     /// Returns the price in ticks at which a sell trades. A buy trades one tick higher.
     pub fn mid(&self, ms: u64) -> i64 {
-        let top = self.anchor / 60;
+        let top = self.central_price / 60;
         let mut sum = 0i64;
         for level in Self::LEVELS {
             let below = Self::LEVELS.end() - level;
@@ -195,7 +202,7 @@ impl PriceWalk {
             let value = (from * ((1i64 << level) - within) + to * within) >> level;
             sum += value * reach;
         }
-        self.anchor + (sum >> 10)
+        self.central_price + (sum >> 10)
     }
 
     /// Returns a pseudo-random value within ±1024.
@@ -230,7 +237,7 @@ mod tests {
     #[test]
     fn a_pause_postpones_later_trades_and_skips_no_id() {
         let (plain, mut paused) = (schedule(5), schedule(5));
-        let first = plain.last_at(EPOCH_US + 1_000_000_000);
+        let first = plain.last_trade_at(EPOCH_US + 1_000_000_000);
         // The first pause begins exactly at a trade.
         let pauses = [0..3_000_000, 5_000_000..9_000_000]
             .map(|it| plain.at_us(first + 10) + it.start..plain.at_us(first + 10) + it.end);
@@ -238,7 +245,7 @@ mod tests {
         for id in first..first + 100 {
             let at = paused.at_us(id);
             assert!(pauses.iter().all(|pause| !pause.contains(&at)), "id {id}");
-            assert_eq!((paused.last_at(at - 1), paused.last_at(at)), (id - 1, id));
+            assert_eq!((paused.last_trade_at(at - 1), paused.last_trade_at(at)), (id - 1, id));
         }
         assert_eq!(paused.trade(first + 9), plain.trade(first + 9));
         assert_eq!(paused.at_us(first + 99), plain.at_us(first + 99) + 7_000_000);
@@ -248,15 +255,15 @@ mod tests {
     fn trade_times_increase_and_last_at_finds_each_trade() {
         for rate in [1, 5, 333, 10_000] {
             let schedule = schedule(rate);
-            let first = schedule.last_at(EPOCH_US + 40_000_000_000_000);
+            let first = schedule.last_trade_at(EPOCH_US + 40_000_000_000_000);
             for id in first..first + 2_000 {
                 let at = schedule.at_us(id);
                 assert!(at < schedule.at_us(id + 1), "rate {rate}, id {id}");
-                assert_eq!(schedule.last_at(at), id, "rate {rate}");
-                assert_eq!(schedule.last_at(at - 1), id - 1, "rate {rate}");
+                assert_eq!(schedule.last_trade_at(at), id, "rate {rate}");
+                assert_eq!(schedule.last_trade_at(at - 1), id - 1, "rate {rate}");
             }
         }
-        assert_eq!(schedule(5).last_at(EPOCH_US - 1), 0);
+        assert_eq!(schedule(5).last_trade_at(EPOCH_US - 1), 0);
     }
 
     #[test]
@@ -264,7 +271,7 @@ mod tests {
         let schedule = schedule(5);
         let day = 86_400 * 1_000_000;
         assert_eq!(
-            schedule.last_at(EPOCH_US + 2 * day) - schedule.last_at(EPOCH_US + day),
+            schedule.last_trade_at(EPOCH_US + 2 * day) - schedule.last_trade_at(EPOCH_US + day),
             432_000
         );
     }
@@ -289,7 +296,7 @@ mod tests {
         let schedule = schedule(5);
         let block = (1_000..).find(|block| schedule.is_sweep(*block)).unwrap_or_default();
         let trades: Vec<_> = (block * 4 + 1..=block * 4 + 4).map(|id| schedule.trade(id)).collect();
-        assert!(trades.iter().all(|trade| trade.buy == trades[0].buy && trade.market));
+        assert!(trades.iter().all(|trade| trade.buy == trades[0].buy && trade.is_market_order));
         assert_eq!(trades[3].at_us - trades[0].at_us, 3);
     }
 }

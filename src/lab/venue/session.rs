@@ -64,7 +64,7 @@ pub struct SimulatorSession {
     events: broadcast::Receiver<MarketEvent>,
     socket: WebSocketStream<TcpStream>,
     client: SimulatorClient,
-    pub number: u64,
+    pub connection_id: u64,
     pub books: BTreeMap<usize, BookSubscription>,
     /// For each subscribed pair, the position in the trade schedule of the last trade that was sent.
     pub trades: BTreeMap<usize, u64>,
@@ -78,13 +78,13 @@ pub struct SimulatorSession {
     stalled_until: BootTime,
     faults: FrameFaults,
     /// Requests that a fault delays, each with the time at which it is handled.
-    delayed: VecDeque<(Instant, String)>,
+    delayed_requests: VecDeque<(Instant, String)>,
     last_delay: Duration,
 }
 
 pub async fn serve(
     stream: TcpStream,
-    number: u64,
+    connection_id: u64,
     shared: Arc<SimulatorState>,
     stop: CancellationToken,
 ) {
@@ -100,13 +100,13 @@ pub async fn serve(
         shared,
         socket,
         client,
-        number,
+        connection_id,
         books: BTreeMap::new(),
         trades: BTreeMap::new(),
         has_status_subscription: false,
         sequence: 0,
         faults: FrameFaults::default(),
-        delayed: VecDeque::new(),
+        delayed_requests: VecDeque::new(),
         last_delay: Duration::ZERO,
     };
     session.run(stop).await;
@@ -177,18 +177,19 @@ async fn sleep_until_or_forever(at: Option<Instant>) {
 impl SimulatorSession {
     async fn run(mut self, stop: CancellationToken) {
         if self.client.exchange == Exchange::Kraken {
-            let banner = kraken::frames::status(self.number, self.market.is_in_maintenance());
+            let banner =
+                kraken::frames::status(self.connection_id, self.market.is_in_maintenance());
             if self.send_response(banner).await.is_err() {
                 return;
             }
         }
         let end = loop {
-            let delayed_until = self.delayed.front().map(|(due, _)| *due);
+            let delayed_until = self.delayed_requests.front().map(|(due, _)| *due);
             let step = tokio::select! {
                 biased;
                 () = stop.cancelled() => Err(SessionCloseReason::Shutdown),
                 message = self.socket.next() => self.receive(message).await,
-                () = sleep_until_or_forever(delayed_until) => match self.delayed.pop_front() {
+                () = sleep_until_or_forever(delayed_until) => match self.delayed_requests.pop_front() {
                     Some((_, text)) => self.handle_request(&text).await,
                     None => Ok(()),
                 },
@@ -220,15 +221,15 @@ impl SimulatorSession {
     /// Handles a request now, unless it is a subscription that a fault delays.
     async fn request_or_delay(&mut self, text: &str) -> SessionResult {
         let delay = self.shared.ack_delay(self.client.exchange);
-        let is_delayed = delay.is_some() || !self.delayed.is_empty();
+        let is_delayed = delay.is_some() || !self.delayed_requests.is_empty();
         if !is_delayed || !text.to_lowercase().contains("subscribe\"") {
             return self.handle_request(text).await;
         }
         // Preserve the order and spacing of requests, so that the delay does not make them exceed a rate limit.
         let delay = delay.unwrap_or(self.last_delay);
         self.last_delay = delay;
-        self.delayed.push_back((Instant::now() + delay, text.to_owned()));
-        let has_room = self.delayed.len() <= DELAYED_REQUESTS_MAX;
+        self.delayed_requests.push_back((Instant::now() + delay, text.to_owned()));
+        let has_room = self.delayed_requests.len() <= DELAYED_REQUESTS_MAX;
         if has_room { Ok(()) } else { Err(SessionCloseReason::Disconnected) }
     }
 
@@ -243,15 +244,18 @@ impl SimulatorSession {
 
     /// Counts a message against a per-connection rate limit. Fails if the limit is exceeded.
     pub fn count_for_connection(&self, limit: Limit) -> SessionResult {
-        self.count(limit, self.client.name.as_ref().map(|_| self.number.to_string()))
+        self.charge_rate_limit(
+            limit,
+            self.client.name.as_ref().map(|_| self.connection_id.to_string()),
+        )
     }
 
     /// Counts a message against a limit for all connections of this client.
     pub fn count_for_client(&self, limit: Limit) -> SessionResult {
-        self.count(limit, self.client.name.clone())
+        self.charge_rate_limit(limit, self.client.name.clone())
     }
 
-    fn count(&self, limit: Limit, key: Option<String>) -> SessionResult {
+    fn charge_rate_limit(&self, limit: Limit, key: Option<String>) -> SessionResult {
         key.map_or(Ok(()), |key| {
             self.shared.limits.spend(limit, &key, 1).map_err(|_| SessionCloseReason::Disconnected)
         })
@@ -292,7 +296,7 @@ impl SimulatorSession {
             }
             Ok(MarketEvent::Listing(..)) => Ok(()),
             Ok(MarketEvent::Maintenance(begun)) if is_kraken => {
-                self.send_response(kraken::frames::status(self.number, begun)).await
+                self.send_response(kraken::frames::status(self.connection_id, begun)).await
             }
             Ok(MarketEvent::Maintenance(_)) => Err(SessionCloseReason::Shutdown),
             Ok(MarketEvent::Fault(fault)) => self.apply_fault(&fault).await,
@@ -307,7 +311,7 @@ impl SimulatorSession {
 
     async fn publish_book(&mut self, frame: &SimulatedBookFrame) -> SessionResult {
         let SimulatedBookFrame { pair, changes, step, at_us, .. } = frame;
-        let before = match self.books.get_mut(&frame.index) {
+        let before = match self.books.get_mut(&frame.pair_index) {
             Some(book) if book.depth == frame.depth && *step > book.step => {
                 std::mem::replace(&mut book.step, *step)
             }
@@ -315,7 +319,7 @@ impl SimulatorSession {
         };
         // While a bad book fault is active, the frame must fail the venue's own integrity check: Kraken's checksum,
         // Binance's and OKX's sequence ids, or, for Coinbase, the rule that bids are below asks.
-        let is_bad = self.market.has_bad_book(frame.index);
+        let is_bad = self.market.has_bad_book(frame.pair_index);
         let claimed_before = before + u64::from(is_bad);
         let text = match self.client.exchange {
             Exchange::Kraken => {
@@ -324,14 +328,18 @@ impl SimulatorSession {
                 let checksum = frame.checksum ^ u32::from(is_bad || is_corrupt);
                 kraken::frames::book(pair, "update", changes, checksum, *at_us)
             }
-            Exchange::Binance => {
-                binance::book(pair, changes, claimed_before, *step + u64::from(is_bad), *at_us)
-            }
-            Exchange::Okx => okx::book(pair, changes, Some(claimed_before), *step, *at_us),
+            Exchange::Binance => binance::book_frame(
+                pair,
+                changes,
+                claimed_before,
+                *step + u64::from(is_bad),
+                *at_us,
+            ),
+            Exchange::Okx => okx::book_frame(pair, changes, Some(claimed_before), *step, *at_us),
             Exchange::Coinbase => {
                 let mut changes = changes.clone();
-                changes.bids.extend(is_bad.then_some((2 * pair.anchor, 1)));
-                let event = coinbase::book(pair, "update", &changes, *at_us);
+                changes.bids.extend(is_bad.then_some((2 * pair.central_price, 1)));
+                let event = coinbase::book_event(pair, "update", &changes, *at_us);
                 self.sequenced_frame("l2_data", event, *at_us)
             }
         };
@@ -339,7 +347,8 @@ impl SimulatorSession {
     }
 
     async fn publish_trades(&mut self, frame: &TradeFrame) -> SessionResult {
-        let (Some(last), Some(newest)) = (self.trades.get_mut(&frame.index), frame.trades.last())
+        let (Some(last), Some(newest)) =
+            (self.trades.get_mut(&frame.pair_index), frame.trades.last())
         else {
             return Ok(());
         };
@@ -347,19 +356,23 @@ impl SimulatorSession {
             return Ok(());
         }
         *last = newest.number;
-        let (pair, trades) = (&PAIRS[frame.index], &frame.trades);
+        let (pair, trades) = (&PAIRS[frame.pair_index], &frame.trades);
         let text = match self.client.exchange {
             Exchange::Kraken => kraken::frames::trades(pair, "update", trades),
             Exchange::Binance => {
                 for trade in trades {
-                    self.send_market_data(VenueChannel::Trade, 1, binance::trade(pair, trade))
-                        .await?;
+                    self.send_market_data(
+                        VenueChannel::Trade,
+                        1,
+                        binance::trade_frame(pair, trade),
+                    )
+                    .await?;
                 }
                 return Ok(());
             }
-            Exchange::Okx => okx::trades(pair, trades),
+            Exchange::Okx => okx::trades_frame(pair, trades),
             Exchange::Coinbase => {
-                let event = coinbase::trades(pair, "update", trades);
+                let event = coinbase::trades_event(pair, "update", trades);
                 self.sequenced_frame("market_trades", event, newest.at_us)
             }
         };
@@ -384,7 +397,7 @@ impl SimulatorSession {
             VenueFault::Retire { ms, .. } => {
                 self.ends_at = Some(Instant::now() + Duration::from_millis(*ms));
                 if self.client.exchange == Exchange::Okx {
-                    self.send_response(okx::notice()).await?;
+                    self.send_response(okx::closing_notice()).await?;
                 }
             }
             other => self.faults.add(other),

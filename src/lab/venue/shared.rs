@@ -4,7 +4,7 @@ use super::VenueSimulatorSettings;
 use super::limits::VenueRateLimiter;
 use super::market::{FaultError, SimulatedMarket};
 use super::schedule::seeded_hash;
-use super::tape::Tape;
+use super::tape::BookRecording;
 use crate::protocol::{
     Exchange, VenueFault, VenueFaultCounts, VenueFaultResponse, VenueSentCounts, VenueStatus,
 };
@@ -53,7 +53,7 @@ pub struct SimulatorState {
 pub struct OpenConnectionGuard<'a> {
     shared: &'a SimulatorState,
     /// The connection id in Kraken's status message.
-    pub number: u64,
+    pub connection_id: u64,
 }
 
 impl<'a> OpenConnectionGuard<'a> {
@@ -62,7 +62,7 @@ impl<'a> OpenConnectionGuard<'a> {
         let nth = shared.connections_total.fetch_add(1, Ordering::Relaxed);
         // Imitate Kraken's connection ids, which are large and unordered. Keep only 53 bits, so that every JSON parser
         // can represent the id exactly.
-        Self { shared, number: seeded_hash(shared.seed, 10, nth) >> 11 }
+        Self { shared, connection_id: seeded_hash(shared.seed, 10, nth) >> 11 }
     }
 }
 
@@ -79,12 +79,12 @@ pub struct Counters {
     pub trade: AtomicU64,
     pub heartbeat: AtomicU64,
     pub response: AtomicU64,
-    pub commands: AtomicU64,
-    pub book_dropped: AtomicU64,
-    pub trade_dropped: AtomicU64,
+    pub faults_injected: AtomicU64,
+    pub book_frames_dropped: AtomicU64,
+    pub trade_frames_dropped: AtomicU64,
     pub trades_dropped: AtomicU64,
-    pub corrupted: AtomicU64,
-    pub mangled: AtomicU64,
+    pub checksums_corrupted: AtomicU64,
+    pub frames_mangled: AtomicU64,
     pub frames_stalled: AtomicU64,
     pub disconnected: AtomicU64,
     pub slow_readers: AtomicU64,
@@ -98,7 +98,7 @@ impl Counters {
 
 impl SimulatorState {
     /// Creates the markets. The recordings in `tapes` replace Kraken's generated books.
-    pub fn new(settings: VenueSimulatorSettings, mut tapes: Vec<Option<Tape>>) -> Self {
+    pub fn new(settings: VenueSimulatorSettings, mut tapes: Vec<Option<BookRecording>>) -> Self {
         let VenueSimulatorSettings { name, seed, shape, clock, .. } = settings;
         let market = |exchange| {
             let tapes =
@@ -157,7 +157,7 @@ impl SimulatorState {
     }
 
     pub fn inject_fault(&self, fault: VenueFault) -> Result<VenueFaultResponse, FaultError> {
-        Counters::add(&self.counters.commands, 1);
+        Counters::add(&self.counters.faults_injected, 1);
         tracing::info!(venue = self.name, ?fault, "fault ordered");
         let connections = self.connections.load(Ordering::Relaxed);
         match &fault {
@@ -220,12 +220,12 @@ impl SimulatorState {
                 answer: read(&counters.response),
             },
             faults: VenueFaultCounts {
-                commands: read(&counters.commands),
-                book_frames_dropped: read(&counters.book_dropped),
-                trade_frames_dropped: read(&counters.trade_dropped),
+                commands: read(&counters.faults_injected),
+                book_frames_dropped: read(&counters.book_frames_dropped),
+                trade_frames_dropped: read(&counters.trade_frames_dropped),
                 trades_dropped: read(&counters.trades_dropped),
-                checksums_corrupted: read(&counters.corrupted),
-                frames_bent: read(&counters.mangled),
+                checksums_corrupted: read(&counters.checksums_corrupted),
+                frames_bent: read(&counters.frames_mangled),
                 frames_stalled: read(&counters.frames_stalled),
                 disconnected: read(&counters.disconnected),
                 slow_readers: read(&counters.slow_readers),

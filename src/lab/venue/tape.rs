@@ -19,7 +19,7 @@ const PAUSE_NS_MAX: u64 = 5_000_000_000;
 
 /// The recorded book frames of one pair.
 #[derive(Debug)]
-pub struct Tape {
+pub struct BookRecording {
     pub depth: usize,
     frames: Vec<Frame>,
     next: usize,
@@ -27,7 +27,7 @@ pub struct Tape {
 
 #[derive(Debug)]
 struct Frame {
-    after_ns: u64,
+    delay_ns: u64,
     snapshot: bool,
     levels: BookLevels,
 }
@@ -40,10 +40,10 @@ pub enum ReplayedFrame {
     Replaced,
 }
 
-impl Tape {
+impl BookRecording {
     /// Returns the time until the next frame is due.
     pub fn pause_ns(&self) -> u64 {
-        self.frames[self.next].after_ns
+        self.frames[self.next].delay_ns
     }
 
     pub fn step(&mut self, book: &mut SimulatedBook) -> ReplayedFrame {
@@ -111,7 +111,7 @@ pub type BadLine = (usize, String);
 type LineError = Box<dyn std::error::Error>;
 
 /// Parses a recording. Returns one entry per pair, which is `None` if the recording has no frames for it.
-pub fn load(text: &str) -> Result<Vec<Option<Tape>>, BadLine> {
+pub fn load(text: &str) -> Result<Vec<Option<BookRecording>>, BadLine> {
     let mut readers: Vec<Reader> = PAIRS.iter().map(Reader::new).collect();
     for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         read_line(line, &mut readers).map_err(|error| (index + 1, error.to_string()))?;
@@ -187,9 +187,9 @@ impl Reader {
             );
         }
         let since = recv_ns.saturating_sub(self.last_ns.unwrap_or(recv_ns));
-        let after_ns = if self.frames.is_empty() { LOOP_GAP_NS } else { since.min(PAUSE_NS_MAX) };
+        let delay_ns = if self.frames.is_empty() { LOOP_GAP_NS } else { since.min(PAUSE_NS_MAX) };
         self.last_ns = Some(recv_ns);
-        self.frames.push(Frame { after_ns, snapshot, levels });
+        self.frames.push(Frame { delay_ns, snapshot, levels });
         Ok(())
     }
 
@@ -204,9 +204,9 @@ impl Reader {
         levels.iter().map(level).collect()
     }
 
-    fn finish(self) -> Option<Tape> {
+    fn finish(self) -> Option<BookRecording> {
         let Self { depth, frames, .. } = self;
-        (!frames.is_empty()).then_some(Tape { depth, frames, next: 0 })
+        (!frames.is_empty()).then_some(BookRecording { depth, frames, next: 0 })
     }
 }
 

@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 /// The maximum number of concurrent connections per route.
 const CONNECTIONS_MAX: usize = 512;
 /// The default buffer size for one direction of one connection.
-pub const HOLD_BYTES: usize = 8 * 1024 * 1024;
+pub const RELAY_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// The settings of one direction of a link between two regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub struct WanSettings {
     pub routes: Vec<RouteSettings>,
     /// The address of the WAN's own control API, for when it runs as a separate process.
     pub control: Option<SocketAddr>,
-    pub hold_bytes: usize,
+    pub buffer_bytes: usize,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -103,7 +103,7 @@ pub struct Wan {
     links: Links,
     routes: Vec<(TcpListener, SocketAddr, PathPair)>,
     control: Option<TcpListener>,
-    hold_bytes: usize,
+    buffer_bytes: usize,
 }
 
 impl Wan {
@@ -137,7 +137,7 @@ impl Wan {
             None => None,
         };
         let links = Links(Arc::new(LinkTable { paths, routes: shown }));
-        Ok(Self { links, routes, control, hold_bytes: settings.hold_bytes })
+        Ok(Self { links, routes, control, buffer_bytes: settings.buffer_bytes })
     }
 
     pub fn links(&self) -> Links {
@@ -147,7 +147,7 @@ impl Wan {
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), WanError> {
         let mut routes = JoinSet::new();
         for (listener, target, paths) in self.routes {
-            routes.spawn(serve_route(listener, target, paths, self.hold_bytes, shutdown.clone()));
+            routes.spawn(serve_route(listener, target, paths, self.buffer_bytes, shutdown.clone()));
         }
         let served = match self.control {
             Some(listener) => axum::serve(listener, self.links.router())

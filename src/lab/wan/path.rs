@@ -17,7 +17,7 @@ struct State {
     /// The bandwidth limit in bytes per second.
     bandwidth: Option<u64>,
     cut: bool,
-    opened: BootTime,
+    healed_at: BootTime,
 }
 
 pub struct WanPath {
@@ -43,8 +43,8 @@ struct Outages {
 impl WanPath {
     pub fn new(settings: PathSettings, clock: Arc<dyn Clock>) -> Self {
         let PathSettings { from, to, delay, bandwidth } = settings;
-        let opened = BootTime::default();
-        let state = watch::Sender::new(State { delay, bandwidth, cut: false, opened });
+        let healed_at = BootTime::default();
+        let state = watch::Sender::new(State { delay, bandwidth, cut: false, healed_at });
         Self {
             from,
             to,
@@ -90,7 +90,7 @@ impl WanPath {
     pub async fn wait_until_open(&self) -> BootTime {
         let mut state = self.state.subscribe();
         match state.wait_for(|state| !state.cut).await {
-            Ok(state) => state.opened,
+            Ok(state) => state.healed_at,
             // Unreachable, because `self` owns the sender.
             Err(_) => BootTime::default(),
         }
@@ -111,7 +111,7 @@ impl WanPath {
     pub fn heal(&self) -> bool {
         let now = self.now();
         let changed = self.state.send_if_modified(|state| {
-            state.opened = if state.cut { now } else { state.opened };
+            state.healed_at = if state.cut { now } else { state.healed_at };
             std::mem::replace(&mut state.cut, false)
         });
         if changed {

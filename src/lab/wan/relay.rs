@@ -188,8 +188,8 @@ async fn deliver_chunks(
     mut timer: Timer,
     dead: CancellationToken,
 ) {
-    let held = HeldBytesGuard { path: path.clone(), rest: &mut chunks };
-    while let Some(chunk) = held.rest.recv().await {
+    let held = HeldBytesGuard { path: path.clone(), undelivered: &mut chunks };
+    while let Some(chunk) = held.undelivered.recv().await {
         if let Err(error) = wait_for_arrival(&path, &mut timer, chunk.due).await {
             tracing::warn!(link = path.id(), %error, "cannot keep time");
             dead.cancel();
@@ -227,13 +227,13 @@ fn reset(half: OwnedWriteHalf) -> io::Result<()> {
 /// ends.
 struct HeldBytesGuard<'a> {
     path: Arc<WanPath>,
-    rest: &'a mut mpsc::Receiver<Chunk>,
+    undelivered: &'a mut mpsc::Receiver<Chunk>,
 }
 
 impl Drop for HeldBytesGuard<'_> {
     fn drop(&mut self) {
-        self.rest.close();
-        while let Ok(chunk) = self.rest.try_recv() {
+        self.undelivered.close();
+        while let Ok(chunk) = self.undelivered.try_recv() {
             if let Payload::Bytes(bytes) = chunk.payload {
                 self.path.held_bytes.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
             }

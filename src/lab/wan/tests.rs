@@ -17,16 +17,16 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Network {
     links: Links,
-    entry: SocketAddr,
+    relay_address: SocketAddr,
     control: SocketAddr,
-    far: TcpListener,
+    server: TcpListener,
     stop: CancellationToken,
     task: tokio::task::JoinHandle<Result<(), WanError>>,
 }
 
-async fn network(bandwidth: Option<u64>) -> Network {
+async fn start_network(bandwidth: Option<u64>) -> Network {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let far = TcpListener::bind(any).await.unwrap();
+    let server = TcpListener::bind(any).await.unwrap();
     let wan = Wan::bind(WanSettings {
         paths: PathSettings::both_directions("east", "west", RTT, bandwidth).into(),
         routes: vec![RouteSettings {
@@ -34,26 +34,26 @@ async fn network(bandwidth: Option<u64>) -> Network {
             to: "west".into(),
             purpose: "api".into(),
             listen: any,
-            target: far.local_addr().unwrap(),
+            target: server.local_addr().unwrap(),
         }],
         control: Some(any),
-        hold_bytes: 256 * 1024,
+        buffer_bytes: 256 * 1024,
         clock: Arc::new(SystemClock),
     })
     .await
     .unwrap();
     let links = wan.links();
     let control = wan.control.as_ref().unwrap().local_addr().unwrap();
-    let entry = links.status()[0].routes[0].listen;
+    let relay_address = links.status()[0].routes[0].listen;
     let stop = CancellationToken::new();
     let task = tokio::spawn(wan.run(stop.clone()));
-    Network { links, entry, control, far, stop, task }
+    Network { links, relay_address, control, server, stop, task }
 }
 
 impl Network {
-    async fn pair(&self) -> (TcpStream, TcpStream) {
-        let near = TcpStream::connect(self.entry).await.unwrap();
-        let (far, _) = timeout(TIMEOUT, self.far.accept()).await.unwrap().unwrap();
+    async fn connect(&self) -> (TcpStream, TcpStream) {
+        let near = TcpStream::connect(self.relay_address).await.unwrap();
+        let (far, _) = timeout(TIMEOUT, self.server.accept()).await.unwrap().unwrap();
         near.set_nodelay(true).unwrap();
         far.set_nodelay(true).unwrap();
         (near, far)
@@ -75,7 +75,7 @@ impl Network {
     }
 }
 
-async fn expect(stream: &mut TcpStream, text: &str) {
+async fn expect_text(stream: &mut TcpStream, text: &str) {
     let mut buffer = vec![0; text.len()];
     timeout(TIMEOUT, stream.read_exact(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(String::from_utf8_lossy(&buffer), text);
@@ -88,16 +88,16 @@ async fn expect_silence(stream: &mut TcpStream) {
 
 #[tokio::test]
 async fn a_round_trip_is_never_shorter_than_configured() {
-    let network = network(None).await;
+    let network = start_network(None).await;
     let clock = SystemClock;
     let before = clock.boot();
-    let (mut near, mut far) = network.pair().await;
+    let (mut near, mut far) = network.connect().await;
     tokio::spawn(async move {
         let mut byte = [0; 1];
         while far.read_exact(&mut byte).await.is_ok() && far.write_all(&byte).await.is_ok() {}
     });
     near.write_all(b"x").await.unwrap();
-    expect(&mut near, "x").await;
+    expect_text(&mut near, "x").await;
     assert!(clock.boot() - before >= RTT * 2, "a connection costs a round trip of its own");
 
     // Check only that a round trip takes at least the configured time. `cryptorun-bench links` measures how much longer
@@ -105,7 +105,7 @@ async fn a_round_trip_is_never_shorter_than_configured() {
     for _ in 0..10 {
         let before = clock.boot();
         near.write_all(b"x").await.unwrap();
-        expect(&mut near, "x").await;
+        expect_text(&mut near, "x").await;
         assert!(clock.boot() - before >= RTT);
     }
     network.stop().await;
@@ -113,10 +113,10 @@ async fn a_round_trip_is_never_shorter_than_configured() {
 
 #[tokio::test]
 async fn a_cut_is_silent_and_a_heal_delivers_in_order() {
-    let network = network(None).await;
-    let (mut near, mut far) = network.pair().await;
+    let network = start_network(None).await;
+    let (mut near, mut far) = network.connect().await;
     near.write_all(b"before ").await.unwrap();
-    expect(&mut far, "before ").await;
+    expect_text(&mut far, "before ").await;
     network.cut(Direction::Both);
     near.write_all(b"during ").await.unwrap();
     far.write_all(b"answer").await.unwrap();
@@ -126,8 +126,8 @@ async fn a_cut_is_silent_and_a_heal_delivers_in_order() {
     assert_eq!((held.cut, held.cuts, held.held_bytes), (true, 1, 7));
     network.heal();
     near.write_all(b"after").await.unwrap();
-    expect(&mut far, "during after").await;
-    expect(&mut near, "answer").await;
+    expect_text(&mut far, "during after").await;
+    expect_text(&mut near, "answer").await;
     let status = &network.links.status()[0];
     assert!(!status.cut && status.cut_ms >= 50, "{status:?}");
     assert_eq!((status.held_bytes, status.bytes), (0, 19));
@@ -136,22 +136,22 @@ async fn a_cut_is_silent_and_a_heal_delivers_in_order() {
 
 #[tokio::test]
 async fn a_cut_of_one_direction_leaves_the_other() {
-    let network = network(None).await;
-    let (mut near, mut far) = network.pair().await;
+    let network = start_network(None).await;
+    let (mut near, mut far) = network.connect().await;
     network.cut(Direction::AToB);
     near.write_all(b"lost for now").await.unwrap();
     far.write_all(b"arrives").await.unwrap();
-    expect(&mut near, "arrives").await;
+    expect_text(&mut near, "arrives").await;
     expect_silence(&mut far).await;
     network.heal();
-    expect(&mut far, "lost for now").await;
+    expect_text(&mut far, "lost for now").await;
     network.stop().await;
 }
 
 #[tokio::test]
 async fn peer_close_is_not_seen_until_the_link_heals() {
-    let network = network(None).await;
-    let (near, mut far) = network.pair().await;
+    let network = start_network(None).await;
+    let (near, mut far) = network.connect().await;
     network.cut(Direction::AToB);
     drop(near);
     expect_silence(&mut far).await;
@@ -162,27 +162,27 @@ async fn peer_close_is_not_seen_until_the_link_heals() {
 
 #[tokio::test]
 async fn new_connection_hangs_until_the_link_heals() {
-    let network = network(None).await;
+    let network = start_network(None).await;
     network.cut(Direction::BToA);
-    let mut near = TcpStream::connect(network.entry).await.unwrap();
+    let mut near = TcpStream::connect(network.relay_address).await.unwrap();
     near.write_all(b"hello").await.unwrap();
     expect_silence(&mut near).await;
     // A client that gives up during the cut must leave no connection behind.
-    drop(TcpStream::connect(network.entry).await.unwrap());
+    drop(TcpStream::connect(network.relay_address).await.unwrap());
     network.heal();
-    let (mut far, _) = timeout(TIMEOUT, network.far.accept()).await.unwrap().unwrap();
-    expect(&mut far, "hello").await;
+    let (mut far, _) = timeout(TIMEOUT, network.server.accept()).await.unwrap().unwrap();
+    expect_text(&mut far, "hello").await;
     network.stop().await;
 }
 
 #[tokio::test]
 async fn a_refusing_target_refuses_after_a_round_trip() {
-    let network = network(None).await;
-    let Network { links: _, entry, control: _, far, stop, task } = network;
-    drop(far);
+    let network = start_network(None).await;
+    let Network { links: _, relay_address, control: _, server, stop, task } = network;
+    drop(server);
     let clock = SystemClock;
     let before = clock.boot();
-    let mut near = TcpStream::connect(entry).await.unwrap();
+    let mut near = TcpStream::connect(relay_address).await.unwrap();
     let error = timeout(TIMEOUT, near.read(&mut [0; 1])).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     assert!(clock.boot() - before >= RTT);
@@ -192,8 +192,8 @@ async fn a_refusing_target_refuses_after_a_round_trip() {
 
 #[tokio::test]
 async fn a_sender_is_slowed_by_a_full_hold_buffer_and_loses_nothing() {
-    let network = network(None).await;
-    let (mut near, mut far) = network.pair().await;
+    let network = start_network(None).await;
+    let (mut near, mut far) = network.connect().await;
     network.cut(Direction::AToB);
     let pattern: Vec<u8> = (0..32 * 1024 * 1024u32).map(|n| (n % 251) as u8).collect();
     let sent = pattern.clone();
@@ -214,8 +214,8 @@ async fn a_sender_is_slowed_by_a_full_hold_buffer_and_loses_nothing() {
 
 #[tokio::test]
 async fn bandwidth_limit_delays_a_large_transfer() {
-    let network = network(Some(1_000_000)).await;
-    let (mut near, mut far) = network.pair().await;
+    let network = start_network(Some(1_000_000)).await;
+    let (mut near, mut far) = network.connect().await;
     let clock = SystemClock;
     let before = clock.boot();
     near.write_all(&[7; 100_000]).await.unwrap();
@@ -227,7 +227,7 @@ async fn bandwidth_limit_delays_a_large_transfer() {
 
 #[tokio::test]
 async fn links_can_be_read_and_changed_over_http() {
-    let network = network(None).await;
+    let network = start_network(None).await;
     let command = LinkCommand::Delay { a: "west".into(), b: None, rtt_us: 4_000 };
     let response: LinksChanged =
         http::post(network.control, "/links", &command, TIMEOUT).await.unwrap();

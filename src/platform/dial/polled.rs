@@ -41,8 +41,8 @@ impl PolledStream {
 /// Returns the time until the next poll tick. Ticks are aligned across the process, so that it wakes once for all
 /// sockets.
 fn until_next_tick(interval: Duration) -> Duration {
-    static FIRST: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
-    let since = FIRST.elapsed().as_nanos() % interval.as_nanos().max(1);
+    static FIRST_TICK: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
+    let since = FIRST_TICK.elapsed().as_nanos() % interval.as_nanos().max(1);
     interval.saturating_sub(Duration::from_nanos(u64::try_from(since).unwrap_or(0)))
 }
 

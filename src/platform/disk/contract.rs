@@ -109,7 +109,7 @@ fn synced_rename_does_not_restore_the_old_name_after_crash() {
     disk.open(staged, OpenMode::Create).unwrap();
     disk.rename(staged, placed).unwrap();
     disk.sync_dir(Path::new("table")).unwrap();
-    disk.crash(Keep::Everything);
+    disk.crash(CrashSurvival::Everything);
     assert_eq!(disk.files(), [placed]);
 }
 
@@ -135,8 +135,8 @@ fn crash_loses_unsynced_changes_and_invalidates_old_handles() {
     let mut file = create_synced_file(&disk);
     file.write_at(&[2; 1024], 0).unwrap();
     disk.rename(Path::new("d/f"), Path::new("d/g")).unwrap();
-    assert_eq!(disk.pending(), 2);
-    disk.crash(Keep::Nothing);
+    assert_eq!(disk.unsynced_change_count(), 2);
+    disk.crash(CrashSurvival::Nothing);
     assert!(file.write_at(&[3], 0).is_err());
     assert!(disk.read(Path::new("d/f")).is_err());
     assert_eq!(disk.restarted().read(Path::new("d/f")).unwrap(), [1; 1024]);
@@ -148,7 +148,7 @@ fn a_crash_tears_the_last_write() {
     let mut file = create_synced_file(&disk);
     file.write_at(&[2; 1024], 0).unwrap();
     file.write_at(&[3; 8], 100).unwrap();
-    disk.crash(Keep::Torn { bytes: 3 });
+    disk.crash(CrashSurvival::Torn { bytes: 3 });
     let read = disk.restarted().read(Path::new("d/f")).unwrap();
     assert_eq!(&read[98..106], [2, 2, 3, 3, 3, 2, 2, 2]);
 }
@@ -158,7 +158,7 @@ fn a_crash_may_keep_a_later_sector_and_lose_an_earlier_one() {
     let outcome = |seed| {
         let disk = SimDisk::new();
         create_synced_file(&disk).write_at(&[2; 1024], 0).unwrap();
-        disk.crash(Keep::Sectors { seed });
+        disk.crash(CrashSurvival::Sectors { seed });
         let read = disk.restarted().read(Path::new("d/f")).unwrap();
         (read[0], read[511], read[512], read[1023])
     };
@@ -175,7 +175,7 @@ fn injected_faults_fire_as_scheduled() {
     assert_eq!(file.sync_data().unwrap_err().kind(), ErrorKind::StorageFull);
     disk.fail_after(0, DiskFault::Io);
     assert_eq!(file.write_at(&[2], 0).unwrap_err().raw_os_error(), Some(5));
-    disk.heal();
+    disk.clear_fault();
     disk.set_capacity(Some(1030));
     file.write_at(&[2; 6], 1024).unwrap();
     assert_eq!(file.write_at(&[2], 1030).unwrap_err().kind(), ErrorKind::StorageFull);
@@ -188,11 +188,11 @@ fn failed_sync_discards_pending_writes() {
     file.write_at(&[2; 1024], 0).unwrap();
     disk.fail_after(0, DiskFault::LossySync);
     assert!(file.sync_data().is_err());
-    disk.heal();
+    disk.clear_fault();
     file.write_at(&[3; 512], 512).unwrap();
     file.sync_data().unwrap();
     assert_eq!(disk.read(Path::new("d/f")).unwrap()[..512], [2; 512]);
-    disk.crash(Keep::Everything);
+    disk.crash(CrashSurvival::Everything);
     let read = disk.restarted().read(Path::new("d/f")).unwrap();
     assert_eq!((read[0], read[511], read[512], read[1023]), (1, 1, 3, 3));
 }

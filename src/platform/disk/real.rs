@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use cryptorun_core::types::time::WallTime;
 use rustix::fs::OFlags;
 
-use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode, private};
+use super::{BLOCK_BYTES, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode, private};
 
 /// Accesses files under a root directory, which need not exist yet.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ impl RealDisk {
         self.root.join(path)
     }
 
-    fn names(&self, dir: &Path, is_wanted: fn(&FileType) -> bool) -> io::Result<Vec<String>> {
+    fn entry_names(&self, dir: &Path, is_wanted: fn(&FileType) -> bool) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(self.resolve(dir))? {
             let entry = entry?;
@@ -60,11 +60,11 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.names(dir, FileType::is_file)
+        self.entry_names(dir, FileType::is_file)
     }
 
     fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.names(dir, FileType::is_dir)
+        self.entry_names(dir, FileType::is_dir)
     }
 
     fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
@@ -96,7 +96,7 @@ impl Disk for RealDisk {
             OpenMode::Direct => open_direct(&path)?,
             _ => (options.mode(0o600).open(&path)?, SyncMode::FdataSync),
         };
-        Ok(Box::new(RealFile { file, mode, aligned: Vec::new() }))
+        Ok(Box::new(RealFile { file, mode, aligned_buffer: Vec::new() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -152,7 +152,7 @@ struct RealFile {
     file: File,
     mode: SyncMode,
     /// Staging buffer for direct writes, which the kernel requires to be aligned in memory too.
-    aligned: Vec<u8>,
+    aligned_buffer: Vec<u8>,
 }
 
 /// Largest staging buffer that is kept between direct writes. A larger one is freed after the write.
@@ -177,19 +177,19 @@ impl DiskFile for RealFile {
         if self.mode == SyncMode::FdataSync {
             return self.file.write_all_at(bytes, offset);
         }
-        let block = BLOCK as usize;
-        if !bytes.len().is_multiple_of(block) || !offset.is_multiple_of(BLOCK) {
+        let block = BLOCK_BYTES as usize;
+        if !bytes.len().is_multiple_of(block) || !offset.is_multiple_of(BLOCK_BYTES) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        if self.aligned.len() < bytes.len() + block {
-            self.aligned = vec![0; bytes.len() + block];
+        if self.aligned_buffer.len() < bytes.len() + block {
+            self.aligned_buffer = vec![0; bytes.len() + block];
         }
-        let start = self.aligned.as_ptr().align_offset(block);
-        let aligned = &mut self.aligned[start..start + bytes.len()];
+        let start = self.aligned_buffer.as_ptr().align_offset(block);
+        let aligned = &mut self.aligned_buffer[start..start + bytes.len()];
         aligned.copy_from_slice(bytes);
         let result = self.file.write_all_at(aligned, offset);
-        if self.aligned.len() > ALIGNED_BUFFER_BYTES_MAX {
-            self.aligned = Vec::new();
+        if self.aligned_buffer.len() > ALIGNED_BUFFER_BYTES_MAX {
+            self.aligned_buffer = Vec::new();
         }
         result
     }

@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use cryptorun_core::types::time::WallTime;
 use rustix::io::Errno;
 
-use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode};
+use super::{BLOCK_BYTES, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode};
 use crate::clock::Clock;
 use crate::lock;
 use crate::random::{Random, SeededRandom};
 
 /// Selects which unsynced changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub enum CrashSurvival {
     /// No unsynced change survives, as in a power failure.
     Nothing,
     /// Every unsynced change survives, as when only the process dies.
@@ -57,8 +57,8 @@ struct State {
     files: BTreeMap<u64, Inode>,
     next_inode: u64,
     dirs: BTreeSet<PathBuf>,
-    names: BTreeMap<PathBuf, u64>,
-    durable_names: BTreeMap<PathBuf, u64>,
+    inodes_by_path: BTreeMap<PathBuf, u64>,
+    durable_inodes_by_path: BTreeMap<PathBuf, u64>,
     pending: Vec<Pending>,
     locks: BTreeSet<PathBuf>,
     fault: Option<(u64, DiskFault)>,
@@ -98,7 +98,7 @@ impl SimDisk {
     }
 
     /// Crashes every process that uses this disk. `keep` selects the pending changes that survive.
-    pub fn crash(&self, keep: Keep) {
+    pub fn crash(&self, keep: CrashSurvival) {
         lock(&self.state).crash(keep);
     }
 
@@ -121,7 +121,7 @@ impl SimDisk {
         lock(&self.state).fault = Some((after, fault));
     }
 
-    pub fn heal(&self) {
+    pub fn clear_fault(&self) {
         lock(&self.state).fault = None;
     }
 
@@ -138,28 +138,28 @@ impl SimDisk {
     }
 
     /// Returns the number of writes, syncs and name changes attempted so far.
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         lock(&self.state).changes
     }
 
     /// Returns the number of unsynced changes that a crash could lose. Tests use it to time crashes.
-    pub fn pending(&self) -> usize {
+    pub fn unsynced_change_count(&self) -> usize {
         lock(&self.state).pending.len()
     }
 
     /// Returns the path and bytes of the last unsynced write.
-    pub fn last_pending(&self) -> Option<(PathBuf, Vec<u8>)> {
+    pub fn last_unsynced_write(&self) -> Option<(PathBuf, Vec<u8>)> {
         let state = lock(&self.state);
         let (inode, bytes) = state.pending.iter().rev().find_map(|change| match change {
             Pending::Write { inode, bytes, .. } => Some((*inode, bytes.clone())),
             Pending::Names { .. } => None,
         })?;
-        let named = state.names.iter().find(|(_, named)| **named == inode);
+        let named = state.inodes_by_path.iter().find(|(_, named)| **named == inode);
         Some((named.map(|(path, _)| path.clone()).unwrap_or_default(), bytes))
     }
 
     pub fn files(&self) -> Vec<PathBuf> {
-        lock(&self.state).names.keys().cloned().collect()
+        lock(&self.state).inodes_by_path.keys().cloned().collect()
     }
 
     /// Modifies both the visible and the durable contents of a file, to simulate media corruption.
@@ -211,13 +211,13 @@ impl DiskFault {
 
 impl State {
     fn find(&self, path: &Path) -> io::Result<u64> {
-        self.names.get(path).copied().ok_or(io::ErrorKind::NotFound.into())
+        self.inodes_by_path.get(path).copied().ok_or(io::ErrorKind::NotFound.into())
     }
 
     fn change_names(&mut self, unlink: Option<PathBuf>, link: Option<(PathBuf, u64)>) {
         let touched = unlink.iter().chain(link.iter().map(|(path, _)| path));
         let dirs = touched.map(|path| parent(path).to_path_buf()).collect();
-        apply_name_change(&mut self.names, unlink.as_ref(), link.as_ref());
+        apply_name_change(&mut self.inodes_by_path, unlink.as_ref(), link.as_ref());
         self.pending.push(Pending::Names { dirs, unlink, link });
     }
 
@@ -226,7 +226,7 @@ impl State {
     }
 
     fn used_bytes(&self) -> usize {
-        self.names.values().map(|inode| self.files[inode].visible.len()).sum()
+        self.inodes_by_path.values().map(|inode| self.files[inode].visible.len()).sum()
     }
 
     fn write(&mut self, inode: u64, offset: usize, bytes: &[u8]) -> io::Result<()> {
@@ -274,41 +274,46 @@ impl State {
         }
         self.pending.reverse();
         for (unlink, link) in durable.iter().rev() {
-            apply_name_change(&mut self.durable_names, unlink.as_ref(), link.as_ref());
+            apply_name_change(&mut self.durable_inodes_by_path, unlink.as_ref(), link.as_ref());
         }
     }
 
-    fn crash(&mut self, keep: Keep) {
-        let random = SeededRandom::new(if let Keep::Sectors { seed } = keep { seed } else { 0 });
+    fn crash(&mut self, keep: CrashSurvival) {
+        let random =
+            SeededRandom::new(if let CrashSurvival::Sectors { seed } = keep { seed } else { 0 });
         let pending = std::mem::take(&mut self.pending);
         let last = pending.iter().rposition(|p| matches!(p, Pending::Write { .. }));
         for (i, change) in pending.into_iter().enumerate() {
             match change {
                 Pending::Names { unlink, link, .. } => {
                     let kept = match keep {
-                        Keep::Nothing => false,
-                        Keep::Everything | Keep::Torn { .. } => true,
-                        Keep::Sectors { .. } => random.below(2) == 1,
+                        CrashSurvival::Nothing => false,
+                        CrashSurvival::Everything | CrashSurvival::Torn { .. } => true,
+                        CrashSurvival::Sectors { .. } => random.below(2) == 1,
                     };
                     if kept {
-                        apply_name_change(&mut self.durable_names, unlink.as_ref(), link.as_ref());
+                        apply_name_change(
+                            &mut self.durable_inodes_by_path,
+                            unlink.as_ref(),
+                            link.as_ref(),
+                        );
                     }
                 }
                 Pending::Write { inode, offset, bytes } => {
                     let file = self.files.entry(inode).or_default();
                     match keep {
-                        Keep::Nothing => {}
-                        Keep::Torn { bytes: n } if last == Some(i) => {
+                        CrashSurvival::Nothing => {}
+                        CrashSurvival::Torn { bytes: n } if last == Some(i) => {
                             write_extending(
                                 &mut file.durable,
                                 offset,
                                 &bytes[..n.min(bytes.len())],
                             );
                         }
-                        Keep::Everything | Keep::Torn { .. } => {
+                        CrashSurvival::Everything | CrashSurvival::Torn { .. } => {
                             write_extending(&mut file.durable, offset, &bytes);
                         }
-                        Keep::Sectors { .. } => {
+                        CrashSurvival::Sectors { .. } => {
                             for (offset, sector) in split_into_sectors(offset, &bytes) {
                                 if random.below(2) == 1 {
                                     write_extending(&mut file.durable, offset, sector);
@@ -319,12 +324,12 @@ impl State {
                 }
             }
         }
-        let named: BTreeSet<u64> = self.durable_names.values().copied().collect();
+        let named: BTreeSet<u64> = self.durable_inodes_by_path.values().copied().collect();
         self.files.retain(|inode, _| named.contains(inode));
         for file in self.files.values_mut() {
             file.visible.clone_from(&file.durable);
         }
-        self.names.clone_from(&self.durable_names);
+        self.inodes_by_path.clone_from(&self.durable_inodes_by_path);
         self.locks.clear();
         self.fault = None;
         self.generation += 1;
@@ -336,8 +341,8 @@ impl State {
             files: self.files.clone(),
             next_inode: self.next_inode,
             dirs: self.dirs.clone(),
-            names: self.names.clone(),
-            durable_names: self.durable_names.clone(),
+            inodes_by_path: self.inodes_by_path.clone(),
+            durable_inodes_by_path: self.durable_inodes_by_path.clone(),
             pending: self.pending.clone(),
             clock: self.clock.clone(),
             ..Self::default()
@@ -401,7 +406,7 @@ impl Disk for SimDisk {
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        Ok(children(dir, state.names.range(dir.to_path_buf()..).map(|(path, _)| path)))
+        Ok(children(dir, state.inodes_by_path.range(dir.to_path_buf()..).map(|(path, _)| path)))
     }
 
     fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -437,7 +442,7 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let inode = if open == OpenMode::Create {
             let mut state = self.begin_change()?;
-            if state.names.contains_key(path) {
+            if state.inodes_by_path.contains_key(path) {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
             if !state.dirs.contains(parent(path)) {
@@ -476,7 +481,7 @@ impl Disk for SimDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.live_state()?;
-        Ok(state.names.contains_key(path) || state.dirs.contains(path))
+        Ok(state.inodes_by_path.contains_key(path) || state.dirs.contains(path))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
@@ -528,8 +533,8 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let misaligned =
-            !(bytes.len() as u64).is_multiple_of(BLOCK) || !offset.is_multiple_of(BLOCK);
+        let misaligned = !(bytes.len() as u64).is_multiple_of(BLOCK_BYTES)
+            || !offset.is_multiple_of(BLOCK_BYTES);
         if self.open == OpenMode::Read || self.open == OpenMode::Direct && misaligned {
             return Err(io::ErrorKind::InvalidInput.into());
         }

@@ -37,7 +37,7 @@ const CONSECUTIVE_TIMEOUTS_MAX: u32 = 3;
 #[derive(Clone)]
 pub struct FrameSender {
     queue: mpsc::Sender<Queued>,
-    bytes: Arc<Semaphore>,
+    byte_permits: Arc<Semaphore>,
 }
 
 enum Queued {
@@ -55,7 +55,8 @@ impl FrameSender {
     }
 
     pub async fn send(&self, frame: Frame) -> Result<(), ConnectionClosed> {
-        let room = Arc::clone(&self.bytes).acquire_many_owned(Self::queue_cost(&frame)).await;
+        let room =
+            Arc::clone(&self.byte_permits).acquire_many_owned(Self::queue_cost(&frame)).await;
         let room = room.map_err(|_| ConnectionClosed)?;
         self.queue.send(Queued::Frame(frame, room)).await.map_err(|_| ConnectionClosed)
     }
@@ -70,7 +71,9 @@ impl FrameSender {
     /// Queues a frame without blocking, and drops it if the queue is full. Used by the read task, which must never
     /// wait.
     fn try_send(&self, frame: Frame) {
-        if let Ok(room) = Arc::clone(&self.bytes).try_acquire_many_owned(Self::queue_cost(&frame)) {
+        if let Ok(room) =
+            Arc::clone(&self.byte_permits).try_acquire_many_owned(Self::queue_cost(&frame))
+        {
             let _ = self.queue.try_send(Queued::Frame(frame, room));
         }
     }
@@ -96,7 +99,7 @@ pub struct Mux {
     /// Arrival time of the last frame, in ms since `started`.
     last_received_ms: AtomicU64,
     /// Id and send time of the outstanding ping.
-    ping: Mutex<Option<(u64, Instant)>>,
+    outstanding_ping: Mutex<Option<(u64, Instant)>>,
     /// Latest round-trip time in microseconds, or 0 before the first pong.
     rtt_us: AtomicU64,
     pub closed: CancellationToken,
@@ -115,7 +118,7 @@ impl Mux {
         spawn: &Arc<dyn Spawn>,
     ) -> Arc<Mux> {
         let (queue, queued) = mpsc::channel(WRITE_FRAMES_MAX);
-        let writer = FrameSender { queue, bytes: Arc::new(Semaphore::new(WRITE_BYTES_MAX)) };
+        let writer = FrameSender { queue, byte_permits: Arc::new(Semaphore::new(WRITE_BYTES_MAX)) };
         let mux = Arc::new(Mux {
             writer,
             streams: Arc::default(),
@@ -127,7 +130,7 @@ impl Mux {
             timing,
             started: Instant::now(),
             last_received_ms: AtomicU64::new(0),
-            ping: Mutex::default(),
+            outstanding_ping: Mutex::default(),
             rtt_us: AtomicU64::new(0),
             closed: CancellationToken::new(),
             retired: CancellationToken::new(),
@@ -168,7 +171,7 @@ impl Mux {
     pub fn close(&self, reason: String) {
         lock(&self.close_reason).get_or_insert(reason);
         self.closed.cancel();
-        self.writer.bytes.close();
+        self.writer.byte_permits.close();
         self.call_permits.close();
         self.streams.close();
         // Dropping the senders wakes the waiting callers.
@@ -280,11 +283,11 @@ impl Mux {
                 }
             }
             (FrameType::Bye, ConnectionRole::Client) => self.retired.cancel(),
-            (FrameType::Data, _) => self.streams.data(id, body)?,
+            (FrameType::Data, _) => self.streams.on_data(id, body)?,
             (FrameType::End, _) => self.streams.end(id),
-            (FrameType::Reset, _) => self.streams.reset(id),
+            (FrameType::Reset, _) => self.streams.on_reset(id),
             (FrameType::Credit, _) if body.len() == 4 => {
-                self.streams.credit(id, body.get_u32_le() as usize)?;
+                self.streams.on_credit(id, body.get_u32_le() as usize)?;
             }
             (FrameType::Ping, _) => self.writer.try_send(Frame::without_body(FrameType::Pong, id)),
             (FrameType::Pong, _) => self.record_pong(id),
@@ -325,7 +328,7 @@ impl Mux {
     }
 
     fn record_pong(&self, id: u64) {
-        let mut ping = lock(&self.ping);
+        let mut ping = lock(&self.outstanding_ping);
         if let Some((_, left)) = ping.take_if(|(out, _)| *out == id) {
             let us = u64::try_from(left.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
             self.rtt_us.store(us, Ordering::Relaxed);
@@ -344,7 +347,7 @@ impl Mux {
             }
             if is_client {
                 // Timestamp the ping when it is queued, so that the round-trip time includes queueing delay.
-                *lock(&self.ping) = Some((number, Instant::now()));
+                *lock(&self.outstanding_ping) = Some((number, Instant::now()));
                 self.writer.try_send(Frame::without_body(FrameType::Ping, number));
             }
         }

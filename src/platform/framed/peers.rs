@@ -77,16 +77,16 @@ pub struct FramedPeers {
     timing: FramedTiming,
     spawn: Arc<dyn Spawn>,
     random: Arc<dyn Random>,
-    slots: Mutex<BTreeMap<u64, Slot>>,
+    slots: Mutex<BTreeMap<u64, PeerConnectionSlot>>,
 }
 
-struct Slot {
+struct PeerConnectionSlot {
     target: PeerTarget,
     state: watch::Receiver<State>,
     stop: CancellationToken,
 }
 
-impl Drop for Slot {
+impl Drop for PeerConnectionSlot {
     fn drop(&mut self) {
         self.stop.cancel();
     }
@@ -119,13 +119,13 @@ impl FramedPeers {
     }
 
     /// Adds, updates or (with `None`) removes a peer. A peer whose target is unchanged keeps its connection.
-    pub fn set_peer(&self, number: u64, target: Option<PeerTarget>) {
+    pub fn set_peer(&self, peer_id: u64, target: Option<PeerTarget>) {
         let mut slots = lock(&self.slots);
         let Some(target) = target else {
-            slots.remove(&number);
+            slots.remove(&peer_id);
             return;
         };
-        if slots.get(&number).is_some_and(|slot| slot.target == target) {
+        if slots.get(&peer_id).is_some_and(|slot| slot.target == target) {
             return;
         }
         let mut expect = self.expect.clone();
@@ -134,7 +134,7 @@ impl FramedPeers {
         let (state_tx, state) = watch::channel(State::Connecting);
         let stop = CancellationToken::new();
         let connector = Connector {
-            number,
+            peer_id,
             addrs: target.addrs.clone(),
             tls: self.tls.client(expect, Protocol::Framed),
             timing: self.timing,
@@ -145,11 +145,11 @@ impl FramedPeers {
         let (first, max) = self.timing.retry;
         let backoff = Backoff::new(first, max, Arc::clone(&self.random));
         self.spawn.spawn("framed-connect", Box::pin(connector.run(backoff)));
-        slots.insert(number, Slot { target, state, stop });
+        slots.insert(peer_id, PeerConnectionSlot { target, state, stop });
     }
 
     pub fn status(&self) -> BTreeMap<u64, PeerStatus> {
-        let status = |slot: &Slot| {
+        let status = |slot: &PeerConnectionSlot| {
             let (connected, rtt, disconnect_reason) = match &*slot.state.borrow() {
                 State::Connected(mux) => (true, mux.rtt(), None),
                 State::Connecting => (false, None, Some("connecting".to_owned())),
@@ -203,7 +203,7 @@ impl Peers for FramedPeers {
 
 /// Background task that keeps one peer connected.
 struct Connector {
-    number: u64,
+    peer_id: u64,
     addrs: Vec<String>,
     tls: ClientTls,
     timing: FramedTiming,
@@ -226,7 +226,7 @@ impl Connector {
     }
 
     async fn keep_connected(&self, backoff: &mut Backoff) {
-        let number = self.number;
+        let number = self.peer_id;
         let mut reloads = self.tls.store().changes();
         let mut at = 0;
         loop {
@@ -273,7 +273,7 @@ impl Connector {
     }
 
     fn replace_connection(&self, addr: &str, mux: Arc<Mux>) {
-        info!(peer = self.number, addr, "peer connected");
+        info!(peer = self.peer_id, addr, "peer connected");
         if let State::Connected(old) = self.state.send_replace(State::Connected(mux)) {
             let retire = async move { old.close_when_idle(RETIRE_TIMEOUT).await };
             self.spawn.spawn("framed-retire", Box::pin(retire));

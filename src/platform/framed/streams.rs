@@ -46,7 +46,7 @@ struct Entry {
     /// Queue for received data, bounded by the window. `None` once the peer has ended its direction.
     inbound: Option<mpsc::UnboundedSender<Bytes>>,
     /// Bytes received for which credit has not yet been returned.
-    unread: usize,
+    uncredited_bytes: usize,
     /// Remaining send credit, in bytes.
     credit: Arc<Semaphore>,
     /// Cancelled when the peer stops reading the stream.
@@ -72,7 +72,7 @@ impl Streams {
             }
             let entry = Entry {
                 inbound: Some(arrived_tx),
-                unread: 0,
+                uncredited_bytes: 0,
                 credit: Arc::clone(&credit),
                 reset: reset.clone(),
                 outbound_ended: false,
@@ -87,12 +87,12 @@ impl Streams {
         Some(Duplex { tx, rx })
     }
 
-    pub fn data(&self, id: u64, body: Bytes) -> io::Result<()> {
+    pub fn on_data(&self, id: u64, body: Bytes) -> io::Result<()> {
         let mut entries = lock(&self.entries);
         // Data may still be in flight for a stream that has already ended locally.
         let Some(entry) = entries.get_mut(&id) else { return Ok(()) };
-        entry.unread += credit_cost(&body);
-        if entry.unread > WINDOW {
+        entry.uncredited_bytes += credit_cost(&body);
+        if entry.uncredited_bytes > WINDOW {
             return Err(protocol_error(format!("stream {id} was sent more than its window")));
         }
         if let Some(inbound) = &entry.inbound {
@@ -114,13 +114,13 @@ impl Streams {
         }
     }
 
-    pub fn reset(&self, id: u64) {
+    pub fn on_reset(&self, id: u64) {
         if let Some(entry) = lock(&self.entries).get(&id) {
             entry.reset.cancel();
         }
     }
 
-    pub fn credit(&self, id: u64, bytes: usize) -> io::Result<()> {
+    pub fn on_credit(&self, id: u64, bytes: usize) -> io::Result<()> {
         if let Some(entry) = lock(&self.entries).get(&id) {
             if entry.credit.available_permits() + bytes > WINDOW {
                 return Err(protocol_error(format!("stream {id} was given more than its window")));
@@ -149,7 +149,7 @@ impl Streams {
 
     fn record_credit_returned(&self, id: u64, bytes: usize) {
         if let Some(entry) = lock(&self.entries).get_mut(&id) {
-            entry.unread = entry.unread.saturating_sub(bytes);
+            entry.uncredited_bytes = entry.uncredited_bytes.saturating_sub(bytes);
         }
     }
 }

@@ -48,7 +48,7 @@ async fn connections_are_limited_per_identity() {
     let mut second = dial(&greedy, listener.addr()).await;
     let closed = tokio::time::timeout(HANG_TIMEOUT, second.read_u8()).await.expect("it is closed");
     assert!(closed.is_err());
-    assert_eq!(store.refusals().count(Reason::TooMany), 1);
+    assert_eq!(store.refusals().count(Reason::TooManyConnections), 1);
     let (_other_end, (_, peer)) = tokio::join!(dial(&other, listener.addr()), listener.next());
     assert_eq!(peer.id.id, "n3");
     drop(first);

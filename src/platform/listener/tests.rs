@@ -19,7 +19,8 @@ use crate::tls::{
     DialError, Expect, Protocol, Reason, TlsError, TlsFiles, TlsIo, TlsStore, spiffe_of,
 };
 
-const PAST: Validity = Validity { from_unix_s: 1_000_000_000, to_unix_s: 1_000_003_600 };
+const EXPIRED_VALIDITY: Validity =
+    Validity { from_unix_s: 1_000_000_000, to_unix_s: 1_000_003_600 };
 
 async fn listen(store: &Arc<TlsStore>, expect: Expect) -> MtlsListener {
     let limits = ListenerLimits { handshake_timeout: HANG_TIMEOUT, ..ListenerLimits::default() };
@@ -86,7 +87,11 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
         (Reason::WrongClass, Some(pki.leaf(&id(Class::Worker, "n2"))), "CertificateUnknown"),
         (Reason::WrongId, Some(pki.leaf(&id(Class::Node, "n3"))), "CertificateUnknown"),
         (Reason::WrongId, Some(pki.leaf(&elsewhere)), "CertificateUnknown"),
-        (Reason::Expired, Some(pki.authority.issue(&n2, PAST).unwrap()), "CertificateExpired"),
+        (
+            Reason::Expired,
+            Some(pki.authority.issue(&n2, EXPIRED_VALIDITY).unwrap()),
+            "CertificateExpired",
+        ),
         (Reason::Expired, Some(pki.authority.issue(&n2, future).unwrap()), "CertificateExpired"),
         (Reason::Revoked, Some(revoked), "CertificateRevoked"),
     ];
@@ -253,7 +258,7 @@ async fn failed_reload_keeps_the_old_credentials() {
     std::fs::write(folder.join("ca.pem"), "nothing").unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::File(PemError::Empty { .. }))));
     // The certificate has expired.
-    pki.write("n1", &pki.authority.issue(&n1, PAST).unwrap());
+    pki.write("n1", &pki.authority.issue(&n1, EXPIRED_VALIDITY).unwrap());
     assert!(matches!(store.reload_if_changed(), Err(TlsError::NotValid { .. })));
 
     let (after, _served) = connected(&mut listener, &client).await;
@@ -416,7 +421,7 @@ fn revocation_does_not_overwrite_a_foreign_crl() {
     std::fs::write(folder.join("crl.pem"), own + &other).unwrap();
     let cert = pki.write("a", &pki.leaf(&id(Class::Node, "a"))).join("cert.pem");
     let refused = pki.authority.add_to_crl(&folder, &cert);
-    assert!(matches!(refused, Err(PkiError::OtherList { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(PkiError::ForeignCrl { .. })), "{refused:?}");
 }
 
 #[test]
@@ -427,7 +432,7 @@ fn csr_is_signed_only_for_its_own_identity() {
     let folder = pki.dir.path().join("n1");
     request.write(&folder).unwrap();
     let other = pki.authority.sign(&request.csr_pem, &id(Class::Node, "n2"), one_hour_validity());
-    assert!(matches!(other, Err(PkiError::OtherRequest { .. })));
+    assert!(matches!(other, Err(PkiError::RequestIdentityMismatch { .. })));
 
     let cert = pki.authority.sign(&request.csr_pem, &n1, one_hour_validity()).unwrap();
     std::fs::write(folder.join("cert.pem"), cert).unwrap();
@@ -506,7 +511,7 @@ fn revocation_is_idempotent_and_rejects_foreign_certificates() {
     let counts = [&first, &first, &second].map(|cert| revoke(cert).unwrap());
     assert_eq!(counts, [1, 1, 2]);
     let foreign = issue("c", &Authority::new(DOMAIN, CLUSTER).unwrap());
-    assert!(matches!(revoke(&foreign), Err(PkiError::NotOurs { .. })));
+    assert!(matches!(revoke(&foreign), Err(PkiError::NotIssuedByThisCa { .. })));
     assert!(revoke(&folder).is_err(), "a folder is no certificate");
 
     let list = std::fs::read_to_string(folder.join("crl.pem")).unwrap();

@@ -4,11 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::format::{
-    BEGIN, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, SegmentHeader, file_name, push_record,
+    BEGIN, BatchBegin, END, FORMAT, HEADER_BYTES, NONZERO_END_BYTE, SegmentHeader, file_name,
+    push_record,
 };
 use super::recover::recover;
 use super::{Owner, SegmentOpenError, SegmentRecord, Settings};
-use crate::disk::{BLOCK, Disk, OpenMode, SimDisk};
+use crate::disk::{BLOCK_BYTES, Disk, OpenMode, SimDisk};
 
 const OWNER: Owner = Owner([7; 16]);
 
@@ -25,13 +26,13 @@ pub fn segment(file: &[u8]) {
         disk.open(&path, OpenMode::Create)?.write_at(file, 0)
     });
     assert!(made.is_ok(), "a simulated disk fails nothing by itself");
-    if let Ok(first) = records(&disk) {
+    if let Ok(first) = recover_records(&disk) {
         // A second recovery must return the same records as the first.
-        assert_eq!(records(&disk).ok(), Some(first));
+        assert_eq!(recover_records(&disk).ok(), Some(first));
     }
 }
 
-fn records(disk: &SimDisk) -> Result<Vec<SegmentRecord>, SegmentOpenError> {
+fn recover_records(disk: &SimDisk) -> Result<Vec<SegmentRecord>, SegmentOpenError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut records = Vec::new();
     let settings = Settings::new(OWNER);
@@ -42,7 +43,7 @@ fn records(disk: &SimDisk) -> Result<Vec<SegmentRecord>, SegmentOpenError> {
 /// Builds a segment by interpreting `bytes` as instructions: begin a batch, end a batch, add a record, or insert raw
 /// bytes.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
-    let size = (bytes.len() as u64 * 4 + 256).next_multiple_of(BLOCK);
+    let size = (bytes.len() as u64 * 4 + 256).next_multiple_of(BLOCK_BYTES);
     let (format, start, segment) = (FORMAT, HEADER_BYTES as u32, 0);
     let header = SegmentHeader { format, start, owner: OWNER, segment, size, first_batch: 3 };
     let mut file = header.encode().to_vec();
@@ -59,7 +60,7 @@ fn with_checksums(bytes: &[u8]) -> Vec<u8> {
                 };
                 push_record(&mut file, BEGIN, 1, &begin.body());
             }
-            64..96 => push_record(&mut file, END, 1, &[MARK]),
+            64..96 => push_record(&mut file, END, 1, &[NONZERO_END_BYTE]),
             96..128 => {
                 file.extend(std::iter::repeat_n(a, usize::from(b)));
                 continue;

@@ -19,7 +19,7 @@ use super::{
     LogOffset, MAX_QUEUED_BYTES, MAX_RECORD_BYTES, OnDurableAt, SegmentLogFailure,
     SegmentOpenError, Settings, SyncDelay, WriterMode,
 };
-use crate::disk::{BLOCK, Disk};
+use crate::disk::{BLOCK_BYTES, Disk};
 use crate::lock;
 
 /// Records without a durability callback normally wait for the next sync. Above this many queued bytes, they are
@@ -36,14 +36,14 @@ pub struct SharedLogState {
     layout: Layout,
     queue: Mutex<Queue>,
     /// Wakes the writer when it runs on a thread.
-    work: Condvar,
+    wake_writer_thread: Condvar,
     /// Wakes the writer when it runs as a task.
-    work_for_task: Notify,
-    drained: Notify,
+    wake_writer_task: Notify,
+    queue_drained: Notify,
     view: Mutex<DurableView>,
     state: watch::Sender<State>,
     pub space: Arc<SpaceMonitor>,
-    removing: Mutex<()>,
+    removal_lock: Mutex<()>,
 }
 
 /// The durable part of the log, which readers may access.
@@ -56,7 +56,7 @@ pub struct DurableView {
 }
 
 impl DurableView {
-    pub fn first(&self) -> u64 {
+    pub fn first_segment(&self) -> u64 {
         self.segments.keys().next().copied().unwrap_or(self.end.segment)
     }
 }
@@ -97,7 +97,7 @@ pub fn start(
     mut settings: Settings,
     mode: WriterMode,
 ) -> Result<Arc<SharedLogState>, SegmentOpenError> {
-    settings.segment_bytes = settings.segment_bytes.max(1).next_multiple_of(BLOCK);
+    settings.segment_bytes = settings.segment_bytes.max(1).next_multiple_of(BLOCK_BYTES);
     let (disk, dir, owner) = (recovered.disk.clone(), recovered.dir.clone(), settings.owner);
     let segments = std::mem::take(&mut recovered.segments);
     let space = Arc::new(SpaceMonitor::new(disk.clone(), dir.clone(), settings.segment_bytes));
@@ -123,15 +123,15 @@ pub fn start(
         owner,
         layout,
         queue: Mutex::default(),
-        work: Condvar::new(),
-        work_for_task: Notify::new(),
-        drained: Notify::new(),
+        wake_writer_thread: Condvar::new(),
+        wake_writer_task: Notify::new(),
+        queue_drained: Notify::new(),
         view: Mutex::new(view),
         state: watch::Sender::new(State::default()),
         space,
-        removing: Mutex::new(()),
+        removal_lock: Mutex::new(()),
     });
-    let running = RunningWriter { writer, shared: WriterExitGuard(shared.clone()) };
+    let running = RunningWriter { writer, exit_guard: WriterExitGuard(shared.clone()) };
     match mode {
         WriterMode::Thread => {
             let run = move || run_thread(running);
@@ -149,7 +149,7 @@ pub fn start(
 /// is reported, even if its task is never polled.
 struct RunningWriter {
     writer: SegmentWriter,
-    shared: WriterExitGuard,
+    exit_guard: WriterExitGuard,
 }
 
 /// Reports the writer's exit when dropped, and fails the log if the exit was unexpected.
@@ -167,8 +167,8 @@ impl Drop for WriterExitGuard {
 }
 
 fn run_thread(mut running: RunningWriter) {
-    let RunningWriter { writer, shared: WriterExitGuard(shared) } = &mut running;
-    while let Some(items) = shared.wait(writer.batch_bytes()) {
+    let RunningWriter { writer, exit_guard: WriterExitGuard(shared) } = &mut running;
+    while let Some(items) = shared.wait_for_items(writer.batch_bytes()) {
         let result = loop {
             match write(writer, &items) {
                 Ok(Some(written)) => break writer.sync(&written).map(|()| Some(written)),
@@ -187,7 +187,7 @@ fn run_thread(mut running: RunningWriter) {
 }
 
 async fn run_task(mut running: RunningWriter, sync_delay: SyncDelay) {
-    let RunningWriter { writer, shared: WriterExitGuard(shared) } = &mut running;
+    let RunningWriter { writer, exit_guard: WriterExitGuard(shared) } = &mut running;
     loop {
         let action = lock(&shared.queue).next(writer.batch_bytes());
         match action {
@@ -209,9 +209,9 @@ async fn run_task(mut running: RunningWriter, sync_delay: SyncDelay) {
                 };
                 shared.complete_batch(items, result);
             }
-            WriterAction::Wait if writer.preallocate() => shared.work_for_task.notified().await,
+            WriterAction::Wait if writer.preallocate() => shared.wake_writer_task.notified().await,
             WriterAction::Wait => {
-                let woken = shared.work_for_task.notified();
+                let woken = shared.wake_writer_task.notified();
                 drop(tokio::time::timeout(DISK_FULL_RETRY_INTERVAL, woken).await);
             }
             WriterAction::End => break,
@@ -287,7 +287,7 @@ impl SharedLogState {
 
     pub async fn wait_for_capacity(&self) {
         loop {
-            let drained = self.drained.notified();
+            let drained = self.queue_drained.notified();
             if lock(&self.queue).has_room() {
                 return;
             }
@@ -325,12 +325,12 @@ impl SharedLogState {
     }
 
     pub fn remove_segments_below(&self, below: u64) -> io::Result<u64> {
-        let _removing = lock(&self.removing);
+        let _removing = lock(&self.removal_lock);
         let mut removed = 0;
         loop {
             let (first, last) = {
                 let view = self.view();
-                (view.first(), below.min(view.end.segment))
+                (view.first_segment(), below.min(view.end.segment))
             };
             if first >= last {
                 return Ok(removed);
@@ -350,19 +350,19 @@ impl SharedLogState {
         }
     }
 
-    pub fn repair(&self, number: u64, filler: u8) -> io::Result<Option<RepairedSegment>> {
-        let _removing = lock(&self.removing);
+    pub fn repair(&self, number: u64, filler_kind: u8) -> io::Result<Option<RepairedSegment>> {
+        let _removing = lock(&self.removal_lock);
         let (first, LogOffset { segment: last, offset: end }, size, next_batch) = {
             let view = self.view();
             let size = view.segments.get(&view.end.segment).map_or(0, |last| last.size);
-            (view.first(), view.end, size, view.next_batch)
+            (view.first_segment(), view.end, size, view.next_batch)
         };
         if !(first..=last).contains(&number) {
             return Ok(None);
         }
         let repairer =
-            SegmentRepairer { disk: &*self.disk, dir: &self.dir, layout: self.layout, filler };
-        if repairer.is_detached(last, end, size)? {
+            SegmentRepairer { disk: &*self.disk, dir: &self.dir, layout: self.layout, filler_kind };
+        if repairer.is_file_deleted_or_replaced(last, end, size)? {
             // The active segment's file was deleted or replaced, so further appends would be acknowledged and then
             // lost. Stop the log; the next start repairs it.
             let gone = || io::Error::other("the file was deleted or replaced");
@@ -391,18 +391,19 @@ impl SharedLogState {
     }
 
     fn wake(&self) {
-        self.work.notify_one();
-        self.work_for_task.notify_one();
+        self.wake_writer_thread.notify_one();
+        self.wake_writer_task.notify_one();
     }
 
-    fn wait(&self, limit: usize) -> Option<Vec<Item>> {
+    fn wait_for_items(&self, limit: usize) -> Option<Vec<Item>> {
         let mut queue = lock(&self.queue);
         loop {
             match queue.next(limit) {
                 WriterAction::Write(items) => return Some(items),
                 WriterAction::End => return None,
                 WriterAction::Wait => {
-                    queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                    queue =
+                        self.wake_writer_thread.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 }
             }
         }
@@ -411,7 +412,8 @@ impl SharedLogState {
     /// Waits one retry interval for disk space. Returns `false` if the log is closing or stopped.
     fn wait_for_space(&self) -> bool {
         let (queue, is_running) = (lock(&self.queue), |queue: &mut Queue| !queue.is_ending());
-        let waited = self.work.wait_timeout_while(queue, DISK_FULL_RETRY_INTERVAL, is_running);
+        let waited =
+            self.wake_writer_thread.wait_timeout_while(queue, DISK_FULL_RETRY_INTERVAL, is_running);
         let (queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
         !queue.is_ending()
     }
@@ -419,7 +421,7 @@ impl SharedLogState {
     async fn wait_for_space_in_task(&self) -> bool {
         let ended = async {
             loop {
-                let woken = self.work_for_task.notified();
+                let woken = self.wake_writer_task.notified();
                 if lock(&self.queue).is_ending() {
                     return;
                 }
@@ -434,15 +436,16 @@ impl SharedLogState {
         let offsets = match result {
             Ok(Some(written)) => {
                 let mut view = self.view();
-                view.segments.insert(written.segment, written.state);
-                view.end = LogOffset { segment: written.segment, offset: written.state.end };
+                view.segments.insert(written.segment, written.segment_metadata);
+                view.end =
+                    LogOffset { segment: written.segment, offset: written.segment_metadata.end };
                 view.next_batch = written.number + 1;
                 written.offsets
             }
             Ok(None) => Vec::new(),
             Err(failed) => return self.fail_with(failed, items),
         };
-        self.drained.notify_waiters();
+        self.queue_drained.notify_waiters();
         let mut offsets = offsets.into_iter();
         for item in items {
             let offset = if item.record.is_some() { offsets.next() } else { None };
@@ -469,7 +472,7 @@ impl SharedLogState {
             tracing::error!(%path, action = failure.action, %cause, "log stopped");
         }
         let waiting = lock(&self.queue).stop();
-        self.drained.notify_waiters();
+        self.queue_drained.notify_waiters();
         self.wake();
         for completion in items.into_iter().chain(waiting).filter_map(|item| item.completion) {
             completion(Err(self.stopped_error()));

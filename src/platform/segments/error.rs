@@ -100,12 +100,12 @@ impl FileFailure {
     /// Returns whether the operation can be retried once the disk has space. A sync cannot, because its failure leaves
     /// earlier writes in an unknown state.
     pub fn is_retryable(&self) -> bool {
-        is_full(&self.source) && self.action != SYNC
+        is_full(&self.source) && self.action != SYNC_ACTION
     }
 }
 
 /// The value of [`FileFailure::action`] for a failed sync.
-pub(super) const SYNC: &str = "sync";
+pub(super) const SYNC_ACTION: &str = "sync";
 
 /// Adds the operation and path to an I/O error: `disk.remove(path).file_context(disk, "remove", path)?`.
 pub(super) trait IoContext<T> {

@@ -11,7 +11,7 @@ pub const HEADER_BYTES: usize = 64;
 const RECORD_PREFIX_BYTES: usize = 8;
 /// Bytes that a record adds to its body: length, checksum, kind and version.
 pub const RECORD_OVERHEAD: usize = RECORD_PREFIX_BYTES + 2;
-pub const BEGIN_SIZE: usize = RECORD_OVERHEAD + BEGIN_BODY;
+pub const BEGIN_SIZE: usize = RECORD_OVERHEAD + BEGIN_BODY_BYTES;
 pub const END_SIZE: usize = RECORD_OVERHEAD + 1;
 /// Bytes that the BEGIN and END records add to a batch.
 pub const BATCH_OVERHEAD: usize = BEGIN_SIZE + END_SIZE;
@@ -22,13 +22,13 @@ pub const BEGIN: u8 = 0xFE;
 pub const END: u8 = 0xFF;
 /// The last byte of a batch's BEGIN and END records. It is nonzero, so a zero in its place indicates an incomplete
 /// write.
-pub const MARK: u8 = 0xA5;
+pub const NONZERO_END_BYTE: u8 = 0xA5;
 
 const MAGIC: [u8; 8] = *b"crseg\r\n\x1a";
 /// Size of the body of a batch's BEGIN record: `number u64 | bytes u32 | padded u16 | mark`. With this size, the
 /// record's first byte (its length) is 17. That value has two bits set, so a single bit flip cannot turn it into the
 /// zero of unwritten space.
-const BEGIN_BODY: usize = 15;
+const BEGIN_BODY_BYTES: usize = 15;
 
 /// Tag that identifies a log's owner. It consists of two 64-bit values, such as a cluster id and a node id.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -195,19 +195,23 @@ pub struct BatchBegin {
 
 impl RecordFrame<'_> {
     pub fn begin(&self) -> Option<BatchBegin> {
-        let body: &[u8; BEGIN_BODY] = self.body.try_into().ok()?;
+        let body: &[u8; BEGIN_BODY_BYTES] = self.body.try_into().ok()?;
         let (number, bytes) = (u64_at(body, 0)?, u32_at(body, 8)?);
-        (body[14] == MARK).then_some(BatchBegin { number, bytes, padded: body[12] != 0 })
+        (body[14] == NONZERO_END_BYTE).then_some(BatchBegin {
+            number,
+            bytes,
+            padded: body[12] != 0,
+        })
     }
 }
 
 impl BatchBegin {
-    pub fn body(&self) -> [u8; BEGIN_BODY] {
-        let mut body = [0; BEGIN_BODY];
+    pub fn body(&self) -> [u8; BEGIN_BODY_BYTES] {
+        let mut body = [0; BEGIN_BODY_BYTES];
         body[..8].copy_from_slice(&self.number.to_le_bytes());
         body[8..12].copy_from_slice(&self.bytes.to_le_bytes());
         body[12] = self.padded.into();
-        body[14] = MARK;
+        body[14] = NONZERO_END_BYTE;
         body
     }
 }
@@ -301,7 +305,7 @@ mod tests {
     fn begin_with_the_wrong_length_is_rejected() {
         let salt = Salt::new(OWNER, 5);
         let body = BatchBegin { number: 9, bytes: 50, padded: true }.body();
-        for len in 0..BEGIN_BODY {
+        for len in 0..BEGIN_BODY_BYTES {
             let bytes = salt.record(BEGIN, &body[..len], 0);
             assert!(salt.decode_record(&bytes, 0).is_some());
             assert!(salt.decode_begin(&bytes, 0).is_none(), "{len} bytes");
@@ -322,7 +326,7 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&header.encode()), Some(header));
         let begin = BatchBegin { number: 9, bytes: 50, padded: true };
         let begin = header.salt().record(BEGIN, &begin.body(), 64);
-        let end = header.salt().record(END, &[MARK], 103);
+        let end = header.salt().record(END, &[NONZERO_END_BYTE], 103);
         let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
         let record = header.salt().record(3, b"vote", 89);
         let all = [hex(&header.encode()), hex(&begin), hex(&record), hex(&end)];

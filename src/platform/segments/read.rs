@@ -9,7 +9,7 @@ use super::format::{
 };
 use super::recover::{Segment, record, verify_segment};
 use super::{LogOffset, SegmentReadError, SegmentRecord};
-use crate::disk::{BLOCK, DiskFile, OpenMode};
+use crate::disk::{BLOCK_BYTES, DiskFile, OpenMode};
 
 /// Number of bytes read from the disk at a time.
 const READ_AHEAD_BYTES: usize = 256 << 10;
@@ -21,7 +21,7 @@ pub fn read(
 ) -> Result<Vec<SegmentRecord>, SegmentReadError> {
     let (first, end) = {
         let view = shared.view();
-        (view.first(), view.end)
+        (view.first_segment(), view.end)
     };
     if from.segment < first && from != LogOffset::default() {
         return Err(SegmentReadError::Removed { segment: from.segment, oldest: first });
@@ -31,10 +31,10 @@ pub fn read(
     let mut at = from.max(LogOffset { segment: first, offset: 0 });
     while at < end {
         let Some(mut segment) = shared.view().segments.get(&at.segment).copied() else {
-            let oldest = shared.view().first();
+            let oldest = shared.view().first_segment();
             return Err(SegmentReadError::Removed { segment: at.segment, oldest });
         };
-        if !segment.is_checked {
+        if !segment.is_verified {
             segment = verify_segment(shared.disk.as_ref(), &shared.dir, at.segment, shared.owner)?;
             if let Some(known) = shared.view().segments.get_mut(&at.segment) {
                 *known = segment;
@@ -151,7 +151,7 @@ impl Reader {
 
     /// Skips the zero padding between the end of a batch and the next block boundary.
     fn skip_padding(&mut self) -> Result<(), SegmentReadError> {
-        let left = self.at.next_multiple_of(BLOCK) - self.at;
+        let left = self.at.next_multiple_of(BLOCK_BYTES) - self.at;
         self.fill(left as usize)?;
         let zeros = self.rest().get(..left as usize).is_some_and(all_zero);
         if left == 0 || !zeros || self.expects_begin == Some(false) {

@@ -17,7 +17,7 @@ use super::format::{
 use super::{
     LogOffset, Owner, Replay, SegmentOpenError, SegmentReadError, SegmentRecord, Settings,
 };
-use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, OpenMode};
+use crate::disk::{BLOCK_BYTES, Disk, DiskFile, DiskLock, OpenMode};
 
 /// Bytes read initially from a segment that is not fully replayed. Most first batches fit.
 const INITIAL_READ_BYTES: usize = 64 << 10;
@@ -29,7 +29,7 @@ pub struct Recovered {
     pub lock: Box<dyn DiskLock>,
     pub segments: BTreeMap<u64, Segment>,
     /// The last segment, open for writing. `None` for a new log.
-    pub last: Option<ActiveSegment>,
+    pub last_segment: Option<ActiveSegment>,
     pub next_batch: u64,
 }
 
@@ -40,7 +40,7 @@ pub struct Segment {
     /// End of the last batch, excluding padding. Equals the file size until the segment has been verified.
     pub end: u64,
     /// Whether the whole segment has been read and verified.
-    pub is_checked: bool,
+    pub is_verified: bool,
     /// Whether the segment contains records. It may be empty after a crash right after its creation.
     pub has_records: bool,
 }
@@ -50,7 +50,7 @@ pub struct ActiveSegment {
     pub header: SegmentHeader,
     pub file: Box<dyn DiskFile>,
     /// Offset at which the next batch is written.
-    pub next: u64,
+    pub next_offset: u64,
     pub has_records: bool,
     /// Whether the last batch is empty, so that closing the log need not append its final empty batch.
     pub sealed: bool,
@@ -73,7 +73,7 @@ pub fn recover(
 
     let mut segments = BTreeMap::new();
     let mut next_batch = None;
-    let mut last = None;
+    let mut last_segment = None;
     let (old, newest) = match settings.replay {
         Replay::All => (&[][..], &numbers[..]),
         Replay::Newest => numbers.split_at(numbers.len().saturating_sub(2)),
@@ -81,7 +81,7 @@ pub fn recover(
     for &number in old {
         let path = dir.join(file_name(number));
         let size = replay_first_batch(d, &path, number, settings.owner, &mut visit)?;
-        let segment = Segment { size, end: size, is_checked: false, has_records: true };
+        let segment = Segment { size, end: size, is_verified: false, has_records: true };
         segments.insert(number, segment);
     }
     for &number in newest {
@@ -93,12 +93,20 @@ pub fn recover(
         let found = scan.batches(&header, is_last, &mut visit)?;
         next_batch = Some(found.next_batch);
         let (size, end, has_records) = (header.size, found.end as u64, found.has_records);
-        segments.insert(number, Segment { size, end, is_checked: true, has_records });
+        segments.insert(number, Segment { size, end, is_verified: true, has_records });
         if is_last {
-            let sealed = found.last.as_ref().is_none_or(|last| last.len() == BATCH_OVERHEAD);
+            let sealed = found
+                .last_batch_range
+                .as_ref()
+                .is_none_or(|last_segment| last_segment.len() == BATCH_OVERHEAD);
             let file = scan.finalize_tail(&found)?;
-            last =
-                Some(ActiveSegment { header, file, next: found.next as u64, has_records, sealed });
+            last_segment = Some(ActiveSegment {
+                header,
+                file,
+                next_offset: found.next_offset as u64,
+                has_records,
+                sealed,
+            });
         }
     }
 
@@ -110,7 +118,7 @@ pub fn recover(
     // A rename by the previous process may be visible but not yet durable.
     d.sync_dir(&dir).file_context(d, "sync", &dir)?;
     let next_batch = next_batch.unwrap_or(0);
-    Ok(Recovered { disk, dir, lock, segments, last, next_batch })
+    Ok(Recovered { disk, dir, lock, segments, last_segment, next_batch })
 }
 
 pub fn lock_directory(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, SegmentOpenError> {
@@ -188,7 +196,7 @@ pub fn verify_segment(
         return Err(SegmentReadError::Corrupt { path, segment: number, offset, why });
     }
     let (end, has_records) = (found.end as u64, found.has_records);
-    Ok(Segment { size: header.size, end, is_checked: true, has_records })
+    Ok(Segment { size: header.size, end, is_verified: true, has_records })
 }
 
 /// Parser for the bytes of one segment.
@@ -207,9 +215,9 @@ struct ScanResult {
     /// End offset of the last valid batch.
     end: usize,
     /// Offset at which the next batch is written.
-    next: usize,
+    next_offset: usize,
     /// Byte range of the last valid batch.
-    last: Option<Range<usize>>,
+    last_batch_range: Option<Range<usize>>,
     has_records: bool,
 }
 
@@ -251,7 +259,7 @@ impl<'a> Scan<'a> {
             let end = usize::try_from(self.size).unwrap_or(usize::MAX);
             return Err(self.corrupt(end, "the file's length differs from its header"));
         }
-        let starts = [HEADER_BYTES as u64, BLOCK];
+        let starts = [HEADER_BYTES as u64, BLOCK_BYTES];
         if !starts.contains(&u64::from(header.start)) || u64::from(header.start) > header.size {
             return Err(self.corrupt(12, "the header has an invalid start offset"));
         }
@@ -273,8 +281,8 @@ impl<'a> Scan<'a> {
         let mut found = ScanResult {
             next_batch: header.first_batch,
             end: start,
-            next: start,
-            last: None,
+            next_offset: start,
+            last_batch_range: None,
             has_records: false,
         };
         if let Some(i) = self.bytes[HEADER_BYTES..start].iter().position(|b| *b != 0) {
@@ -285,7 +293,7 @@ impl<'a> Scan<'a> {
                 return Ok(found);
             }
             let number = found.next_batch;
-            if let Some(i) = self.bytes[found.end..found.next].iter().position(|b| *b != 0) {
+            if let Some(i) = self.bytes[found.end..found.next_offset].iter().position(|b| *b != 0) {
                 // Data in the padding may come from an interrupted write of the next batch. It is corruption only if a
                 // later batch or segment exists.
                 let offset = found.end + i;
@@ -295,14 +303,14 @@ impl<'a> Scan<'a> {
                 }
                 return Ok(found);
             }
-            match self.batch(salt, found.next, number) {
+            match self.batch(salt, found.next_offset, number) {
                 Ok((begin, records)) => {
                     found.has_records |= !records.is_empty();
                     records.into_iter().for_each(&mut *visit);
-                    let end = found.next + begin.bytes as usize;
-                    found.last = Some(found.next..end);
+                    let end = found.next_offset + begin.bytes as usize;
+                    found.last_batch_range = Some(found.next_offset..end);
                     found.end = end;
-                    found.next = if begin.padded {
+                    found.next_offset = if begin.padded {
                         round_up_to_block(end).min(self.bytes.len())
                     } else {
                         end
@@ -310,8 +318,9 @@ impl<'a> Scan<'a> {
                     found.next_batch += 1;
                 }
                 Err(bad) => {
-                    let followed =
-                        || find_begin_above(self.bytes, salt, found.next + 1, number).is_some();
+                    let followed = || {
+                        find_begin_above(self.bytes, salt, found.next_offset + 1, number).is_some()
+                    };
                     if !is_last || !bad.unfinished || followed() {
                         return Err(self.corrupt(bad.offset, bad.why));
                     }
@@ -379,7 +388,7 @@ impl<'a> Scan<'a> {
             let zeroed = file.write_at(&zeros, found.end as u64);
             zeroed.file_context(disk, "cut the torn tail of", path)?;
         }
-        if let Some(last) = found.last.clone() {
+        if let Some(last) = found.last_batch_range.clone() {
             let again = &self.bytes[last.clone()];
             file.write_at(again, last.start as u64).file_context(disk, "write", path)?;
         }
@@ -390,7 +399,7 @@ impl<'a> Scan<'a> {
 
 /// Rounds `at` up to a block boundary.
 fn round_up_to_block(at: usize) -> usize {
-    at.next_multiple_of(BLOCK as usize)
+    at.next_multiple_of(BLOCK_BYTES as usize)
 }
 
 /// Returns whether the batch's bytes within any one disk sector are all zeros. This is never true of an intact batch's

@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 
 use super::error::IoContext;
 use super::format::{
-    BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, MAX_KIND,
-    Owner, RECORD_OVERHEAD, Salt, SegmentHeader, all_zero, file_name, find_begin, push_record,
+    BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MAX_KIND,
+    NONZERO_END_BYTE, Owner, RECORD_OVERHEAD, Salt, SegmentHeader, all_zero, file_name, find_begin,
+    push_record,
 };
 use super::recover::{Segment, lock_directory};
 use super::writer::first_batch_offset;
 use super::{SegmentOpenError, Settings};
-use crate::disk::{self, BLOCK, Disk, OpenMode};
+use crate::disk::{self, BLOCK_BYTES, Disk, OpenMode};
 
 /// Describes a segment that was corrupt and has been repaired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,7 +35,7 @@ pub fn repair_closed_log(
     disk: &dyn Disk,
     dir: &Path,
     settings: &Settings,
-    filler: u8,
+    filler_kind: u8,
     error: SegmentOpenError,
 ) -> Result<Vec<RepairedSegment>, SegmentOpenError> {
     let (SegmentOpenError::Corrupt { segment, .. } | SegmentOpenError::Missing { segment, .. }) =
@@ -43,7 +44,7 @@ pub fn repair_closed_log(
         return Err(error);
     };
     let _lock = lock_directory(disk, &dir.join("LOCK"))?;
-    let repairer = SegmentRepairer { disk, dir, layout: Layout::of(settings), filler };
+    let repairer = SegmentRepairer { disk, dir, layout: Layout::of(settings), filler_kind };
     let names = disk.list(dir).file_context(disk, "list", dir)?;
     let numbers = || names.iter().filter_map(|name| super::format::segment_of(name));
     let (first, last) = (numbers().min().unwrap_or(0), numbers().max().unwrap_or(0));
@@ -68,7 +69,7 @@ pub(super) fn damaged_file_name(segment: u64) -> String {
 pub(super) struct Layout {
     owner: Owner,
     segment_bytes: u64,
-    start: u32,
+    first_batch_offset: u32,
     record_version: u8,
 }
 
@@ -76,8 +77,8 @@ impl Layout {
     pub fn of(settings: &Settings) -> Self {
         Self {
             owner: settings.owner,
-            segment_bytes: settings.segment_bytes.max(1).next_multiple_of(BLOCK),
-            start: first_batch_offset(settings.sync),
+            segment_bytes: settings.segment_bytes.max(1).next_multiple_of(BLOCK_BYTES),
+            first_batch_offset: first_batch_offset(settings.sync),
             record_version: settings.record_version,
         }
     }
@@ -98,7 +99,7 @@ pub(super) struct SegmentRepairer<'a> {
     pub disk: &'a dyn Disk,
     pub dir: &'a Path,
     pub layout: Layout,
-    pub filler: u8,
+    pub filler_kind: u8,
 }
 
 /// The parts of a segment that are still readable.
@@ -141,19 +142,26 @@ impl SegmentRepairer<'_> {
         let path = self.disk.display_path(&path);
         let repaired = RepairedSegment { path, segment: number, offset: offset as u64 };
         let (size, end) = (new.len() as u64, end as u64);
-        Ok(Some((repaired, Segment { size, end, is_checked: true, has_records: true })))
+        Ok(Some((repaired, Segment { size, end, is_verified: true, has_records: true })))
     }
 
     /// Returns whether the active segment's file was deleted or replaced, so that the writer's batches no longer reach
     /// it.
-    pub fn is_detached(&self, number: u64, end: u64, size: u64) -> io::Result<bool> {
+    pub fn is_file_deleted_or_replaced(
+        &self,
+        number: u64,
+        end: u64,
+        size: u64,
+    ) -> io::Result<bool> {
         let path = self.dir.join(file_name(number));
         if !self.disk.exists(&path)? {
             return Ok(true);
         }
         let (file, mut last) = (self.disk.open(&path, OpenMode::Read)?, [0; BATCH_OVERHEAD]);
         file.read_at(&mut last, end.saturating_sub(BATCH_OVERHEAD as u64))?;
-        Ok(end > u64::from(self.layout.start) && file.len()? == size && all_zero(&last))
+        Ok(end > u64::from(self.layout.first_batch_offset)
+            && file.len()? == size
+            && all_zero(&last))
     }
 
     fn read(&self, number: u64, limit: usize) -> io::Result<ReadableParts> {
@@ -183,16 +191,18 @@ impl SegmentRepairer<'_> {
         old: &ReadableParts,
         tail: SegmentPosition,
     ) -> io::Result<Option<(Vec<u8>, usize)>> {
-        let Layout { owner, segment_bytes, start, .. } = self.layout;
+        let Layout { owner, segment_bytes, first_batch_offset, .. } = self.layout;
         if old.header.is_some_and(|header| header.owner != owner || header.format > FORMAT) {
             return Ok(None);
         }
         let following = match tail {
-            SegmentPosition::Followed => self.read(number + 1, usize::MAX)?.first_batch(start),
+            SegmentPosition::Followed => {
+                self.read(number + 1, usize::MAX)?.first_batch(first_batch_offset)
+            }
             SegmentPosition::Last => None,
             SegmentPosition::Active { next_batch, .. } => Some(next_batch),
         };
-        let mut first_batch = old.first_batch(start);
+        let mut first_batch = old.first_batch(first_batch_offset);
         if first_batch.is_none() && number > 0 {
             let before = self.read(number - 1, usize::MAX)?;
             first_batch = before.batches.last().map(|(_, begin)| begin.number + 1);
@@ -201,11 +211,17 @@ impl SegmentRepairer<'_> {
         let guessed = later.filter(|_| number > 0).unwrap_or(0).saturating_sub(1);
         let size = match tail {
             SegmentPosition::Active { size, .. } => size,
-            _ => segment_bytes.max((old.bytes.len() as u64).next_multiple_of(BLOCK)),
+            _ => segment_bytes.max((old.bytes.len() as u64).next_multiple_of(BLOCK_BYTES)),
         };
         let first_batch = first_batch.unwrap_or(guessed);
-        let made =
-            SegmentHeader { format: FORMAT, start, owner, segment: number, size, first_batch };
+        let made = SegmentHeader {
+            format: FORMAT,
+            start: first_batch_offset,
+            owner,
+            segment: number,
+            size,
+            first_batch,
+        };
         Ok(self.assemble(old.header.unwrap_or(made), old, tail, following))
     }
 
@@ -224,7 +240,7 @@ impl SegmentRepairer<'_> {
             self.fill(&mut new, &header, next..range.start, number..begin.number)?;
             new.get_mut(range.clone())?.copy_from_slice(&old.bytes[range.clone()]);
             (end, number) = (range.end, begin.number + 1);
-            next = if begin.padded { end.next_multiple_of(BLOCK as usize) } else { end };
+            next = if begin.padded { end.next_multiple_of(BLOCK_BYTES as usize) } else { end };
         }
         // If the number of batches lost at the end is unknown, add one filler batch to signal that records may be
         // missing.
@@ -264,13 +280,13 @@ impl SegmentRepairer<'_> {
         };
         for number in numbers.clone() {
             let bytes = u32::try_from(BATCH_OVERHEAD + spare).ok()?;
-            let padded = number + 1 == numbers.end && u64::from(header.start) == BLOCK;
+            let padded = number + 1 == numbers.end && u64::from(header.start) == BLOCK_BYTES;
             put(BEGIN, 1, &BatchBegin { number, bytes, padded }.body())?;
             if spare > 0 {
                 let body = vec![0; std::mem::take(&mut spare).checked_sub(RECORD_OVERHEAD)?];
-                put(self.filler, self.layout.record_version, &body)?;
+                put(self.filler_kind, self.layout.record_version, &body)?;
             }
-            put(END, 1, &[MARK])?;
+            put(END, 1, &[NONZERO_END_BYTE])?;
         }
         (spare == 0).then_some(())
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use super::*;
-use crate::disk::{Keep, RealDisk, SimDisk};
+use crate::disk::{CrashSurvival, RealDisk, SimDisk};
 use crate::spawn::TokioSpawn;
 
 /// Kind of the state record that these tests write at the start of each segment.
@@ -50,14 +50,14 @@ fn recover_records(
 
 /// Cuts the power, and returns the ids of the records that survive.
 fn ids_after_power_failure(disk: &SimDisk, settings: &Settings) -> Vec<u32> {
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
     ids(&recover_records(disk, settings).unwrap())
 }
 
 /// Appends a record, and returns once its batch is written but not yet synced.
 async fn append_unsynced(log: &SegmentedLog, disk: &SimDisk, body: Vec<u8>) {
     log.append(1, |buf| buf.extend(body), Some(Box::new(drop)));
-    while disk.pending() == 0 {
+    while disk.unsynced_change_count() == 0 {
         tokio::task::yield_now().await;
     }
 }
@@ -187,7 +187,7 @@ async fn log_can_be_reopened_in_another_sync_mode() {
         if round % 3 == 0 {
             log.close().await.unwrap();
         }
-        disk.crash(Keep::Nothing);
+        disk.crash(CrashSurvival::Nothing);
         disk = disk.restarted();
     }
 }
@@ -198,7 +198,7 @@ async fn appends_share_one_sync_and_complete_in_order() {
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
     log.flush().await.unwrap();
     tokio::task::yield_now().await; // Let the writer preallocate the next segment.
-    let before = disk.changes();
+    let before = disk.change_count();
     let completed: Arc<Mutex<Vec<u32>>> = Arc::default();
     for id in 0..100 {
         let completed = completed.clone();
@@ -210,7 +210,7 @@ async fn appends_share_one_sync_and_complete_in_order() {
     }
     log.flush().await.unwrap();
     assert_eq!(*completed.lock().unwrap(), Vec::from_iter(0..100));
-    assert_eq!(disk.changes() - before, 2, "one write, one sync");
+    assert_eq!(disk.change_count() - before, 2, "one write, one sync");
 }
 
 #[tokio::test]
@@ -219,12 +219,12 @@ async fn lazy_record_is_written_with_the_next_sync() {
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
     log.flush().await.unwrap();
     tokio::task::yield_now().await; // Let the writer preallocate the next segment.
-    let before = disk.changes();
+    let before = disk.change_count();
     log.append(1, |buf| buf.extend(body(0, 9)), None);
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(disk.changes(), before);
+    assert_eq!(disk.change_count(), before);
     assert_eq!(log.read(LogOffset::default(), 1).unwrap(), []);
     log.append_durable(1, &body(1, 9)).await.unwrap();
     assert_eq!(ids(&log.read(LogOffset::default(), 1000).unwrap()), [0, 1]);

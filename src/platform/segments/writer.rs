@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::error::{FileFailure, IoContext, SYNC};
+use super::error::{FileFailure, IoContext, SYNC_ACTION};
 use super::format::{
-    BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, MAX_KIND,
-    RECORD_OVERHEAD, SegmentHeader, declared_size, file_name, push_record,
+    BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MAX_KIND,
+    NONZERO_END_BYTE, RECORD_OVERHEAD, SegmentHeader, declared_size, file_name, push_record,
 };
 use super::recover::{ActiveSegment, Recovered, Segment};
 use super::spare::Spares;
 use super::{LogOffset, MAX_RECORD_BYTES, Settings};
-use crate::disk::{BLOCK, Disk, DiskLock, OpenMode, SyncMode};
+use crate::disk::{BLOCK_BYTES, Disk, DiskLock, OpenMode, SyncMode};
 
 /// Maximum bytes of records per batch, unless a single record is larger. Bounds the latency of the appends queued
 /// behind it.
@@ -40,7 +40,7 @@ pub struct SegmentWriter {
     next_batch: u64,
     /// Records of the batch being built. `starts` holds their offsets in this buffer.
     records: BatchBuffer,
-    starts: Vec<usize>,
+    record_offsets: Vec<usize>,
     buf: Vec<u8>,
     /// Size and record positions of a batch in `buf` that hit a full disk. The retry must write the same bytes at the
     /// same offset, or the partial write could leave stale bytes after a different batch.
@@ -60,9 +60,9 @@ impl ActiveSegment {
 /// A batch that has been written but not yet synced.
 pub struct WrittenBatch {
     pub segment: u64,
-    pub state: Segment,
+    pub segment_metadata: Segment,
     pub number: u64,
-    next: u64,
+    next_offset: u64,
     /// Position of each of the caller's records.
     pub offsets: Vec<LogOffset>,
 }
@@ -74,14 +74,14 @@ impl SegmentWriter {
         settings: Settings,
         mut spares: Spares,
     ) -> Result<(Self, Option<Segment>), FileFailure> {
-        let Recovered { disk, dir, lock, last, next_batch, .. } = recovered;
-        let is_new = last.is_none();
-        let active = match last {
-            Some(last) => last,
+        let Recovered { disk, dir, lock, last_segment, next_batch, .. } = recovered;
+        let is_new = last_segment.is_none();
+        let active = match last_segment {
+            Some(last_segment) => last_segment,
             None => create_segment(&mut spares, &settings, 0, 0, 0)?,
         };
-        let (size, end) = (active.header.size, active.next);
-        let first = Segment { size, end, is_checked: true, has_records: false };
+        let (size, end) = (active.header.size, active.next_offset);
+        let first = Segment { size, end, is_verified: true, has_records: false };
         let mut writer = Self {
             disk,
             dir,
@@ -90,7 +90,7 @@ impl SegmentWriter {
             next_batch,
             records: BatchBuffer { bytes: Vec::new(), version: settings.record_version },
             settings,
-            starts: Vec::new(),
+            record_offsets: Vec::new(),
             buf: Vec::new(),
             pending_retry: None,
             _lock: lock,
@@ -130,12 +130,12 @@ impl SegmentWriter {
             return Ok(Some(written));
         }
         self.records.bytes.clear();
-        self.starts.clear();
+        self.record_offsets.clear();
         for (kind, body) in records {
-            self.starts.push(self.records.bytes.len());
+            self.record_offsets.push(self.records.bytes.len());
             self.records.push(kind, body);
         }
-        if self.starts.is_empty() {
+        if self.record_offsets.is_empty() {
             return Ok(None);
         }
         let mut owner_state = BatchBuffer { bytes: Vec::new(), version: self.records.version };
@@ -155,10 +155,10 @@ impl SegmentWriter {
         let padded = self.active.file.mode() == SyncMode::Direct;
         self.encode_batch(&owner_state.bytes, padded);
         self.active.sealed = false;
-        let first = self.active.next + (BEGIN_SIZE + owner_state.bytes.len()) as u64;
+        let first = self.active.next_offset + (BEGIN_SIZE + owner_state.bytes.len()) as u64;
         let segment = self.active.header.segment;
         let place = |start: &usize| LogOffset { segment, offset: first + *start as u64 };
-        let offsets = self.starts.iter().map(place).collect();
+        let offsets = self.record_offsets.iter().map(place).collect();
         self.write_encoded_batch(size, offsets).map(Some)
     }
 
@@ -184,8 +184,8 @@ impl SegmentWriter {
     /// Makes a written batch durable and advances the write position.
     pub fn sync(&mut self, written: &WrittenBatch) -> Result<(), FileFailure> {
         let path = self.path();
-        self.active.file.sync_data().file_context(&*self.disk, SYNC, &path)?;
-        self.active.next = written.next;
+        self.active.file.sync_data().file_context(&*self.disk, SYNC_ACTION, &path)?;
+        self.active.next_offset = written.next_offset;
         self.next_batch += 1;
         Ok(())
     }
@@ -212,17 +212,18 @@ impl SegmentWriter {
         if direct.mode() == SyncMode::FdataSync {
             return Ok(());
         }
-        if !self.active.next.is_multiple_of(BLOCK) {
-            let end = (self.active.next + BATCH_OVERHEAD as u64).next_multiple_of(BLOCK);
+        if !self.active.next_offset.is_multiple_of(BLOCK_BYTES) {
+            let end =
+                (self.active.next_offset + BATCH_OVERHEAD as u64).next_multiple_of(BLOCK_BYTES);
             if end > self.active.header.size {
-                self.active.next = self.active.header.size; // Force the next batch into a new segment.
+                self.active.next_offset = self.active.header.size; // Force the next batch into a new segment.
                 return Ok(());
             }
             self.records.bytes.clear();
             self.encode_batch(&[], true);
             self.buf.truncate(BATCH_OVERHEAD); // The file already contains the zero padding.
             let mut written = self.write_buffer(BATCH_OVERHEAD, Vec::new())?;
-            written.next = end;
+            written.next_offset = end;
             self.sync(&written)?;
         }
         self.active.file = direct;
@@ -230,9 +231,9 @@ impl SegmentWriter {
     }
 
     fn fits(&self, batch: usize) -> bool {
-        let end = self.active.next + batch as u64;
+        let end = self.active.next_offset + batch as u64;
         let end = match self.active.file.mode() {
-            SyncMode::Direct => end.next_multiple_of(BLOCK),
+            SyncMode::Direct => end.next_multiple_of(BLOCK_BYTES),
             SyncMode::FdataSync => end,
         };
         end <= self.active.header.size
@@ -250,16 +251,16 @@ impl SegmentWriter {
         push_record(buf, BEGIN, 1, &begin.body());
         buf.extend_from_slice(owner_state);
         buf.extend_from_slice(&self.records.bytes);
-        push_record(buf, END, 1, &[MARK]);
+        push_record(buf, END, 1, &[NONZERO_END_BYTE]);
         let salt = self.active.header.salt();
         let mut at = 0;
         while let Some(size) = declared_size(&buf[at..]) {
             let end = at + size as usize;
-            salt.write_checksum(&mut buf[at..end], self.active.next + at as u64);
+            salt.write_checksum(&mut buf[at..end], self.active.next_offset + at as u64);
             at = end;
         }
         if padded {
-            buf.resize(buf.len().next_multiple_of(BLOCK as usize), 0);
+            buf.resize(buf.len().next_multiple_of(BLOCK_BYTES as usize), 0);
         }
     }
 
@@ -269,18 +270,18 @@ impl SegmentWriter {
         offsets: Vec<LogOffset>,
     ) -> Result<WrittenBatch, FileFailure> {
         let path = self.path();
-        let at = self.active.next;
+        let at = self.active.next_offset;
         self.active.file.write_at(&self.buf, at).file_context(&*self.disk, "write", &path)?;
         Ok(WrittenBatch {
             segment: self.active.header.segment,
-            state: Segment {
+            segment_metadata: Segment {
                 size: self.active.header.size,
-                is_checked: true,
+                is_verified: true,
                 end: at + size as u64,
                 has_records: true, // Readers never see the metadata of an empty batch.
             },
             number: self.next_batch,
-            next: at + self.buf.len() as u64,
+            next_offset: at + self.buf.len() as u64,
             offsets,
         })
     }
@@ -302,7 +303,7 @@ fn create_segment(
     let (disk, dir) = (&*space.disk, &space.dir);
     let path = dir.join(file_name(segment));
     let start = first_batch_offset(sync);
-    let mut spare = spares.take((u64::from(start) + batch as u64).next_multiple_of(BLOCK))?;
+    let mut spare = spares.take((u64::from(start) + batch as u64).next_multiple_of(BLOCK_BYTES))?;
     let (owner, size) = (settings.owner, spare.size);
     let header = SegmentHeader { format: FORMAT, start, owner, segment, size, first_batch };
     let file = spare.file.as_mut();
@@ -314,18 +315,24 @@ fn create_segment(
         let _ = disk.remove(&spare.path); // The preallocated file's state is unknown after the error, so remove it. A retry uses a new file.
         return Err(failed);
     }
-    disk.sync_dir(dir).file_context(disk, SYNC, dir)?;
+    disk.sync_dir(dir).file_context(disk, SYNC_ACTION, dir)?;
     let file = match sync {
         SyncMode::Direct => disk.open(&path, OpenMode::Direct).file_context(disk, "open", &path)?,
         SyncMode::FdataSync => spare.file,
     };
-    Ok(ActiveSegment { header, file, next: u64::from(start), has_records: false, sealed: true })
+    Ok(ActiveSegment {
+        header,
+        file,
+        next_offset: u64::from(start),
+        has_records: false,
+        sealed: true,
+    })
 }
 
 /// Returns the offset of a segment's first batch.
 pub fn first_batch_offset(sync: SyncMode) -> u32 {
     match sync {
-        SyncMode::Direct => BLOCK as u32,
+        SyncMode::Direct => BLOCK_BYTES as u32,
         SyncMode::FdataSync => HEADER_BYTES as u32,
     }
 }

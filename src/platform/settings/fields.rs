@@ -62,13 +62,15 @@ pub(super) fn parse_bool(value: &Value) -> Result<bool, InvalidValue> {
 
 pub(super) fn parse_integer(value: &Value) -> Result<u64, InvalidValue> {
     /// 2^53: above this, a float such as a template's `2e+09` may not represent an integer exactly.
-    const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+    const EXACT_FLOAT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
     let wrong = || InvalidValue::from("must be a whole number");
     match value {
         Value::String(text) => trim_text(text)?.replace('_', "").parse().map_err(|_| wrong()),
         value => match (value.as_u64(), value.as_f64()) {
             (Some(number), _) => Ok(number),
-            (None, Some(number)) if number.fract() == 0.0 && (0.0..EXACT_MAX).contains(&number) => {
+            (None, Some(number))
+                if number.fract() == 0.0 && (0.0..EXACT_FLOAT_INTEGER_MAX).contains(&number) =>
+            {
                 Ok(number as u64)
             }
             _ => Err(wrong()),

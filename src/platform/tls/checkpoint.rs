@@ -42,7 +42,7 @@ impl TlsStore {
     /// Signs a checkpoint. Returns `None` if the key cannot sign with any supported scheme.
     pub fn sign(&self, checkpoint: Checkpoint) -> Option<Signed> {
         let material = self.current.load();
-        let own = &material.own;
+        let own = &material.certified_key;
         let schemes: Vec<SignatureScheme> =
             algorithms().mapping.iter().map(|(scheme, _)| *scheme).collect();
         let signer = own.key.choose_scheme(&schemes)?;

@@ -65,10 +65,10 @@ impl TlsStore {
             process: material.id.to_string(),
             wall: SystemClock.wall(),
             presents: material.leaf().and_then(describe_certificate).unwrap_or_else(unreadable),
-            trusts: material.trusted.iter().filter_map(describe_authority).collect(),
+            trusts: material.trusted_cas.iter().filter_map(describe_authority).collect(),
             revocations: material.crls.iter().filter_map(describe_revocations).collect(),
-            not_taken: lock(&self.attempt).error.clone(),
-            peers: self.peers.list(),
+            not_taken: lock(&self.last_load_attempt).error.clone(),
+            peers: self.peer_certificates.list(),
             expiries: self.expiries(),
         }
     }
@@ -81,9 +81,9 @@ impl TlsStore {
             let validity = parsed.validity();
             Some(Expiry::new(kind, wall_time(validity.not_before), wall_time(validity.not_after)))
         };
-        let intermediates = material.own.cert.iter().skip(1).filter(|der| is_ca(der));
+        let intermediates = material.certified_key.cert.iter().skip(1).filter(|der| is_ca(der));
         let authorities =
-            material.trusted.iter().chain(intermediates).filter_map(|der| of("ca", der));
+            material.trusted_cas.iter().chain(intermediates).filter_map(|der| of("ca", der));
         // For each CA, only the revocation list that expires last counts.
         let mut lists: BTreeMap<String, Expiry> = BTreeMap::new();
         for list in material.crls.iter().filter_map(describe_revocations) {

@@ -16,7 +16,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::addresses::{CONNECT_STAGGER, race_addresses};
 use crate::net::Peer;
 
-use super::material::Material;
+use super::material::LoadedCredentials;
 use super::verify::{find_rustls, not_after_unix_s, serial_of};
 use super::{ClientTls, Reason, ServerTls, TlsError, error_chain, spiffe_of};
 
@@ -44,7 +44,7 @@ pub enum DialError {
     #[error("tls handshake with {endpoint} failed: {detail}")]
     Handshake { endpoint: String, detail: String },
     #[error("own tls material cannot be used")]
-    Own(#[source] TlsError),
+    OwnCredentials(#[source] TlsError),
 }
 
 /// Describes the TLS alert with which the server rejected this client, if `error` contains one. Such an alert aborts
@@ -90,7 +90,7 @@ impl ClientTls {
                 let (stream, verified_with) = self.handshake(endpoint, addr, stream).await?;
                 // If the credentials were reloaded during the handshake, reconnect to verify the server against the new
                 // ones.
-                if self.store.is_current_material(&verified_with) {
+                if self.store.are_credentials_current(&verified_with) {
                     return Ok(stream);
                 }
             }
@@ -110,13 +110,13 @@ impl ClientTls {
         endpoint: &str,
         addr: SocketAddr,
         stream: TcpStream,
-    ) -> Result<(TlsIo, Arc<Material>), DialError> {
+    ) -> Result<(TlsIo, Arc<LoadedCredentials>), DialError> {
         let named = || endpoint.to_owned();
         // Disable Nagle's algorithm, so that small frames are not delayed.
         stream
             .set_nodelay(true)
             .map_err(|source| DialError::Connect { endpoint: named(), source })?;
-        let built = self.config().map_err(DialError::Own)?;
+        let built = self.config().map_err(DialError::OwnCredentials)?;
         let connector = TlsConnector::from(Arc::clone(&built.config));
         // This name is neither sent nor checked: SNI is disabled, and peers are verified by identity.
         let name = ServerName::IpAddress(addr.ip().into());
@@ -128,9 +128,9 @@ impl ClientTls {
                         stream.get_ref().1.peer_certificates().and_then(<[_]>::first)
                         && let Ok(id) = spiffe_of(leaf)
                     {
-                        self.store.peers.record(id.to_string(), leaf);
+                        self.store.peer_certificates.record(id.to_string(), leaf);
                     }
-                    return Ok((stream, Arc::clone(&built.from)));
+                    return Ok((stream, Arc::clone(&built.built_from)));
                 }
                 let detail = "it uses another protocol; check the port".to_owned();
                 return Err(DialError::Handshake { endpoint: named(), detail });
@@ -153,7 +153,7 @@ pub(crate) struct Accepted {
     pub peer: Peer,
     pub chain: Vec<CertificateDer<'static>>,
     pub not_after_unix_s: u64,
-    verified_with: Arc<Material>,
+    verified_with: Arc<LoadedCredentials>,
 }
 
 /// Closes a connection without losing the TLS alert. A TLS 1.3 client may send a request before the server has verified
@@ -215,20 +215,26 @@ impl ServerTls {
             refusals.record(Reason::NoCertificate, addr, "no identity after the handshake");
             return None;
         };
-        self.store.peers.record(id.to_string(), leaf);
+        self.store.peer_certificates.record(id.to_string(), leaf);
         let peer = Peer { addr, id: Arc::new(id), serial: serial_of(leaf).map(Arc::from) };
-        Some(Accepted { stream, peer, chain, not_after_unix_s, verified_with: built.from.clone() })
+        Some(Accepted {
+            stream,
+            peer,
+            chain,
+            not_after_unix_s,
+            verified_with: built.built_from.clone(),
+        })
     }
 
     /// Counts the rejection of an authenticated peer that has reached its connection limit.
     pub(crate) fn record_connection_limit(&self, peer: &Peer, max: usize) {
         let detail = format!("{} has reached the limit of {max} connections per identity", peer.id);
-        self.store.refusals.record(Reason::TooMany, peer.addr, &detail);
+        self.store.refusals.record(Reason::TooManyConnections, peer.addr, &detail);
     }
 
     /// Returns whether the peer was verified with credentials that have since been reloaded.
     pub(crate) fn predates_reload(&self, accepted: &Accepted) -> bool {
-        !self.store.is_current_material(&accepted.verified_with)
+        !self.store.are_credentials_current(&accepted.verified_with)
     }
 
     /// Verifies a connected peer against the current credentials and time. A failure is counted as a rejection.

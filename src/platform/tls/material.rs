@@ -39,13 +39,13 @@ pub enum TlsError {
         "{path} holds two CAs named {name}, so their revocation lists cannot be told apart; give the new \
          one another name"
     )]
-    SameName { path: PathBuf, name: String },
+    DuplicateCaName { path: PathBuf, name: String },
     #[error("{path} cannot be used with its revocation lists: {reason}")]
     Crl { path: PathBuf, reason: String },
     #[error(
         "{path} holds the certificate of {name}, not a revocation list; `pki revoke` or your CA writes one"
     )]
-    NoList { path: PathBuf, name: String },
+    MissingCrl { path: PathBuf, name: String },
     #[error("key {key} does not belong to certificate {cert}")]
     Key { key: PathBuf, cert: PathBuf },
     #[error("key {key} cannot be used: {why}")]
@@ -72,20 +72,20 @@ impl Fingerprint {
     }
 }
 
-pub(super) struct Material {
+pub(super) struct LoadedCredentials {
     pub id: SpiffeId,
     pub not_after_unix_s: u64,
     /// This process's certificate chain and key.
-    pub own: Arc<CertifiedKey>,
+    pub certified_key: Arc<CertifiedKey>,
     /// The CA certificates from which `roots` was built.
-    pub trusted: Vec<CertificateDer<'static>>,
+    pub trusted_cas: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     pub crls: Vec<CertificateRevocationListDer<'static>>,
     provider: Arc<CryptoProvider>,
     files: TlsFiles,
 }
 
-impl Material {
+impl LoadedCredentials {
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let [cert, ca] = [PemBlocks::read(&files.cert)?, PemBlocks::read(&files.ca)?];
@@ -102,30 +102,31 @@ impl Material {
                 crls.push(list);
             }
         }
-        let trusted = without_revoked(ca.certificates, &crls);
-        if trusted.is_empty() {
+        let trusted_cas = without_revoked(ca.certificates, &crls);
+        if trusted_cas.is_empty() {
             let (path, reason) = (files.ca.clone(), "every CA in it is revoked".to_owned());
             return Err(TlsError::Crl { path, reason });
         }
         let mut roots = RootCertStore::empty();
-        for root in &trusted {
+        for root in &trusted_cas {
             let unusable = |source| TlsError::Root { path: files.ca.clone(), source };
             roots.add(root.clone()).map_err(unusable)?;
         }
-        if let Some(name) = duplicate_ca_name(&trusted).filter(|_| !crls.is_empty()) {
-            return Err(TlsError::SameName { path: files.ca.clone(), name });
+        if let Some(name) = duplicate_ca_name(&trusted_cas).filter(|_| !crls.is_empty()) {
+            return Err(TlsError::DuplicateCaName { path: files.ca.clone(), name });
         }
-        let own = match_key_and_chain(cert.certificates, read_keys(&files.key)?, &provider, files)?;
+        let certified_key =
+            match_key_and_chain(cert.certificates, read_keys(&files.key)?, &provider, files)?;
 
-        let leaf = own.end_entity_cert()?;
+        let leaf = certified_key.end_entity_cert()?;
         let unnamed = |source| TlsError::Identity { path: files.cert.clone(), source };
         let id = spiffe_of(leaf).map_err(unnamed)?;
         let not_after_unix_s = not_after_unix_s(leaf).map_err(unnamed)?;
         let material = Self {
             id,
             not_after_unix_s,
-            own: Arc::new(own),
-            trusted,
+            certified_key: Arc::new(certified_key),
+            trusted_cas,
             roots: Arc::new(roots),
             crls,
             provider,
@@ -137,13 +138,13 @@ impl Material {
 
     /// Returns this process's own certificate.
     pub fn leaf(&self) -> Option<&CertificateDer<'static>> {
-        self.own.cert.first()
+        self.certified_key.cert.first()
     }
 
     /// Verifies this process's own chain. Peers would also reject a bad chain, but the error is more useful on the host
     /// where it must be fixed.
     fn check_own_chain(&self) -> Result<(), TlsError> {
-        let Some((leaf, rest)) = self.own.cert.split_first() else { return Ok(()) };
+        let Some((leaf, rest)) = self.certified_key.cert.split_first() else { return Ok(()) };
         let now = UnixTime::now();
         let mut found = Ok(());
         for verifier in self.chain_verifiers()? {
@@ -157,15 +158,15 @@ impl Material {
                 verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, rest, now, algorithms)
             });
         }
-        let Self { own, id, files, .. } = self;
+        let Self { certified_key, id, files, .. } = self;
         found.map_err(|error| TlsError::NotValid {
             cert: files.cert.clone(),
-            why: explain::explain_certificate_error(&error, &own.cert, id, files, now),
+            why: explain::explain_certificate_error(&error, &certified_key.cert, id, files, now),
         })
     }
 
     /// Returns `self` if it has the same identity as `current` and may therefore replace it.
-    pub fn ensure_same_identity(self, current: &Material) -> Result<Self, TlsError> {
+    pub fn ensure_same_identity(self, current: &LoadedCredentials) -> Result<Self, TlsError> {
         if self.id == current.id {
             return Ok(self);
         }
@@ -199,7 +200,7 @@ impl Material {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(self.client_verifier(expect, refusals)?)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.own))));
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.certified_key))));
         config.alpn_protocols = protocol.accepted();
         // A resumed session would skip the certificate checks.
         config.send_tls13_tickets = 0;
@@ -223,7 +224,9 @@ impl Material {
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.own))));
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(
+                &self.certified_key,
+            ))));
         config.alpn_protocols = vec![protocol.alpn()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
@@ -296,7 +299,7 @@ fn read_crls(
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let blocks = PemBlocks::read(path)?;
     if let Some(other) = blocks.certificates.iter().find(|cert| !authorities.contains(cert)) {
-        return Err(TlsError::NoList { path: path.to_owned(), name: explain::name_of(other) });
+        return Err(TlsError::MissingCrl { path: path.to_owned(), name: explain::name_of(other) });
     }
     require_non_empty(&blocks.crls, path, "revocation list")?;
     Ok(blocks.crls)

@@ -32,7 +32,7 @@ pub enum Reason {
     Revoked,
     TlsVersion,
     Timeout,
-    TooMany,
+    TooManyConnections,
     Other,
 }
 
@@ -47,7 +47,7 @@ impl Reason {
         Reason::Revoked,
         Reason::TlsVersion,
         Reason::Timeout,
-        Reason::TooMany,
+        Reason::TooManyConnections,
         Reason::Other,
     ];
 
@@ -62,7 +62,7 @@ impl Reason {
             Reason::Revoked => "revoked",
             Reason::TlsVersion => "tls_version",
             Reason::Timeout => "timeout",
-            Reason::TooMany => "too_many",
+            Reason::TooManyConnections => "too_many",
             Reason::Other => "other",
         }
     }

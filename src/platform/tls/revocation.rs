@@ -7,11 +7,11 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use tracing::warn;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
-type List = CertificateRevocationListDer<'static>;
+type Crl = CertificateRevocationListDer<'static>;
 
 /// Splits revocation lists into layers with at most one list per issuer, so that checking every layer checks every
 /// list. Always returns at least one layer.
-pub fn crl_layers(lists: &[List]) -> Vec<Vec<List>> {
+pub fn crl_layers(lists: &[Crl]) -> Vec<Vec<Crl>> {
     let mut layers = vec![Vec::new()];
     let mut of_issuer = BTreeMap::new();
     for list in lists {
@@ -32,7 +32,7 @@ pub fn crl_layers(lists: &[List]) -> Vec<Vec<List>> {
 /// in a handshake.
 pub fn without_revoked(
     trusted: Vec<CertificateDer<'static>>,
-    lists: &[List],
+    lists: &[Crl],
 ) -> Vec<CertificateDer<'static>> {
     let lists: Vec<_> = lists
         .iter()

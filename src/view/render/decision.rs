@@ -3,7 +3,7 @@
 
 use cryptorun_core::model::decision::{Choice, Decision, Predicate, Verdict};
 use cryptorun_core::model::promotion::Kind;
-use cryptorun_core::model::users::more_people;
+use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::wire::{Afterwards, DryRun, Explanation, Refusals, SimulatedAsk, Simulation};
 
 /// Renders one line per predicate, starting with its pass or fail symbol.
@@ -11,16 +11,16 @@ pub fn predicates(predicates: &[Predicate]) -> String {
     let widest = |of: fn(&Predicate) -> String| {
         predicates.iter().map(|p| of(p).chars().count()).max().unwrap_or(0)
     };
-    let (names, values) = (widest(|p| p.name.to_string()), widest(value));
-    let thresholds = widest(threshold);
+    let (names, values) = (widest(|p| p.name.to_string()), widest(format_predicate_value));
+    let thresholds = widest(format_predicate_threshold);
     let mut text = String::new();
     for p in predicates {
         let line = format!(
             "  {} {:names$}  {:values$}  {:thresholds$}  {}",
-            verdict_mark(p),
+            pass_fail_symbol(p),
             p.name,
-            value(p),
-            threshold(p),
+            format_predicate_value(p),
+            format_predicate_threshold(p),
             p.source
         );
         text.push_str(line.trim_end());
@@ -29,7 +29,7 @@ pub fn predicates(predicates: &[Predicate]) -> String {
     text
 }
 
-fn verdict_mark(p: &Predicate) -> char {
+fn pass_fail_symbol(p: &Predicate) -> char {
     match (p.verdict, p.hard) {
         (Verdict::Yes, _) => '✓',
         (Verdict::No, true) => '✗',
@@ -38,14 +38,14 @@ fn verdict_mark(p: &Predicate) -> char {
     }
 }
 
-pub fn value(p: &Predicate) -> String {
+pub fn format_predicate_value(p: &Predicate) -> String {
     match p.age {
         Some(age) if age.0 >= 1000 => format!("{}, {age} old", p.value),
         _ => p.value.clone(),
     }
 }
 
-fn threshold(p: &Predicate) -> String {
+fn format_predicate_threshold(p: &Predicate) -> String {
     match p.threshold.is_empty() {
         true => String::new(),
         false => format!("needs {}", p.threshold),
@@ -59,7 +59,7 @@ pub fn verdict(decision: &Decision) -> String {
     match decision.choice {
         Choice::Act if missing == 0 => format!("{kind} would go"),
         Choice::Act | Choice::Ask => {
-            format!("{kind} would proceed with {}", more_people(missing.max(1)))
+            format!("{kind} would proceed with {}", format_missing_approvers(missing.max(1)))
         }
         Choice::Refuse => format!("{kind} would be refused"),
     }

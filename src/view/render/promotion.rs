@@ -3,10 +3,10 @@
 use super::table::Table;
 use super::text::{format_measured_ms, format_time, list, one_line, or_none};
 use crate::terminal::TerminalInfo;
-use cryptorun_core::model::loss::rows_of;
+use cryptorun_core::model::loss::format_row_count;
 use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State, StepRecord, StepState};
-use cryptorun_core::model::users::more_people;
+use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::wire::PromotionStatus;
 
 /// Renders the list of promotions for `replication history`.
@@ -90,7 +90,7 @@ pub fn reason(p: &Promotion) -> String {
 
 pub fn short_state(p: &Promotion) -> String {
     match &p.state {
-        State::Waiting => format!("waits for {}", more_people(p.approvals_missing())),
+        State::Waiting => format!("waits for {}", format_missing_approvers(p.approvals_missing())),
         State::Running => {
             p.current_step().map_or("running".to_owned(), |record| format!("at {}", record.step))
         }
@@ -108,11 +108,11 @@ pub fn state(p: &Promotion) -> String {
             Some(record) => format!("{} is running, at {}", p.id, record.step),
             None => format!("{} is running", p.id),
         },
-        State::Ended(outcome) => format!("{} {}", p.id, ended(p, outcome)),
+        State::Ended(outcome) => format!("{} {}", p.id, describe_outcome(p, outcome)),
     }
 }
 
-fn ended(p: &Promotion, outcome: &Outcome) -> String {
+fn describe_outcome(p: &Promotion, outcome: &Outcome) -> String {
     match outcome {
         Outcome::Done => format!("done{}", measurements(p)),
         Outcome::RolledBack { why } => format!("rolled back: {why}"),
@@ -141,7 +141,7 @@ fn measurements(p: &Promotion) -> String {
     }
     match p.measured.lost_rows {
         Some(0) => text.push_str(" · lost 0"),
-        Some(rows) => text.push_str(&format!(" · lost {}", rows_of(p.scope.tier, rows))),
+        Some(rows) => text.push_str(&format!(" · lost {}", format_row_count(p.scope.tier, rows))),
         None => text.push_str(&format!(" · loss {}", p.loss.describe(p.scope.tier))),
     }
     text
@@ -151,7 +151,10 @@ fn measurements(p: &Promotion) -> String {
 /// before the lease is granted to the new holder.
 pub fn actual_loss(p: &Promotion) -> Option<String> {
     if let Some((rows, records)) = p.measured.lost_rows.zip(p.measured.lost_records) {
-        return Some(format!("{} in {records} records, settled", rows_of(p.scope.tier, rows)));
+        return Some(format!(
+            "{} in {records} records, settled",
+            format_row_count(p.scope.tier, rows)
+        ));
     }
     let waits = p.is_past_grant() && !p.unsealed.is_empty();
     waits.then(|| format!("not settled until {} is back", list(&p.unsealed)))
@@ -180,7 +183,7 @@ pub fn step(record: &StepRecord) -> String {
 
 /// Renders a promotion request and the terms that an approver agrees to: the plan, the maximum data loss, and the
 /// results of the precondition checks.
-pub fn bound_facts(status: &PromotionStatus) -> String {
+pub fn format_approval_terms(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = format!("{} {} {} {} → {}\n", p.id, p.kind, p.scope, p.from, p.to);
     let mut field = |name: &str, value: String| text.push_str(&format!("  {name:<10}{value}\n"));
@@ -218,7 +221,7 @@ pub fn approval_progress(p: &Promotion) -> String {
 /// Renders one promotion in full.
 pub fn details(status: &PromotionStatus) -> String {
     let p = &status.promotion;
-    let mut text = bound_facts(status);
+    let mut text = format_approval_terms(status);
     text.push_str(&format!("  {:<10}{}\n", "evidence", p.evidence.short()));
     for (who, approval) in &p.approvals {
         let why =

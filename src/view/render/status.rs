@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 /// Renders all scopes, or the columns of one region.
 pub fn status(status: &Status, only: Option<&RegionName>, terminal: &TerminalInfo) -> String {
-    let mut text = read_at(&status.at);
+    let mut text = format_read_header(&status.at);
     text.push_str(&match status.incidents.is_empty() {
         true => health_summary(status, terminal),
         false => incident::summary(status, terminal),
@@ -29,7 +29,7 @@ pub fn status(status: &Status, only: Option<&RegionName>, terminal: &TerminalInf
     }
     let table = match only {
         None => overview(&status.scopes),
-        Some(region) => of_region(&status.scopes, region),
+        Some(region) => region_table(&status.scopes, region),
     };
     text.push_str(&table.draw(terminal));
     text.push_str(&notes(status));
@@ -48,7 +48,7 @@ pub fn symptoms(status: &Status, all: bool, terminal: &TerminalInfo) -> String {
 }
 
 /// Renders the header line: the cluster's Raft state, and the source, consistency and age of the read.
-pub fn read_at(at: &ReadAt) -> String {
+pub fn format_read_header(at: &ReadAt) -> String {
     let leader = match &at.leader {
         Some(region) => format!("leader {region}"),
         None => "no leader".to_owned(),
@@ -76,7 +76,7 @@ pub fn read_at(at: &ReadAt) -> String {
 fn health_summary(status: &Status, terminal: &TerminalInfo) -> String {
     let mut issues: Vec<String> =
         visible_diagnoses(status).map(|found| diagnosis(found, status.at.wall, terminal)).collect();
-    if let Some(targets) = joined(missed_targets(status)) {
+    if let Some(targets) = join_phrases(missed_targets(status)) {
         issues.push(colourize(&targets, Tone::Warn, terminal));
     }
     let is_all_clear = issues.is_empty();
@@ -100,7 +100,7 @@ pub fn visible_diagnoses(status: &Status) -> impl Iterator<Item = &Diagnosis> {
 /// Renders a diagnosis in one line.
 pub fn diagnosis(found: &Diagnosis, now: WallTime, terminal: &TerminalInfo) -> String {
     let Cell { text, tone } = title(found);
-    format!("{} {}", colourize(&text, tone, terminal), circumstances(found, now))
+    format!("{} {}", colourize(&text, tone, terminal), describe_diagnosis_evidence(found, now))
 }
 
 /// Names a diagnosis, such as `LOST us-east-1`.
@@ -125,7 +125,7 @@ pub fn title(found: &Diagnosis) -> Cell {
 }
 
 /// Describes when a diagnosed problem began and the observations that support the diagnosis.
-pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
+pub fn describe_diagnosis_evidence(found: &Diagnosis, now: WallTime) -> String {
     let mut why = vec![found.lasting.to_string()];
     why.extend(found.evidence.iter().cloned());
     why.extend(found.doubt.iter().map(|why| format!("needs an operator: {why}")));
@@ -164,8 +164,10 @@ pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> V
         {
             let (name, level) = (&scope.scope, sink.level);
             missed.push(match sink.reported {
-                _ if name.is_application() => format!("{name} in {region}: {}", candidate(sink)),
-                None => format!("{name} in {region} {}", copy(scope, sink).text),
+                _ if name.is_application() => {
+                    format!("{name} in {region}: {}", describe_candidate(sink))
+                }
+                None => format!("{name} in {region} {}", copy_status_cell(scope, sink).text),
                 Some(_) => {
                     let (age, note) = (or_none(sink.age), missing_feeds_note(sink));
                     format!("{name} in {region} {age} {level}{note}")
@@ -184,7 +186,7 @@ pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> V
     missed
 }
 
-fn joined(phrases: Vec<String>) -> Option<String> {
+fn join_phrases(phrases: Vec<String>) -> Option<String> {
     (!phrases.is_empty()).then(|| phrases.join("; "))
 }
 
@@ -197,7 +199,7 @@ pub fn is_healthy(status: &Status) -> bool {
 pub fn problems(status: &Status) -> Vec<String> {
     let serious = visible_diagnoses(status).filter(|found| found.severity != Severity::Info);
     let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
-    lines.chain(joined(missed_targets(status))).collect()
+    lines.chain(join_phrases(missed_targets(status))).collect()
 }
 
 fn overview(scopes: &[ScopeStatus]) -> Table {
@@ -216,7 +218,7 @@ fn overview(scopes: &[ScopeStatus]) -> Table {
             scope.token.epoch.to_string().into(),
             or_none(scope.lease).into(),
         ];
-        let cell = |it: &SinkStatus| copy(scope, it);
+        let cell = |it: &SinkStatus| copy_status_cell(scope, it);
         row.extend(
             regions.iter().map(|region| scope.regions.get(*region).map_or(NONE.into(), cell)),
         );
@@ -226,7 +228,7 @@ fn overview(scopes: &[ScopeStatus]) -> Table {
     table
 }
 
-fn of_region(scopes: &[ScopeStatus], region: &RegionName) -> Table {
+fn region_table(scopes: &[ScopeStatus], region: &RegionName) -> Table {
     let mut table = Table::new(&[
         "SCOPE", "REGION", "ROLE", "STATE", "AGE", "BEHIND", "POSITION", "REPORTED", "FENCED",
         "MODE", "PHASE", "HOLDER", "EPOCH", "LEASE",
@@ -239,7 +241,7 @@ fn of_region(scopes: &[ScopeStatus], region: &RegionName) -> Table {
         table.row(&[
             &scope.scope,
             &region,
-            &if is_application { candidate(sink) } else { sink.role.to_string() },
+            &if is_application { describe_candidate(sink) } else { sink.role.to_string() },
             &Cell::toned(sink.level, tone(sink.level)),
             &tracked(or_none(sink.age)),
             &tracked(or_none(sink.behind.as_ref())),
@@ -273,9 +275,9 @@ fn missing_feeds_note(sink: &SinkStatus) -> String {
 }
 
 /// Describes a region's copy of a scope.
-pub fn copy(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
+pub fn copy_status_cell(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
     let text = match sink.role {
-        _ if scope.scope.is_application() => candidate(sink),
+        _ if scope.scope.is_application() => describe_candidate(sink),
         _ if sink.reported.is_none() => format!("no report {}", sink.level),
         Role::Primary if sink.level == Level::Ok => "primary".to_owned(),
         Role::Primary => format!("primary {}", sink.level),
@@ -289,7 +291,7 @@ pub fn copy(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
 
 /// Describes the state of the program that holds or waits for an application scope in a region, such as "running" or
 /// "standby".
-fn candidate(sink: &SinkStatus) -> String {
+fn describe_candidate(sink: &SinkStatus) -> String {
     let is_failing = sink.checks.iter().any(|it| it.check == PROGRAM_CHECK);
     let text = match (sink.reported, sink.role) {
         (None, _) => "absent",

@@ -8,11 +8,11 @@ const COLUMN_GAP: usize = 2;
 /// Minimum width of a truncated column, enough to tell its values apart.
 const MIN_TRUNCATED_WIDTH: usize = 12;
 
-const WARN: &str = "[33m";
-const BAD: &str = "[1;31m";
-const PLAIN: &str = "[0m";
+const WARN_COLOUR: &str = "[33m";
+const BAD_COLOUR: &str = "[1;31m";
+const RESET_COLOUR: &str = "[0m";
 /// The colour sequences that the CLI emits, without the leading escape character.
-pub const COLOURS: [&str; 3] = [WARN, BAD, PLAIN];
+pub const COLOURS: [&str; 3] = [WARN_COLOUR, BAD_COLOUR, RESET_COLOUR];
 
 /// The severity colour of a cell. The cell's text must convey the same meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl<T: ToString> From<T> for Cell {
 #[derive(Debug)]
 pub struct Table {
     titles: Vec<String>,
-    shrinks: Vec<bool>,
+    is_column_truncatable: Vec<bool>,
     rows: Vec<Vec<Cell>>,
 }
 
@@ -72,20 +72,20 @@ impl Table {
     /// Creates a table whose columns are never truncated.
     pub fn new(titles: &[&str]) -> Self {
         let titles: Vec<String> = titles.iter().map(ToString::to_string).collect();
-        Self { shrinks: vec![false; titles.len()], titles, rows: Vec::new() }
+        Self { is_column_truncatable: vec![false; titles.len()], titles, rows: Vec::new() }
     }
 
     /// Adds a column that is never truncated.
     pub fn column(mut self, title: impl ToString) -> Self {
         self.titles.push(title.to_string());
-        self.shrinks.push(false);
+        self.is_column_truncatable.push(false);
         self
     }
 
     /// Adds a free-text column, which may be truncated.
     pub fn text_column(mut self, title: impl ToString) -> Self {
         self.titles.push(title.to_string());
-        self.shrinks.push(true);
+        self.is_column_truncatable.push(true);
         self
     }
 
@@ -109,8 +109,8 @@ impl Table {
             }
         }
         let room = terminal.width.unwrap_or(usize::MAX);
-        if !self.fit(&mut widths, room) {
-            return self.blocks(terminal);
+        if !self.shrink_to_fit(&mut widths, room) {
+            return self.draw_as_blocks(terminal);
         }
         let mut text = String::new();
         let titles: Vec<Cell> = self.titles.iter().map(Cell::from).collect();
@@ -130,7 +130,7 @@ impl Table {
     }
 
     /// Shrinks the free-text columns, widest first, to fit `room`. Returns whether the table fits.
-    fn fit(&self, widths: &mut [usize], room: usize) -> bool {
+    fn shrink_to_fit(&self, widths: &mut [usize], room: usize) -> bool {
         let gaps = COLUMN_GAP * widths.len().saturating_sub(1);
         loop {
             let total = widths.iter().sum::<usize>() + gaps;
@@ -138,14 +138,14 @@ impl Table {
                 return true;
             };
             let widest = (0..widths.len())
-                .filter(|&i| self.shrinks[i] && widths[i] > MIN_TRUNCATED_WIDTH)
+                .filter(|&i| self.is_column_truncatable[i] && widths[i] > MIN_TRUNCATED_WIDTH)
                 .max_by_key(|&i| widths[i]);
             let Some(i) = widest else { return false };
             widths[i] -= over.min(widths[i] - MIN_TRUNCATED_WIDTH);
         }
     }
 
-    fn blocks(&self, terminal: &TerminalInfo) -> String {
+    fn draw_as_blocks(&self, terminal: &TerminalInfo) -> String {
         let title = self.titles.iter().map(|t| char_count(t)).max().unwrap_or(0);
         let mut text = String::new();
         for (n, row) in self.rows.iter().enumerate() {
@@ -178,8 +178,8 @@ fn shorten(text: &str, width: usize) -> String {
 /// Wraps text in its tone's colour, if colour is enabled.
 pub fn colourize(text: &str, tone: Tone, terminal: &TerminalInfo) -> String {
     match (terminal.colour, tone) {
-        (true, Tone::Warn) => format!("\x1b{WARN}{text}\x1b{PLAIN}"),
-        (true, Tone::Bad) => format!("\x1b{BAD}{text}\x1b{PLAIN}"),
+        (true, Tone::Warn) => format!("\x1b{WARN_COLOUR}{text}\x1b{RESET_COLOUR}"),
+        (true, Tone::Bad) => format!("\x1b{BAD_COLOUR}{text}\x1b{RESET_COLOUR}"),
         _ => text.to_owned(),
     }
 }

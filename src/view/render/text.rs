@@ -54,14 +54,14 @@ pub fn format_measured_ms(ms: u64) -> String {
 }
 
 /// Writes a price with a fixed number of significant digits.
-pub fn price(value: f64) -> String {
+pub fn format_price(value: f64) -> String {
     let whole_digits =
         if value > 0.0 { value.log10().floor() as i32 + 1 } else { SIGNIFICANT_DIGITS };
     format!("{value:.*}", (SIGNIFICANT_DIGITS - whole_digits).clamp(0, 18) as usize)
 }
 
 /// Writes a relative change, such as `+1.25%`.
-pub fn change(ratio: f64) -> String {
+pub fn format_change(ratio: f64) -> String {
     format!("{:+.2}%", ratio * 100.0)
 }
 

@@ -99,7 +99,7 @@ pub(super) async fn audit(
     }
     let (scope, action, by) = (scope.clone(), action.to_owned(), peer.id.id.clone());
     let sent = api.client.audit(&DataAct { scope, action, by, detail }).await;
-    sent.map_err(|error| BatchImportError::Unaudited(error.to_string()))
+    sent.map_err(|error| BatchImportError::AuditFailed(error.to_string()))
 }
 
 /// Returns a scope's tables, or 409 if this worker does not hold the scope's lease.
@@ -175,13 +175,13 @@ fn describe_tables(
         files: seen.files,
         rows: seen.rows,
         bytes: seen.bytes,
-        cleaned: seen.cleaned,
-        next: seen.next,
-        fetched: seen.fetched,
+        cleaned: seen.cleaned_up_files,
+        next: seen.resume_day,
+        fetched: seen.fetched_files,
         missing: seen.missing,
-        damaged: seen.damaged,
+        damaged: seen.damaged_files,
         named: seen.missing_paths,
-        breaks_at: seen.breaks_at,
+        breaks_at: seen.chain_breaks_at,
     };
     found.into_iter().map(shown).collect()
 }

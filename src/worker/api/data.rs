@@ -23,7 +23,7 @@ pub(super) async fn coverage(
 pub(super) async fn checks(ApiCall { api, peer }: ApiCall) -> Json<Vec<ScopeChecks>> {
     let scopes = api.readable_scopes(&peer).map(|(scope, handle)| {
         handle.refresh_checks(&api.session, api.platform.clock.boot());
-        let results = handle.results.latest().into_iter();
+        let results = handle.check_results.latest().into_iter();
         let checks = results.map(|(check, result)| CheckStatus::new(check, &result));
         ScopeChecks { region: api.region.clone(), scope: scope.clone(), checks: checks.collect() }
     });

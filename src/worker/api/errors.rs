@@ -24,7 +24,7 @@ impl From<Denied> for ErrorResponse {
         let (status, kind) = match denied {
             Denied::Role { .. } | Denied::NotAUser(_) => (403, "not_allowed"),
             Denied::Residency { .. } => (403, "residency"),
-            Denied::NoUserTable(_) | Denied::NoDirective { .. } => (503, "not_ready"),
+            Denied::NoUserTable(_) | Denied::ResidencyNotKnownYet { .. } => (503, "not_ready"),
         };
         problem(status, kind, denied)
     }

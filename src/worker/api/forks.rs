@@ -38,19 +38,19 @@ pub(super) async fn reconciliation(
     let (mut fates, mut trades, mut minutes) = (Fates::default(), 0, Vec::new());
     match &handle.rows {
         ScopeData::Candles(candles) => {
-            let cut_off = reconcile::rows(&found.records).into();
-            minutes = reconcile::compare(candles, &cut_off, |_| None).await?;
+            let cut_off = reconcile::decode_fork_candles(&found.records).into();
+            minutes = reconcile::plan_minute_merges(candles, &cut_off, |_| None).await?;
         }
         ScopeData::Tables(replica) => {
             let known = replica.copier.versions.run_query(|store| store.ids(TRADES)).await;
             let taken = writer::preview_fork_merge(&known?, &found.records);
-            (fates, trades) = (taken.fates, taken.gained);
+            (fates, trades) = (taken.row_counts, taken.recovered_events);
         }
         ScopeData::None => {}
     }
     for minute in &minutes {
-        fates += minute.outcome.fates;
-        trades += minute.outcome.gained;
+        fates += minute.outcome.outcome_counts;
+        trades += minute.outcome.gained_trades;
     }
     let is_affected = |minute: &&MinuteMerge| {
         minute.outcome.merged.is_some() || !minute.outcome.quarantined.is_empty()

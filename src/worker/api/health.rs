@@ -103,7 +103,7 @@ async fn lag(State(api): State<WorkerApi>, Query(q): Query<LagQuery>) -> ApiResu
 }
 
 async fn partition(State(api): State<WorkerApi>) -> Json<PartitionState> {
-    Json(api.partition())
+    Json(api.partition_state())
 }
 
 #[derive(Serialize)]
@@ -130,14 +130,15 @@ struct ScopeHealth {
 async fn health_page(State(api): State<WorkerApi>) -> Json<Health> {
     let scopes = api.handles.iter().map(|(scope, handle)| {
         let (facts, view) = (api.local_provenance(handle), handle.sink.view());
-        let failing = handle.results.latest().into_iter().filter(|(_, result)| result.is_failure());
+        let failing =
+            handle.check_results.latest().into_iter().filter(|(_, result)| result.is_failure());
         let health = ScopeHealth {
             role: handle.status.borrow().role,
             authority: facts.authority,
             token: facts.token,
             position: view.end.seq,
             staleness: facts.staleness,
-            degraded: handle.read_only(api.platform.clock.boot()).or(view.degraded),
+            degraded: handle.read_only_reason(api.platform.clock.boot()).or(view.degraded),
             failing: failing.map(|(check, result)| CheckStatus::new(check, &result)).collect(),
         };
         (scope.clone(), health)
@@ -145,7 +146,7 @@ async fn health_page(State(api): State<WorkerApi>) -> Json<Health> {
     let lagging = api.lagging_links().into_iter().filter(|(_, is_lagging)| *is_lagging);
     Json(Health {
         region: api.region.clone(),
-        partition: api.partition(),
+        partition: api.partition_state(),
         scopes: scopes.collect(),
         lagging: lagging.map(|((tier, from), _)| format!("{tier} from {from}")).collect(),
     })

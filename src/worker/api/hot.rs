@@ -8,7 +8,7 @@ use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Level, Source, Symbol};
 use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
-    UNCERTAIN_US,
+    UNCERTAIN_CLOCK_ERROR_US,
 };
 use axum::Json;
 use axum::extract::State;
@@ -79,24 +79,24 @@ pub(super) async fn streams(ApiCall { api, peer }: ApiCall) -> Json<Vec<HotStrea
 }
 
 fn describe_stream(api: &WorkerApi, view: StreamView) -> HotStream {
-    let proven_to = api.hot.proof(&view.source).proven_to;
+    let proven_to = api.hot.completeness_proof(&view.source).proven_to;
     HotStream {
         region: api.region.clone(),
         venue: view.source.venue.to_string(),
         symbol: view.source.symbol.to_string(),
-        last: view.last,
+        last: view.last_id,
         proven_to: Some(proven_to),
         watermark: WallTime(view.watermark_us / 1000),
         staleness: api.age(proven_to),
         lag: api.hot.lag(&view.source).into(),
         trades: view.count as u64,
-        missing: spans(&view.missing),
-        lost: spans(&view.lost),
+        missing: to_id_spans(&view.missing),
+        lost: to_id_spans(&view.lost),
         rows: view.trades.into_iter().map(trade_row).collect(),
     }
 }
 
-fn spans(ranges: &[IdRange]) -> Vec<IdSpan> {
+fn to_id_spans(ranges: &[IdRange]) -> Vec<IdSpan> {
     ranges.iter().map(|ids| IdSpan { first: ids.first, last: ids.last }).collect()
 }
 
@@ -106,8 +106,8 @@ pub(super) fn trade_row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotT
 
 /// Returns the bytes of events stored here and the bytes sent to each other region.
 pub(super) async fn traffic(State(api): State<WorkerApi>) -> Json<HotTraffic> {
-    let Traffic { stored, sent } = api.hot.traffic();
-    Json(HotTraffic { region: api.region.clone(), stored, sent })
+    let Traffic { stored_bytes, sent_bytes } = api.hot.traffic();
+    Json(HotTraffic { region: api.region.clone(), stored: stored_bytes, sent: sent_bytes })
 }
 
 #[derive(Deserialize)]
@@ -146,10 +146,18 @@ pub(super) async fn pairs(
 pub(super) async fn reconciliation(State(api): State<WorkerApi>) -> Json<HotReconciliation> {
     let run = api.hot.comparison();
     let comparison = |it: Comparison| {
-        let CompareProgress { compared, received, sent, bytes, conflicts } =
+        let CompareProgress { compared_trades, received, sent, bytes, conflicts } =
             it.progress.borrow().clone();
-        let (region, failed) = (it.region, it.failed);
-        HotComparison { region, compared, received, sent, bytes, conflicts, failed }
+        let (region, failed) = (it.region, it.error);
+        HotComparison {
+            region,
+            compared: compared_trades,
+            received,
+            sent,
+            bytes,
+            conflicts,
+            failed,
+        }
     };
     let with = run.comparisons.into_iter().map(comparison).collect();
     let region = api.region.clone();
@@ -205,11 +213,13 @@ pub(super) fn quote(api: &WorkerApi, source: &Source) -> HotQuote {
 fn describe_quote(api: &WorkerApi, source: &Source, offer: Option<SourcedQuote>) -> HotQuote {
     let why = match &offer {
         Some(offer) => offer.stale.as_ref().map(ToString::to_string),
-        None => Some(api.hot.unavailable(source).unwrap_or("no verified book yet".to_owned())),
+        None => {
+            Some(api.hot.unavailable_reason(source).unwrap_or("no verified book yet".to_owned()))
+        }
     };
     let doubted = offer.as_ref().map_or(Millis::ZERO, |offer| offer.unverified_for.into());
     let delay = offer.as_ref().and_then(|offer| offer.delay).map(Into::into);
-    let timing_uncertain = api.hot.clock_error_us().unsigned_abs() > UNCERTAIN_US;
+    let timing_uncertain = api.hot.clock_error_us().unsigned_abs() > UNCERTAIN_CLOCK_ERROR_US;
     let best = offer.map(|SourcedQuote { quote, via, .. }| {
         let price = |level: Level| render(level.price.into(), quote.price_scale);
         let quantity = |level: Level| render(level.qty.into(), quote.qty_scale);

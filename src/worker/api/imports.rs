@@ -20,7 +20,7 @@ const AUDITED_SOURCES_MAX: usize = 10;
 const NAME_CHARS_MAX: usize = 200;
 /// If a source has no live trades yet, imports must not cover this most recent span of time, which is left to the live
 /// feed.
-const IN_FLIGHT_US: u64 = 60_000_000;
+const RESERVED_FOR_LIVE_FEED_US: u64 = 60_000_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -46,12 +46,12 @@ impl From<BatchImportError> for ErrorResponse {
     fn from(error: BatchImportError) -> Self {
         let (status, kind) = match error {
             BatchImportError::Busy => (503, "busy"),
-            BatchImportError::Unaudited(_) => (503, "not_audited"),
+            BatchImportError::AuditFailed(_) => (503, "not_audited"),
             BatchImportError::NotReplicated => (503, "one_copy"),
             BatchImportError::NotWriter => (409, "not_the_writer"),
             BatchImportError::ConflictingTrade { .. } => (409, "other_trade"),
             BatchImportError::Interleaved(_) => (409, "interleaved"),
-            BatchImportError::NoImport(_) => (404, "no_such_import"),
+            BatchImportError::UnknownImport(_) => (404, "no_such_import"),
             BatchImportError::Failed(_) => (500, "store"),
         };
         problem(status, kind, error)
@@ -67,7 +67,9 @@ pub(super) async fn import(
     let Params(q) = query?;
     let (handle, replica) = writable_tables(&api, &q.scope)?;
     let scope = handle.sink.scope();
-    let id = checked_id(q.id.unwrap_or_else(|| batch::import_id(api.platform.random.next_u64())))?;
+    let id = checked_id(
+        q.id.unwrap_or_else(|| batch::format_import_id(api.platform.random.next_u64())),
+    )?;
     let (worker, admitted_to) = (api.clone(), scope.clone());
     let decode = move || {
         let malformed = |reason| {
@@ -83,7 +85,7 @@ pub(super) async fn import(
     let sources: Vec<String> = groups.iter().take(AUDITED_SOURCES_MAX).map(Group::source).collect();
     let content = format!("of {name:?}, beginning with trades of {}", sources.join(", "));
     let detail = audit_detail(&api, scope, &id, &content);
-    let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(IN_FLIGHT_US);
+    let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(RESERVED_FOR_LIVE_FEED_US);
     let live_from = |source| {
         (ToString::to_string(source), api.hot.ledger().first_time_us(source).unwrap_or(recent_us))
     };
@@ -92,7 +94,7 @@ pub(super) async fn import(
         live_from_us: api.hot.sources().iter().map(live_from).collect(),
         groups,
         note: api.session.has_cluster_version(CHECKS_SINCE).then_some(note),
-        is_dry: q.dry_run,
+        is_dry_run: q.dry_run,
         skips_conflicts: q.skip_conflicts,
     };
     let record = async || audit(&api, &peer, scope, "import", detail).await;
@@ -125,7 +127,7 @@ pub(super) async fn revert(
         (writable_tables(&api, &q.scope)?, checked_id(q.id.unwrap_or_default())?);
     let imports = replica.copier.versions.run_query(|store| store.imports()).await?;
     let import = imports.into_iter().find(|it| it.id == id);
-    let import = import.ok_or_else(|| BatchImportError::NoImport(id.clone()))?;
+    let import = import.ok_or_else(|| BatchImportError::UnknownImport(id.clone()))?;
     if import.state == "reverted" {
         return Ok(Json(ImportProgress { done: true }));
     }
@@ -171,8 +173,8 @@ pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) ->
     let live =
         sources.find(|it| it.symbol == group.symbol && it.venue.as_str() == group.venue.as_str());
     let home = match live {
-        Some(source) => api.hot.home_of(source),
-        None => api.hot.ledger().resident_elsewhere(&name),
+        Some(source) => api.hot.home_region_of(source),
+        None => api.hot.ledger().reported_home_region(&name),
     };
     if let Some(home) = home.filter(|home| api.access.residency(scope).as_ref() != Some(home)) {
         let text = format!(
@@ -186,9 +188,13 @@ pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) ->
         let text = format!("{name}: {at} is in the future; check --unit and --zone");
         return Err(problem(400, "future_time", text));
     }
-    let numbered =
-        group.trades.iter().filter(|_| group.covers.is_empty()).map(|it| (it.id, it.at_us));
-    let contradiction = live.and_then(|source| api.hot.ledger().contradiction(source, numbered));
+    let numbered = group
+        .trades
+        .iter()
+        .filter(|_| group.synthetic_id_ranges.is_empty())
+        .map(|it| (it.id, it.at_us));
+    let contradiction =
+        live.and_then(|source| api.hot.ledger().find_order_contradiction(source, numbered));
     let Some(reason) = contradiction else { return Ok(()) };
     let text =
         format!("{name}: {reason}; name another market with --source, or pass --without-ids");

@@ -11,7 +11,7 @@ use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem, with_
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
-use crate::query::candles::selects;
+use crate::query::candles::is_source_selected;
 use crate::query::history::TableSnapshot;
 use crate::query::limit::{CandleChunks, RowLimit};
 use crate::query::reads::{Chunks, ReadableScopes};
@@ -47,7 +47,7 @@ pub(super) async fn candles(
     let now = api.session.reader_time();
     let (interval, at) =
         (parameters::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
-    let scopes = api.scopes(&peer, q.group.as_deref(), at.is_none())?;
+    let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
     let mut selection = q.selection(now)?;
     let limit = match (q.limit, &q.since) {
         (Some(rows), Some(_)) => RowLimit::First(rows),
@@ -70,13 +70,14 @@ pub(super) async fn candles(
     let (reader, history) = api.candle_reader(&scopes, &selection, at).await?;
     let summary = match (&scopes.warm, &history) {
         (None, Some(history)) => api.summary_of_trades(&scopes, history, &assessed, false),
-        _ => reader.summary(&assessed),
+        _ => reader.quality_summary(&assessed),
     };
-    let origin = api.origin(&scopes, history.as_ref(), summary);
-    let live = reader.live.iter().map(|it| it.source.to_string());
+    let origin = api.data_origin(&scopes, history.as_ref(), summary);
+    let live = reader.live_sources.iter().map(|it| it.source.to_string());
     parameters::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
-    let mut chunks =
-        api.offload(move || CandleChunks::new(reader, interval, &selection, limit)).await?;
+    let mut chunks = api
+        .run_on_read_pool(move || CandleChunks::new(reader, interval, &selection, limit))
+        .await?;
     api.respond(q.format, &origin, api.chunks(move || chunks.next_chunk())).await
 }
 
@@ -89,7 +90,8 @@ pub(super) async fn trades(
         let text = "trades are selected by since and until, not by interval or limit";
         return Err(problem(400, "malformed_query", text));
     }
-    let (scopes, at) = (api.scopes(&peer, q.group.as_deref(), false)?, time(q.at.as_deref(), now)?);
+    let (scopes, at) =
+        (api.readable_group_scopes(&peer, q.group.as_deref(), false)?, time(q.at.as_deref(), now)?);
     let mut selection = q.selection(now)?;
     if q.since.is_none() {
         let end_us = selection.times.end.min(at.unwrap_or(now).0 * 1000);
@@ -105,14 +107,15 @@ pub(super) async fn trades(
         && api.check_tier(&peer, Tier::Hot).is_ok()
         && selection.times.end.saturating_add(Interval::Hour.micros()) > written_us;
     let summary = api.summary_of_trades(&scopes, &history, &selection, reads_live);
-    let origin = api.origin(&scopes, Some(&history), summary);
+    let origin = api.data_origin(&scopes, Some(&history), summary);
     let newest = |source: &Source| {
         history.ids.get(&source.to_string())?.within(&IdSet::span(0, synthetic_id_at(0) - 1)).last()
     };
-    let live = api.followed_sources(&scopes).filter(|it| reads_live && selects(&selection, it));
+    let live =
+        api.followed_sources(&scopes).filter(|it| reads_live && is_source_selected(&selection, it));
     let live: Vec<_> =
         live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
-    let mut stored = api.offload(move || history.trades(selection)).await?;
+    let mut stored = api.run_on_read_pool(move || history.trades(selection)).await?;
     let chunks = api.chunks(move || stored.next_chunk()).chain(stream::iter(live).flatten());
     api.respond(q.format, &origin, chunks.boxed()).await
 }
@@ -120,7 +123,7 @@ pub(super) async fn trades(
 impl WorkerApi {
     /// Returns the warm and cold scopes of `group` that the caller may read. The warm scope is included only if
     /// `wants_warm` is set.
-    fn scopes(
+    fn readable_group_scopes(
         &self,
         peer: &Peer,
         group: Option<&str>,
@@ -162,7 +165,8 @@ impl WorkerApi {
             let Some(mut encoder) = encoder else { return Ok(None) };
             let (bytes, encoder) = match chunks.try_next().await? {
                 Some(rows) => {
-                    api.offload(move || Ok((encoder.encode(&rows)?, Some(encoder)))).await?
+                    api.run_on_read_pool(move || Ok((encoder.encode(&rows)?, Some(encoder))))
+                        .await?
                 }
                 None => (encoder.finish()?, None),
             };

@@ -30,7 +30,7 @@ pub(super) struct Route {
     handler: MethodRouter<WorkerApi>,
 }
 
-pub(super) fn table() -> Vec<Route> {
+pub(super) fn route_table() -> Vec<Route> {
     macro_rules! routes {
         ($($method:ident $verb:ident $path:literal $role:ident $tier:expr => $handler:path;)*) => {
             vec![$(Route { method: Method::$method, path: $path, role: $role, tier: $tier, handler: $verb($handler) }),*]
@@ -81,7 +81,7 @@ pub(super) fn router(api: &WorkerApi) -> Router<WorkerApi> {
         let body_max = if method == Method::POST && role == Admin { BYTES_MAX } else { 0 };
         router.route(path, handler.layer(DefaultBodyLimit::max(body_max)).route_layer(guard))
     };
-    table().into_iter().fold(Router::new(), add)
+    route_table().into_iter().fold(Router::new(), add)
 }
 
 /// Checks the caller's role, waits until the worker knows the current time well enough to report the age of its data,

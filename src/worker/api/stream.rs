@@ -24,11 +24,11 @@ struct Subscription {
     peer: Peer,
     source: Source,
     /// The offset of the next in-memory trade to send; `None` while older trades are being replayed from the event log.
-    next: Option<u64>,
+    next_offset: Option<u64>,
     /// The highest trade id that the client has.
-    last: Option<u64>,
+    last_trade_id: Option<u64>,
     /// The trade ids last replayed from the event log. They are skipped if they also appear among the in-memory trades.
-    replayed: IdSet,
+    replayed_ids: IdSet,
     quote: Option<HotQuote>,
     changes: HotChanges,
 }
@@ -48,11 +48,20 @@ pub(super) async fn stream(
     // A reconnecting browser sends the id of the last event that it received.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
-    let (source, last) = (view.source, after.or(view.last));
-    let (next, changes) = (api.hot.offset_after(&source, after), api.hot.changes(source.venue));
-    let replayed = IdSet::new();
-    let subscription =
-        Subscription { api, peer, source, next, last, replayed, quote: None, changes };
+    let (source, last_trade_id) = (view.source, after.or(view.last_id));
+    let (next_offset, changes) =
+        (api.hot.offset_after(&source, after), api.hot.changes(source.venue));
+    let replayed_ids = IdSet::new();
+    let subscription = Subscription {
+        api,
+        peer,
+        source,
+        next_offset,
+        last_trade_id,
+        replayed_ids,
+        quote: None,
+        changes,
+    };
     let events = stream::unfold(subscription, Subscription::step).flat_map(stream::iter);
     Ok(Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response())
 }
@@ -64,16 +73,16 @@ impl Subscription {
             self.api.check_tier(&self.peer, Tier::Hot).ok()?;
             self.api.hot.check_residency(&self.source, &self.peer.id.region).ok()?;
             let in_memory = |next| self.api.hot.trades_from_offset(&self.source, next);
-            let mut events = match self.next.and_then(in_memory) {
+            let mut events = match self.next_offset.and_then(in_memory) {
                 Some((mut trades, next)) => {
-                    self.next = Some(next);
-                    trades.retain(|received| !self.replayed.remove(received.trade.id));
-                    trades.into_iter().map(|received| self.trade(received)).collect()
+                    self.next_offset = Some(next);
+                    trades.retain(|received| !self.replayed_ids.remove(received.trade.id));
+                    trades.into_iter().map(|received| self.trade_event(received)).collect()
                 }
                 None => self.replay().await?,
             };
             let quote = Some(quote(&self.api, &self.source));
-            if self.quote != quote && self.next.is_some() {
+            if self.quote != quote && self.next_offset.is_some() {
                 events.push(Event::default().event("quote").json_data(&quote).unwrap_or_default());
                 self.quote = quote;
             }
@@ -86,25 +95,26 @@ impl Subscription {
 
     async fn replay(&mut self) -> Option<Vec<Event>> {
         let end = self.api.hot.offset_after(&self.source, None);
-        let after = self.last.unwrap_or(0);
+        let after = self.last_trade_id.unwrap_or(0);
         let view = self.api.hot.read_with_evicted(&self.source, after, REPLAY_PAGE_TRADES).await?;
-        self.next = end.filter(|_| view.trades.len() < REPLAY_PAGE_TRADES);
-        self.replayed = IdSet::new();
+        self.next_offset = end.filter(|_| view.trades.len() < REPLAY_PAGE_TRADES);
+        self.replayed_ids = IdSet::new();
         let mut events = Vec::new();
         for received in view.trades {
             events.extend(self.gaps_before(received.trade.id));
-            self.replayed.insert(received.trade.id);
-            events.push(self.trade(received));
+            self.replayed_ids.insert(received.trade.id);
+            events.push(self.trade_event(received));
         }
-        if let Some(newest) = view.last.filter(|_| self.next.is_some()) {
+        if let Some(newest) = view.last_id.filter(|_| self.next_offset.is_some()) {
             events.extend(self.gaps_before(newest.saturating_add(1)));
-            self.last = self.last.max(Some(newest));
+            self.last_trade_id = self.last_trade_id.max(Some(newest));
         }
         Some(events)
     }
 
     fn gaps_before(&self, id: u64) -> Vec<Event> {
-        let first = self.last.and_then(|last| last.checked_add(1)).filter(|first| *first < id);
+        let first =
+            self.last_trade_id.and_then(|last| last.checked_add(1)).filter(|first| *first < id);
         let Some(first) = first else { return Vec::new() };
         let missing =
             IdSet::span(first, id - 1).without(&self.api.hot.ledger().not_issued(&self.source));
@@ -114,8 +124,8 @@ impl Subscription {
         missing.ranges().filter_map(gap).collect()
     }
 
-    fn trade(&mut self, received: ReceivedTrade) -> Event {
-        self.last = self.last.max(Some(received.trade.id));
+    fn trade_event(&mut self, received: ReceivedTrade) -> Event {
+        self.last_trade_id = self.last_trade_id.max(Some(received.trade.id));
         let event = Event::default().event("trade").id(received.trade.id.to_string());
         event.json_data(trade_row(received)).unwrap_or_default()
     }

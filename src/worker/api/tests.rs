@@ -2,12 +2,12 @@ mod openapi;
 mod quality;
 mod retention;
 
-use super::warm::unknown_symbol;
+use super::warm::unknown_symbol_error;
 use super::*;
 use crate::app::assembly::testkit::{EAST, TestWorkers, cold};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::test_util::trade;
-use crate::replication::access::tests::{directive, id, table};
+use crate::replication::access::tests::{directive, id, user_table};
 use crate::tiers::warm::batch::tests::row;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
@@ -53,7 +53,7 @@ fn api_of(worker: WorkerState) -> (WorkerApi, tempfile::TempDir) {
     let hour = Validity::from_now(Duration::from_secs(3600));
     let leaf = authority.issue_with_hosts(&id(Class::Worker, "w"), &["localhost"], hour).unwrap();
     leaf.write(&authority, folder.path()).unwrap();
-    worker.session.set_people(table(1, &[("ana", None), ("ben", None)]));
+    worker.session.set_people(user_table(1, &[("ana", None), ("ben", None)]));
     (WorkerApi::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
 }
 
@@ -79,7 +79,7 @@ async fn connect_to(routes: Router) -> TcpStream {
 async fn send(api: &WorkerApi, who: SpiffeId, method: Method, path: &str) -> Response {
     let peer = Peer::named(([127, 0, 0, 1], 1).into(), who);
     let request = hyper::Request::builder().method(method).uri(path).extension(ConnectInfo(peer));
-    super::api(api.clone()).oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
+    super::api_routes(api.clone()).oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
 }
 
 async fn get_text(api: &WorkerApi, who: SpiffeId, path: &str) -> (u16, String) {
@@ -102,7 +102,7 @@ async fn data_routes_reject_unknown_users() {
         assert!(text.contains("eve may not read here"), "{text}");
     }
     // Ana is removed from the user table while her certificate is still valid.
-    api.session.set_people(table(2, &[("ben", None)]));
+    api.session.set_people(user_table(2, &[("ben", None)]));
     assert_eq!(get_text(&api, user("ana"), "/v1/journal").await.0, 403);
     assert_eq!(get_text(&api, user("eve"), "/metrics").await.0, 200, "below version 5");
     api.session.direct(vec![Directive { cluster_version: 5, rev: 99, ..directive(None) }]);
@@ -169,7 +169,7 @@ async fn admin_route_on_a_worker_returns_explanatory_404() {
 #[tokio::test]
 async fn unfinished_request_is_disconnected() {
     let (api, _folder) = worker().await;
-    let mut client = connect_to(health(api)).await;
+    let mut client = connect_to(health_routes(api)).await;
     client.write_all(b"GET /live HTTP/1.1\r\nhost: w\r\n\r\n").await.unwrap();
     let mut received = Vec::new();
     while !received.ends_with(b"live\n") {
@@ -204,7 +204,7 @@ async fn a_response_is_not_produced_faster_than_its_client_reads() {
 fn unknown_symbol_is_rejected_and_aliases_are_accepted() {
     let others = ["BTC/USD", "ETH/USD"].map(|symbol| row(symbol, 1, 10).source);
     let requested: Symbol = "BTC/UDS".parse().unwrap();
-    let refusal = unknown_symbol(&requested, &others).into_response();
+    let refusal = unknown_symbol_error(&requested, &others).into_response();
     assert_eq!(refusal.status(), StatusCode::BAD_REQUEST);
     for written in ["btc/usd", "XBT/USD", "BTC-USD"] {
         let parsed = parse_source(Some("Kraken"), written).ok();
@@ -223,13 +223,13 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
         ("west-admin", Role::Admin, None, Some("us-west-2".into())),
         ("east-admin", Role::Admin, None, Some(EAST.into())),
     ];
-    let mut known = table(2, &[]);
+    let mut known = user_table(2, &[]);
     for (name, role, tier, region) in grants {
         let grants = vec![Grant { role, tier, region }];
         known.table.people.insert(name.into(), Person { grants });
     }
     api.session.set_people(known);
-    for route in routes::table() {
+    for route in routes::route_table() {
         let (reads, is_warm) =
             (route.role == Role::Reader, route.tier.is_none_or(|tier| tier == Tier::Warm));
         for (who, is_allowed) in [
@@ -249,7 +249,7 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
             assert_eq!(status != 403, is_allowed, "{who} {method} {path}: {status}");
         }
     }
-    let changes = routes::table().into_iter().filter(|route| route.method != Method::GET);
+    let changes = routes::route_table().into_iter().filter(|route| route.method != Method::GET);
     assert!(changes.into_iter().all(|route| route.role > Role::Reader));
 }
 
@@ -274,8 +274,9 @@ async fn resumed_stream_replays_from_the_log_and_reports_gaps() {
 #[tokio::test]
 async fn ids_that_contradict_the_live_sequence_cannot_be_imported() {
     let (api, _folder) = worker().await;
-    let contradiction =
-        |id, at_us| api.hot.ledger().contradiction(&trade(1).source, [(id, at_us)].into_iter());
+    let contradiction = |id, at_us| {
+        api.hot.ledger().find_order_contradiction(&trade(1).source, [(id, at_us)].into_iter())
+    };
     assert_eq!(contradiction(3, trade(3).at_us), None);
     assert_eq!(contradiction(0, 0), None);
     assert_eq!(contradiction(5, 0).unwrap(), "id 5 is above the newest live trade, 4");
@@ -287,7 +288,7 @@ async fn resident_symbol_cannot_be_imported_into_a_replicated_scope() {
     let (api, _folder) = worker().await;
     make_resident(&api);
     let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());
-    let rows = Group { venue, symbol, covers: Vec::new(), trades: Vec::new() };
+    let rows = Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades: Vec::new() };
     let status = |scope: &str| {
         let admitted = super::imports::validate_group(&api, &scope.parse().unwrap(), &rows);
         admitted.err().map(|refusal| refusal.into_response().status().as_u16())

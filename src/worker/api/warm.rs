@@ -62,13 +62,13 @@ pub(super) async fn candles(
     }
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
     let is_local = peer.id.region == api.region.as_str();
-    let ServedMinutes { rows, withheld_us, position, proven_to, others } =
+    let ServedMinutes { rows, withheld_us, position, proven_to, other_sources } =
         minutes::latest(&api, candles, &source, from..to, limit, is_local).await?;
-    if !others.is_empty() {
-        return Err(unknown_symbol(&source.symbol, &others));
+    if !other_sources.is_empty() {
+        return Err(unknown_symbol_error(&source.symbol, &other_sources));
     }
     let provenance = if is_local { api.local_provenance(handle) } else { api.provenance(handle) };
-    let provenance = api.aged_by_proof(provenance, proven_to);
+    let provenance = api.with_staleness_since(provenance, proven_to);
     if q.max_staleness_ms.is_some() && api.is_quarantined(handle, &api.region) {
         let text = format!(
             "the clock of {} is quarantined, so the data's age is unknown: read from another region",
@@ -125,15 +125,15 @@ pub(super) async fn digest(
 pub(super) async fn cache(ApiCall { api, peer }: ApiCall) -> Json<Vec<WarmCache>> {
     let kept = api.readable_scopes(&peer).filter_map(|(scope, handle)| {
         let ScopeData::Candles(candles) = &handle.rows else { return None };
-        let (_, recent) = candles.cache().reads();
+        let (_, recent) = candles.cache().read_stats();
         let (scope, region) = (scope.clone(), api.region.clone());
-        Some(WarmCache { scope, region, reads: recent.all, hits: recent.hits })
+        Some(WarmCache { scope, region, reads: recent.lookups, hits: recent.hits })
     });
     Json(kept.collect())
 }
 
 /// Returns a 400 error that lists the known symbols. An empty result would look like a quiet market.
-pub(super) fn unknown_symbol(symbol: &Symbol, others: &[Source]) -> ErrorResponse {
+pub(super) fn unknown_symbol_error(symbol: &Symbol, others: &[Source]) -> ErrorResponse {
     let known: BTreeSet<&str> = others.iter().map(|it| it.symbol.as_str()).collect();
     let known: Vec<&str> = known.into_iter().collect();
     let text = format!("there are no candles of {symbol} here; there are: {}", known.join(", "));

@@ -18,7 +18,7 @@ use crate::ingest::settings::VenueSettings;
 use crate::query::worker_state::WorkerState;
 use crate::replication::access::{self, Access};
 use crate::replication::peers::{Regions, SetAddress};
-use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, FACTS, TRADES};
+use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, TRADES, VENUE_FACTS};
 use crate::replication::server::DataService;
 use crate::scope::job::{Job, job};
 use crate::scope::scrubber::Scrubber;
@@ -26,7 +26,7 @@ use crate::scope::validation::{CheckResults, RowComparisons, ValidationSchedule}
 use crate::storage::event_log::{self, EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::removed_scopes;
-use crate::tiers::cold::transfer::{FILES, FileServer};
+use crate::tiers::cold::transfer::{FILES_STREAM_KIND, FileServer};
 use crate::tiers::context::{AssembledScope, TierContext, TierSettings};
 use crate::tiers::coverage::log_scrubber::EventLogScrubber;
 use crate::tiers::coverage::{CoverageConfig, CoverageTracker, CoveredScope};
@@ -57,7 +57,7 @@ const EVENT_LOG_FOLDER: &str = "queue";
 const UPGRADE_WARNING_DELAY: Duration = Duration::from_secs(10);
 /// Before connecting to a venue that has no trades in the event log, the worker waits this long for another region to
 /// report whether the venue has reset its trade ids.
-const PEER_FACTS_TIMEOUT: Duration = Duration::from_secs(2);
+const PEER_ID_RESET_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of batches between two scheduled validations of a scope's data: five minutes at the default batch
 /// interval.
 const VALIDATE_EVERY_BATCHES: u32 = 15;
@@ -73,8 +73,8 @@ pub struct Environment {
     pub instance: u32,
     pub stores: StoreOptions,
     pub peers: Arc<dyn Peers>,
-    pub locate: SetAddress,
-    pub control: Caller,
+    pub set_peer_address: SetAddress,
+    pub control_plane: Caller,
     pub venues: Arc<dyn Venues>,
     pub metrics: Metrics,
 }
@@ -84,7 +84,7 @@ pub struct Worker {
     pub shared: WorkerState,
     #[cfg(test)]
     reporter: Arc<ReportSources>,
-    scopes: Vec<Job>,
+    scope_jobs: Vec<Job>,
     /// Named background jobs, which are stopped together with the scopes.
     jobs: Jobs,
     inputs: Option<(mpsc::Receiver<FeedEvent>, mpsc::UnboundedReceiver<ComparedTrades>)>,
@@ -100,12 +100,20 @@ impl Worker {
         platform: &Platform,
         environment: Environment,
     ) -> Result<Self, WorkerError> {
-        let Environment { id, instance, stores, peers, locate, control, venues, metrics } =
-            environment;
+        let Environment {
+            id,
+            instance,
+            stores,
+            peers,
+            set_peer_address,
+            control_plane,
+            venues,
+            metrics,
+        } = environment;
         let (region, clock) = (&settings.region, &platform.clock);
-        let space = SpaceWatch::new(Arc::clone(clock));
+        let disk_space = SpaceWatch::new(Arc::clone(clock));
         let platform =
-            &Platform { disk: space.watch(Arc::clone(&platform.disk)), ..platform.clone() };
+            &Platform { disk: disk_space.watch(Arc::clone(&platform.disk)), ..platform.clone() };
         let log = open_log(settings, platform, &stores)?;
         let mut opened: BTreeMap<ScopeId, (Sink, TierStore)> = BTreeMap::new();
         for scope in settings.scopes.keys() {
@@ -113,7 +121,7 @@ impl Worker {
         }
         let session = restore_session(platform);
         let overrides = settings.peers.iter().map(|(name, at)| (name.clone(), at.data.clone()));
-        let regions = Regions::new(peers, Arc::clone(clock), overrides.collect(), locate);
+        let regions = Regions::new(peers, Arc::clone(clock), overrides.collect(), set_peer_address);
         let residencies =
             settings.scopes.iter().filter_map(|(id, it)| Some((id.clone(), it.residency.clone()?)));
         let access = Access::new(Arc::clone(&session), region.clone(), residencies.collect());
@@ -121,7 +129,8 @@ impl Worker {
         let (events, received) = mpsc::channel(EVENTS_MAX);
         let feeds = Feeds::open(settings, venues, &log, events)?;
         let history = feeds.history();
-        let reports = feeds.connected().map(|(id, it)| (id.to_string(), it.feed.report.clone()));
+        let reports =
+            feeds.connected_venues().map(|(id, it)| (id.to_string(), it.feed.report.clone()));
         let reporter = Arc::new(ReportSources {
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
@@ -131,17 +140,17 @@ impl Worker {
             scopes: OnceLock::new(),
             feeds: reports.collect(),
             is_probing_disk: Arc::default(),
-            space,
+            disk_space,
         });
         let participant = Participant::Worker { addresses: settings.addresses(), instance };
         let client = SessionClient::new(
             platform.clone(),
-            control,
+            control_plane,
             session.clone(),
             reporter.clone(),
             participant,
         );
-        let (compared, comparisons) = mpsc::unbounded_channel();
+        let (comparison_results, comparisons) = mpsc::unbounded_channel();
         let sources = settings.scopes.iter().map(|(id, it)| (id.clone(), it.sources.clone()));
         let hot = HotTierConfig {
             region: region.clone(),
@@ -154,8 +163,8 @@ impl Worker {
             symbol_map: Arc::clone(&settings.symbol_map),
             history: Arc::clone(&history),
             compare_every: settings.compare_every,
-            conflicts: settings.replication.conflicts.clone(),
-            compared,
+            conflict_policy: settings.replication.conflicts.clone(),
+            comparison_results,
         };
         let hot = HotTier::open(hot, &log)?;
 
@@ -179,7 +188,7 @@ impl Worker {
             scopes.add(context, store, &opened, settings.scrub_every)?;
         }
         scopes.check_event_log(settings, platform, &log, &hot);
-        let Scopes { runners, mut jobs, handles, covered } = scopes;
+        let Scopes { runners, mut jobs, handles, coverage_scopes } = scopes;
         let handles = Arc::clone(reporter.scopes.get_or_init(|| Arc::new(handles)));
         let coverage = CoverageTracker::new(CoverageConfig {
             region: region.clone(),
@@ -190,7 +199,7 @@ impl Worker {
             hot: Arc::clone(&hot),
             history,
             events: feeds.events.clone(),
-            scopes: covered,
+            scopes: coverage_scopes,
         });
 
         let lag = &settings.replication;
@@ -216,7 +225,7 @@ impl Worker {
             shared,
             #[cfg(test)]
             reporter,
-            scopes: runners,
+            scope_jobs: runners,
             jobs,
             inputs: Some((received, comparisons)),
         })
@@ -234,9 +243,9 @@ impl Worker {
             handles.iter().filter_map(|(id, handle)| Some((id.clone(), handle.validator.clone()?)));
         DataService::new(sinks.collect(), session.clone(), access.clone(), platform.clock.clone())
             .with_calls([COMPARE_ROWS], Arc::new(RowComparisons(validators.collect())))
-            .with_calls([COVERAGE, FACTS, TRADES], coverage.clone())
+            .with_calls([COVERAGE, VENUE_FACTS, TRADES], coverage.clone())
             .with_streams(
-                [FILES],
+                [FILES_STREAM_KIND],
                 Arc::new(FileServer(handles.iter().filter_map(copier).collect())),
             )
             .with_streams(hot::message::stream_kinds(), hot.clone())
@@ -266,13 +275,13 @@ impl<'a> Feeds<'a> {
     }
 
     /// Returns the venues that this worker connects to itself.
-    fn connected(&self) -> impl Iterator<Item = (VenueId, &OpenedVenue)> {
+    fn connected_venues(&self) -> impl Iterator<Item = (VenueId, &OpenedVenue)> {
         self.opened.iter().filter(|(of, _)| of.connects).map(|(of, it)| (of.venue, it))
     }
 
     fn history(&self) -> Arc<dyn TradeHistory> {
         Arc::new(VenueHistories(
-            self.connected().map(|(id, it)| (id, it.history.clone())).collect(),
+            self.connected_venues().map(|(id, it)| (id, it.history.clone())).collect(),
         ))
     }
 
@@ -289,7 +298,7 @@ impl<'a> Feeds<'a> {
             opened.into_iter().flat_map(|(of, it)| venue_jobs(of, it, worker)).collect();
         for fanout in settings.fanout.clone() {
             let (log, hot, metrics) =
-                (log.consumer(fanout.to.name())?, hot.clone(), metrics.clone());
+                (log.consumer(fanout.broker.name())?, hot.clone(), metrics.clone());
             jobs.push(job("fanout", |stop| fanout.run(log, hot, metrics, stop)));
         }
         let stand_in =
@@ -306,7 +315,7 @@ struct Scopes {
     runners: Vec<Job>,
     jobs: Jobs,
     handles: BTreeMap<ScopeId, ScopeHandle>,
-    covered: BTreeMap<ScopeId, CoveredScope>,
+    coverage_scopes: BTreeMap<ScopeId, CoveredScope>,
 }
 
 impl Scopes {
@@ -318,7 +327,7 @@ impl Scopes {
         opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
         scrub_every: Duration,
     ) -> Result<(), WorkerError> {
-        let AssembledScope { scope, rows, validator, coverage, jobs } = match store {
+        let AssembledScope { scope_job, rows, validator, coverage, jobs } = match store {
             TierStore::Feed => hot::scope::assemble(&context),
             TierStore::Candles(candles) => warm::assemble(&context, candles)?,
             TierStore::Tables(versions, folder) => {
@@ -326,9 +335,9 @@ impl Scopes {
             }
         };
         let TierContext { id, sink, .. } = context;
-        self.runners.push(scope);
+        self.runners.push(scope_job);
         self.jobs.extend(jobs);
-        self.covered.extend(coverage.map(|coverage| (id.clone(), coverage)));
+        self.coverage_scopes.extend(coverage.map(|coverage| (id.clone(), coverage)));
         if let Some(validator) = validator.clone() {
             let schedule = ValidationSchedule {
                 sink: sink.clone(),
@@ -350,8 +359,10 @@ impl Scopes {
         };
         self.jobs.push(job("scrub", |stop| scrubber.run(stop)));
         context.results.watch(Check::Storage, sink.findings());
-        let (sink, status, results) = (sink.clone(), context.status.subscribe(), context.results);
-        self.handles.insert(id.clone(), ScopeHandle { sink, rows, status, results, validator });
+        let (sink, status, check_results) =
+            (sink.clone(), context.status.subscribe(), context.results);
+        self.handles
+            .insert(id.clone(), ScopeHandle { sink, rows, status, check_results, validator });
         Ok(())
     }
 
@@ -366,7 +377,7 @@ impl Scopes {
     ) {
         let hot_scope = self.handles.get(&ScopeId::new(Tier::Hot, settings.region.as_str()));
         if let Some(handle) = hot_scope.or(self.handles.values().next()) {
-            handle.results.watch(Check::EventLog, log.findings());
+            handle.check_results.watch(Check::EventLog, log.findings());
         }
         let (log, ledger, platform) = (log.clone(), Arc::clone(hot.ledger()), platform.clone());
         let scrubber =
@@ -391,14 +402,14 @@ fn tier_settings(settings: &WorkerSettings, scope: &ScopeSettings) -> TierSettin
     TierSettings {
         region: settings.region.clone(),
         symbol_map: Arc::clone(&settings.symbol_map),
-        has_replicated_symbols: scope.is_replicated,
+        symbols_come_from_cluster: scope.has_sources_from_cluster,
         seal_every: settings.seal_every,
         commit_every: settings.commit_every,
         sync_every: settings.sync_every,
-        keep: settings.keep,
+        replaced_file_retention: settings.replaced_file_retention,
         copy_rate: settings.copy_rate,
-        csv: settings.csv,
-        quotes: scope.quotes,
+        csv: settings.writes_csv,
+        quotes: scope.stores_quotes,
         bucket_region: settings.bucket.as_ref().map(|bucket| bucket.region.clone()),
     }
 }
@@ -418,7 +429,7 @@ fn open_log(
     let log = EventLog::open(clock, disk, log, Arc::clone(&stores.driver))?;
     let configured = |name: &str| {
         let is_scope = name.parse().is_ok_and(|scope| settings.scopes.contains_key(&scope));
-        is_scope || settings.fanout.iter().any(|fanout| fanout.to.name() == name)
+        is_scope || settings.fanout.iter().any(|fanout| fanout.broker.name() == name)
     };
     removed_scopes::remove_unconfigured_consumers(
         &log,
@@ -450,7 +461,8 @@ fn venue_jobs(
                 upgrade().await;
             }
         };
-        let peer_facts = tokio::time::timeout(PEER_FACTS_TIMEOUT, coverage.wait_for_peer_facts());
+        let peer_facts =
+            tokio::time::timeout(PEER_ID_RESET_TIMEOUT, coverage.wait_for_venue_facts_from_peer());
         if is_new && stop.run_until_cancelled(peer_facts).await.is_none() {
             return;
         }

@@ -37,7 +37,7 @@ pub struct KnownAssignment {
 
 impl KnownAssignment {
     /// Builds the state for a new assignment, keeping the previous symbol lists that are still needed.
-    pub fn updated(before: Option<&Self>, assignment: Assignment) -> Self {
+    pub fn from_assignment(before: Option<&Self>, assignment: Assignment) -> Self {
         let lists =
             before.into_iter().flat_map(|it| it.earlier.iter().chain(&it.assignment.market.scopes));
         let is_needed = |id: &ScopeId| {
@@ -81,7 +81,7 @@ pub(crate) async fn wait_for_reload(
         };
         let rank =
             assignment.regions.iter().take_while(|region| **region != settings.region).count();
-        let next = KnownAssignment::updated(known.as_ref(), assignment);
+        let next = KnownAssignment::from_assignment(known.as_ref(), assignment);
         if known.as_ref() != Some(&next)
             && let Err(error) = save_json(platform, ASSIGNMENT_FILE, &next).await
         {

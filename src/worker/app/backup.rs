@@ -47,7 +47,7 @@ pub enum Destination {
 
 /// One worker's backups. A file lock limits access to one process at a time.
 pub struct Backups {
-    data: PathBuf,
+    data_folder: PathBuf,
     repository: Repository,
     _lock: Box<dyn DiskLock>,
 }
@@ -80,7 +80,7 @@ impl Backups {
                 work.join("staged"),
             ),
         };
-        Ok(Self { data: data.to_owned(), repository, _lock: lock })
+        Ok(Self { data_folder: data.to_owned(), repository, _lock: lock })
     }
 
     /// Returns the folder or bucket address of these backups.
@@ -93,7 +93,7 @@ impl Backups {
     /// # Errors
     /// Fails if a stale file at that path cannot be removed.
     pub fn cluster_state_file(&self) -> io::Result<PathBuf> {
-        let path = self.data.join(WORK_FOLDER).join(CLUSTER_STATE);
+        let path = self.data_folder.join(WORK_FOLDER).join(CLUSTER_STATE);
         for stale in [path.clone(), path.with_extension("backup.part")] {
             none_if_not_found(fs::remove_file(&stale)).map_err(with_path(&stale))?;
         }
@@ -110,23 +110,27 @@ impl Backups {
         progress: &mut dyn FnMut(&str),
     ) -> io::Result<(Manifest, u64)> {
         let previous = self.repository.begin(now)?;
-        let files =
-            capture::capture_folder(&self.data, previous.as_ref(), &mut self.repository, progress)?;
+        let files = capture::capture_folder(
+            &self.data_folder,
+            previous.as_ref(),
+            &mut self.repository,
+            progress,
+        )?;
         let manifest = Manifest::new(now, files);
         let new_bytes = self.repository.commit(&manifest)?;
         Ok((manifest, new_bytes))
     }
 
     /// Records a backup as the last complete one, and deletes all but the newest `keep` backups.
-    pub fn complete(&self, manifest: &Manifest, keep: usize) -> io::Result<()> {
+    pub fn mark_complete_and_prune(&self, manifest: &Manifest, keep: usize) -> io::Result<()> {
         let started_at = manifest.at.to_string();
-        disk::replace(&*host_disk(), &self.data.join(LAST_BACKUP), started_at.as_bytes())?;
+        disk::replace(&*host_disk(), &self.data_folder.join(LAST_BACKUP), started_at.as_bytes())?;
         self.repository.prune(keep, &manifest.name())
     }
 
     /// Returns the backups' names, oldest first.
-    pub fn names(&self) -> io::Result<Vec<String>> {
-        self.repository.names()
+    pub fn backup_names(&self) -> io::Result<Vec<String>> {
+        self.repository.backup_names()
     }
 
     /// Reads a backup's manifest. Fails if there is no such backup or the manifest is damaged.
@@ -136,7 +140,11 @@ impl Backups {
 }
 
 /// Exports the age of the last complete backup. The age is infinite if backups are configured but none exists.
-pub(crate) fn export_age(metrics: &Metrics, settings: &WorkerSettings, clock: Arc<dyn Clock>) {
+pub(crate) fn export_backup_age(
+    metrics: &Metrics,
+    settings: &WorkerSettings,
+    clock: Arc<dyn Clock>,
+) {
     let (path, region) = (settings.data.join(LAST_BACKUP), settings.region.clone());
     let never = settings.backup.destination.as_ref().map(|_| f64::INFINITY);
     metrics.on_render(move |page| {

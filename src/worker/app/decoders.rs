@@ -19,12 +19,12 @@ use cryptorun_platform::decoders::Decoder;
 
 pub const ALL: &[(&str, Decoder)] = &[
     ("batch", read_batch),
-    ("batch_log", batch_log),
+    ("batch_log", replay_batch_log),
     ("fork", read_fork),
     ("queue", event_log::decode_any),
     ("import", read_import),
-    ("worker_wire", worker_wire),
-    ("kraken", kraken),
+    ("worker_wire", decode_worker_messages),
+    ("kraken", decode_kraken),
     ("kraken_rest", |bytes| decode_rest_responses(VenueId::Kraken, bytes)),
     ("binance", |bytes| decode_stream_frames(VenueId::Binance, bytes)),
     ("binance_rest", |bytes| decode_rest_responses(VenueId::Binance, bytes)),
@@ -32,7 +32,7 @@ pub const ALL: &[(&str, Decoder)] = &[
     ("coinbase_rest", |bytes| decode_rest_responses(VenueId::Coinbase, bytes)),
     ("okx", |bytes| decode_stream_frames(VenueId::Okx, bytes)),
     ("okx_rest", |bytes| decode_rest_responses(VenueId::Okx, bytes)),
-    ("worker_yaml", worker_yaml),
+    ("worker_yaml", parse_worker_yaml),
 ];
 
 fn read_batch(bytes: &[u8]) {
@@ -52,7 +52,7 @@ fn read_import(bytes: &[u8]) {
 }
 
 /// Splits the input into log entries (kind, length, body) and replays them.
-fn batch_log(bytes: &[u8]) {
+fn replay_batch_log(bytes: &[u8]) {
     let mut entries = Vec::new();
     let mut rest = bytes;
     while let Some((&[kind, low, high], after)) = rest.split_first_chunk() {
@@ -72,7 +72,7 @@ fn read_fork(bytes: &[u8]) {
     let _ = fork::decode_fork_file(&with_checksum(bytes.to_vec()));
 }
 
-fn worker_wire(bytes: &[u8]) {
+fn decode_worker_messages(bytes: &[u8]) {
     let body = Bytes::copy_from_slice(bytes);
     let _ = protocol::decode_request::<protocol::PositionRequest>(&body);
     let _ = protocol::decode_request::<protocol::FetchRequest>(&body);
@@ -81,7 +81,7 @@ fn worker_wire(bytes: &[u8]) {
     let _ = protocol::decode_response(&body).and_then(|(_, blocks)| protocol::decode_page(blocks));
 }
 
-fn kraken(bytes: &[u8]) {
+fn decode_kraken(bytes: &[u8]) {
     decode_stream_frames(VenueId::Kraken, bytes);
     for frame in bytes.split(|byte| *byte == b'\n') {
         let _ = V1BookFrame::read(frame);
@@ -121,7 +121,7 @@ fn decode_rest_responses(venue: VenueId, bytes: &[u8]) {
     }
 }
 
-fn worker_yaml(bytes: &[u8]) {
+fn parse_worker_yaml(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let _ = read_worker_text("fuzz.yaml", text);
 }

@@ -46,20 +46,24 @@ pub fn export(worker: &WorkerState) {
                 None => page.lease_remaining_seconds.remove([tier, group]),
             }
             handle.refresh_checks(&state.session, state.platform.clock.boot());
-            handle.results.refresh();
+            handle.check_results.refresh();
             for part in StoredPart::OF_SCOPE {
-                let repairs = handle.sink.findings().repairs(part);
+                let repairs = handle.sink.findings().repair_count(part);
                 page.repairs_total.record([own, &scope.to_string(), part.as_str()], repairs);
             }
             match &handle.rows {
                 ScopeData::Candles(candles) => {
-                    let (reads, _) = candles.cache().reads();
+                    let (reads, _) = candles.cache().read_stats();
                     page.cache_reads_total.record([tier, own, "hit"], reads.hits);
-                    page.cache_reads_total.record([tier, own, "miss"], reads.all - reads.hits);
+                    page.cache_reads_total.record([tier, own, "miss"], reads.lookups - reads.hits);
                 }
                 ScopeData::Tables(replica) => {
                     for table in replica.inventory().values() {
-                        record_missing(scope.tier, table.missing.max(table.damaged), table.files);
+                        record_missing(
+                            scope.tier,
+                            table.missing.max(table.damaged_files),
+                            table.files,
+                        );
                     }
                     let totals = replica.damage.totals();
                     page.history_files_total.record([group, own, "damaged"], totals.damaged);
@@ -92,8 +96,8 @@ pub fn export(worker: &WorkerState) {
             page.missing_ratio.set([tier.as_str(), own], part);
         }
         let traffic = state.hot.traffic();
-        page.event_bytes_total.record([own], traffic.stored);
-        for (to, bytes) in traffic.sent {
+        page.event_bytes_total.record([own], traffic.stored_bytes);
+        for (to, bytes) in traffic.sent_bytes {
             page.hot_sent_bytes_total.record([own, to.as_str()], bytes);
         }
         let renewals = state.session.renewals();
@@ -116,7 +120,7 @@ fn export_event_log(worker: &WorkerState, page: &Metrics) {
     let scope = worker.coverage.hot_scope().to_string();
     for part in StoredPart::OF_WORKER {
         page.repairs_total
-            .record([region, &scope, part.as_str()], worker.log.findings().repairs(part));
+            .record([region, &scope, part.as_str()], worker.log.findings().repair_count(part));
     }
     for (consumer, bytes) in worker.log.backlog_bytes() {
         page.event_log_backlog_bytes.set([region, &consumer], ratio(bytes, 1));

@@ -39,7 +39,7 @@ pub struct ReportSources {
     pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
     /// Whether a disk write probe is in progress.
     pub is_probing_disk: Arc<AtomicBool>,
-    pub space: SpaceWatch,
+    pub disk_space: SpaceWatch,
 }
 
 #[async_trait::async_trait]
@@ -56,7 +56,7 @@ impl Reporter for ReportSources {
         for (id, handle) in scopes() {
             reports.insert(id.clone(), self.scope_report(handle, now).await);
         }
-        let is_full = self.space.last_full().is_some_and(|at| now - at < DISK_FULL_WINDOW)
+        let is_full = self.disk_space.last_full().is_some_and(|at| now - at < DISK_FULL_WINDOW)
             || scopes().any(|(_, handle)| handle.sink.view().is_store_full);
         let is_full = is_full && queue.disk != DiskState::Failed;
         WorkerReport {
@@ -68,7 +68,7 @@ impl Reporter for ReportSources {
             queue_syncs: queue.syncs,
             feeds: feeds.collect(),
             arrived_ago: self.regions.time_since_arrival(),
-            reach: self.regions.paths(),
+            reach: self.regions.link_statuses(),
             fenced: scopes().map(|(id, it)| (id.clone(), it.sink.view().rejected_writes)).collect(),
         }
     }
@@ -81,7 +81,7 @@ impl ReportSources {
         // Control nodes of older releases would reject a promotion over any failed check, so report check results only
         // once the cluster is upgraded.
         if self.session.has_cluster_version(CHECKS_SINCE) {
-            handle.results.report(&mut report, &self.session);
+            handle.check_results.add_to_report(&mut report, &self.session);
         }
         if let Some(validator) = &handle.validator {
             validator.extend_report(&mut report).await;
@@ -113,7 +113,7 @@ fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTi
     let (view, status) = (sink.view(), status.borrow().clone());
     let visible = sink.visible_period(status.token);
     let watermark =
-        view.proofs.newest().or(view.last.map(|last| last.watermark)).unwrap_or_default();
+        view.proofs.newest().or(view.last_header.map(|last| last.watermark)).unwrap_or_default();
     // The control plane considers the writer stalled if the report's `input` time is after its `watermark`, so `input`
     // is set later only by how overdue the next batch is. An old watermark alone does not show a stall, because the
     // watermark also stops when the venues are down.
@@ -127,7 +127,7 @@ fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTi
         highest: view.highest_token,
         end: view.end,
         rows: view.rows,
-        sealed_at: view.last.map(|last| last.sealed_at).unwrap_or_default(),
+        sealed_at: view.last_header.map(|last| last.sealed_at).unwrap_or_default(),
         watermark,
         input: WallTime(watermark.0.saturating_add(late)),
         sealed: view.sealed,

@@ -121,9 +121,14 @@ pub async fn run(
     let service = Arc::new(worker.data_service().with_shutdown(ports.clone()));
     let listeners = [
         spawn.spawn("data", Box::pin(serve_framed(data_port, service, ports.clone()))),
-        spawn.spawn("api", Box::pin(api::serve(api_port, api::api(routes.clone()), ports.clone()))),
-        spawn
-            .spawn("health", Box::pin(api::serve(health_port, api::health(routes), ports.clone()))),
+        spawn.spawn(
+            "api",
+            Box::pin(api::serve(api_port, api::api_routes(routes.clone()), ports.clone())),
+        ),
+        spawn.spawn(
+            "health",
+            Box::pin(api::serve(health_port, api::health_routes(routes), ports.clone())),
+        ),
     ];
     let (mut running, worker) = (worker.start(), worker.shared);
     tracing::info!(region = %settings.region, "worker is up");
@@ -136,7 +141,7 @@ pub async fn run(
             tracing::info!("reloading with new scopes or symbols");
             Ok(WorkerStopReason::Reload)
         }
-        failure = running.failure() => Err(failure),
+        failure = running.wait_for_failure() => Err(failure),
     };
     let in_order = async {
         running.stop().await;
@@ -170,7 +175,7 @@ fn environment(
     let metrics = Metrics::new();
     tls.export(&metrics);
     metrics.export_disk(settings.data.clone());
-    backup::export_age(&metrics, settings, Arc::clone(&platform.clock));
+    backup::export_backup_age(&metrics, settings, Arc::clone(&platform.clock));
     let framed = FramedPeers::new(
         tls,
         Expect::workers(&id.cluster),
@@ -186,13 +191,16 @@ fn environment(
             owner: owner_tag(&id.cluster, &id.id),
             driver: Arc::new(|| WriterMode::Thread),
             segment_bytes: None,
-            data: Some(settings.data.clone()),
+            data_dir: Some(settings.data.clone()),
             bucket: settings.bucket.clone(),
             read_group: settings.read_group.clone(),
         },
         peers: framed.clone(),
-        locate: Box::new(move |number, at| framed.set_peer(number, at)),
-        control: Caller::new(Arc::new(HttpsControl::new(nodes, settings.control.clone()))),
+        set_peer_address: Box::new(move |number, at| framed.set_peer(number, at)),
+        control_plane: Caller::new(Arc::new(HttpsControl::new(
+            nodes,
+            settings.control_addresses.clone(),
+        ))),
         venues: Arc::new(venues.map_err(|error| WorkerError::Venue(error.to_string()))?),
         instance: instance_id(&settings.data),
         id: id.id,

@@ -62,7 +62,7 @@ pub struct WorkerSettings {
     /// The worker's region, which must match the one in its certificate.
     pub region: RegionName,
     /// Log filter, such as `info` or `info,cryptorun_worker=debug`.
-    pub log: String,
+    pub log_filter: String,
     pub log_json: bool,
     pub tls: TlsFiles,
     pub data: PathBuf,
@@ -70,13 +70,13 @@ pub struct WorkerSettings {
     /// The addresses that this worker advertises to the cluster.
     pub advertise: Advertise,
     /// Addresses of the control nodes' admin APIs, starting with this region's.
-    pub control: Vec<String>,
+    pub control_addresses: Vec<String>,
     /// Overrides for peers' advertised addresses, keyed by region or by region and worker, such as `us-west-2/w2`.
     pub peers: BTreeMap<String, PeerAddresses>,
     /// The `scopes` section of `worker.yaml`. If absent, the worker serves every scope of its region.
-    pub declared: Option<BTreeMap<ScopeId, DeclaredScope>>,
+    pub declared_scopes: Option<BTreeMap<ScopeId, DeclaredScope>>,
     /// The mappings between canonical symbols and each venue's own symbols, as given in `worker.yaml`.
-    declared_maps: SymbolMaps,
+    declared_symbol_maps: SymbolMaps,
     /// Every venue's settings from `worker.yaml`, without symbols.
     all_venues: Vec<VenueSettings>,
     /// The scopes to serve; see [`WorkerSettings::assigned`].
@@ -89,7 +89,7 @@ pub struct WorkerSettings {
     /// Interval between versions of a cold table.
     pub commit_every: Duration,
     /// How long replaced files of a cold table are retained.
-    pub keep: Duration,
+    pub replaced_file_retention: Duration,
     /// The bucket that stores the cold tables. If `None`, they are in the data folder.
     pub bucket: Option<BucketSettings>,
     pub backup: BackupSettings,
@@ -103,7 +103,7 @@ pub struct WorkerSettings {
     /// The Unix group that may read the history tables.
     pub read_group: Option<String>,
     /// Whether a cold scope's holder also writes CSV copies of its trades.
-    pub csv: bool,
+    pub writes_csv: bool,
     /// Interval between comparisons of trades with another region.
     pub compare_every: Duration,
     pub event_log_bytes_max: u64,
@@ -158,7 +158,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     tls.reject_empty("crl", "revoked certificates would be accepted");
     let crl = from_base(tls.path("crl").example("revoked.pem").optional());
     let data = from_base(r.path("data").example("/var/lib/cryptorun/worker").required());
-    let (log, log_json) = r.log_settings();
+    let (log_filter, log_json) = r.log_settings();
 
     let listen = r.map("listen");
     let address = |key: &str, port: u16| {
@@ -187,9 +187,9 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         data: advertised_address("data", listen_at.data),
     };
 
-    let control: Vec<String> =
+    let control_addresses: Vec<String> =
         r.parsed_list::<HostPort>("control").into_iter().map(|reached| reached.0).collect();
-    if control.is_empty() {
+    if control_addresses.is_empty() {
         r.problem("control", "names no control node", "[127.0.0.1:7400]");
     }
     let peers = r.entries("peers").into_iter().filter_map(|(name, peer)| {
@@ -199,8 +199,8 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     });
     let peers = peers.collect();
 
-    let declared = scopes::read(r);
-    let declared_maps = read_symbol_maps(&r.map("venues"));
+    let declared_scopes = scopes::read(r);
+    let declared_symbol_maps = read_symbol_maps(&r.map("venues"));
     let all_venues = venues(r);
     let interval = |of: &Reader, key: &str, example: &str, max: Duration, problem: &'static str| {
         let fits = move |every: &Duration| (INTERVAL_MIN..=max).contains(every);
@@ -217,10 +217,12 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     // A commit interval under a minute indicates a test or demo setup, which is allowed to keep replaced files for less
     // than a week.
     let is_trial = commit_every < Duration::from_secs(60);
-    let keep = cold.duration("keep").example("30d").check(move |keep| {
-        (*keep < REPLACED_FILE_RETENTION_MIN && !is_trial).then(|| "must be at least 7d".to_owned())
-    });
-    let keep = keep.default(REPLACED_FILE_RETENTION);
+    let replaced_file_retention =
+        cold.duration("keep").example("30d").check(move |replaced_file_retention| {
+            (*replaced_file_retention < REPLACED_FILE_RETENTION_MIN && !is_trial)
+                .then(|| "must be at least 7d".to_owned())
+        });
+    let replaced_file_retention = replaced_file_retention.default(REPLACED_FILE_RETENTION);
     let sync_key = cold.key_or_alias("sync_every", "look_every");
     let sync_every = interval(&cold, sync_key, "5m", Duration::MAX, "must be at least 50ms")
         .unwrap_or(if cold.has("s3") { SYNC_EVERY_BUCKET } else { SYNC_EVERY });
@@ -235,14 +237,14 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     if read_group.is_some() && cold.has("s3") {
         cold.problem("read_group", "has no effect on a bucket; use the bucket's policy", "");
     }
-    let csv = cold.bool("csv").default(false);
+    let writes_csv = cold.bool("csv").default(false);
     let copy_rate = cold
         .size("copy_rate")
         .example("50MiB")
         .check(|rate| (*rate < COPY_RATE_MIN).then(|| "must be at least 64KiB".to_owned()))
         .optional();
     let bucket = cold.optional_map("s3").and_then(|s3| bucket(&cold, &s3, base, region.as_ref()));
-    for (id, scope) in declared.iter().flatten().filter(|(id, _)| id.tier == Tier::Cold) {
+    for (id, scope) in declared_scopes.iter().flatten().filter(|(id, _)| id.tier == Tier::Cold) {
         if let Some((home, bucket)) = scope.residency.as_ref().zip(bucket.as_ref())
             && home.as_str() != bucket.region
         {
@@ -260,23 +262,23 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
 
     let settings = WorkerSettings {
         region: region?,
-        log,
+        log_filter,
         log_json,
         tls: TlsFiles { cert: cert?, key: key?, ca: ca?, crl },
         data: data?,
         listen: listen_at,
         advertise: advertised,
-        control,
+        control_addresses,
         peers,
-        declared,
-        declared_maps,
+        declared_scopes,
+        declared_symbol_maps,
         all_venues,
         scopes: BTreeMap::new(),
         venues: Vec::new(),
         symbol_map: Arc::default(),
         seal_every,
         commit_every,
-        keep,
+        replaced_file_retention,
         bucket,
         backup,
         sync_every,
@@ -284,7 +286,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         replication,
         copy_rate,
         read_group,
-        csv,
+        writes_csv,
         compare_every,
         event_log_bytes_max,
         event_log_retention,
@@ -305,11 +307,14 @@ fn venues(r: &Reader) -> Vec<VenueSettings> {
         settings.ws_url = url("ws", &settings.ws_url);
         settings.rest_url = url("rest", &settings.rest_url);
         settings.connects = asked.bool("enabled").example("true").default(true);
-        settings.clients = clients(&asked);
+        settings.processes_sharing_ip = parse_client_count(&asked);
         match venue {
-            VenueId::Kraken => settings.depth = depth(&asked, "Kraken", &DEPTHS, settings.depth),
+            VenueId::Kraken => {
+                settings.depth = parse_book_depth(&asked, "Kraken", &DEPTHS, settings.depth)
+            }
             VenueId::Binance => {
-                settings.depth = depth(&asked, "Binance", &binance::DEPTHS, settings.depth);
+                settings.depth =
+                    parse_book_depth(&asked, "Binance", &binance::DEPTHS, settings.depth);
             }
             VenueId::Coinbase | VenueId::Okx => {}
         }
@@ -322,7 +327,7 @@ fn venues(r: &Reader) -> Vec<VenueSettings> {
 /// connection rate, and with a hundred clients that share would be too small to ever fetch missing trades.
 const CLIENTS_MAX: u32 = 20;
 
-fn clients(venue: &Reader) -> u32 {
+fn parse_client_count(venue: &Reader) -> u32 {
     let clients = venue.count("clients").example("1").check(|clients| {
         let fits = (1..=CLIENTS_MAX).contains(clients);
         (!fits).then(|| format!("must be between 1 and {CLIENTS_MAX}"))
@@ -330,7 +335,12 @@ fn clients(venue: &Reader) -> u32 {
     clients.default(1)
 }
 
-fn depth(venue: &Reader, name: &'static str, offered: &'static [u16], default: u16) -> u16 {
+fn parse_book_depth(
+    venue: &Reader,
+    name: &'static str,
+    offered: &'static [u16],
+    default: u16,
+) -> u16 {
     let depth = venue.integer("depth").example(&default.to_string()).map(move |asked| {
         let known = offered.iter().copied().find(|depth| u64::from(*depth) == asked);
         known.ok_or_else(|| {
@@ -354,7 +364,7 @@ mod tests {
     use crate::tiers::cold::bucket::{BucketCredentials, HAS_S3};
     use cryptorun_fanout::HAS_NATS;
 
-    const GOOD: &str = "
+    const VALID_YAML: &str = "
 region: us-east-1
 tls: {cert: cert.pem, key: key.pem, ca: ca.pem}
 data: /data
@@ -372,30 +382,37 @@ seal_every: 500ms
 
     #[test]
     fn omitted_settings_get_defaults() {
-        let read = read_worker_text("worker.yaml", GOOD).unwrap();
+        let read = read_worker_text("worker.yaml", VALID_YAML).unwrap();
         assert_eq!(read.listen.api.port(), 9410);
         assert_eq!(read.listen.data.port(), 7411);
         assert_eq!(read.advertise.api, "127.0.0.1:9410");
         let venues: Vec<_> = read.venues.iter().map(|it| (it.venue, it.symbols.len())).collect();
         assert_eq!(venues, [(VenueId::Kraken, 3), (VenueId::Coinbase, 1)]);
         assert_eq!(read.venues[0].rest_url, "http://127.0.0.1:9000");
-        assert_eq!((read.venues[0].clients, read.venues[1].clients), (2, 1));
+        assert_eq!(
+            (read.venues[0].processes_sharing_ip, read.venues[1].processes_sharing_ip),
+            (2, 1)
+        );
         assert_eq!(read.seal_every, Duration::from_millis(500));
         assert_eq!(read.scopes.len(), 2);
     }
 
     #[test]
     fn file_retention_is_at_least_a_week_except_in_trials() {
-        let with = |cold: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{{cold}}}"));
-        assert_eq!(with("keep: 7d").unwrap().keep, REPLACED_FILE_RETENTION_MIN);
+        let with =
+            |cold: &str| read_worker_text("worker.yaml", &format!("{VALID_YAML}cold: {{{cold}}}"));
+        assert_eq!(with("keep: 7d").unwrap().replaced_file_retention, REPLACED_FILE_RETENTION_MIN);
         assert!(with("keep: 6d").unwrap_err().to_string().contains("at least 7d"));
-        assert_eq!(with("keep: 20s, commit_every: 1s").unwrap().keep, Duration::from_secs(20));
+        assert_eq!(
+            with("keep: 20s, commit_every: 1s").unwrap().replaced_file_retention,
+            Duration::from_secs(20)
+        );
     }
 
     #[test]
     fn mapped_pair_is_subscribed_under_the_venue_symbol() {
         let file = |map: &str| {
-            let head = GOOD.split("venues:").next().unwrap();
+            let head = VALID_YAML.split("venues:").next().unwrap();
             let scope = "warm/global: {symbols: [BTC/USD, USDT/USD], venues: [kraken, okx]}";
             format!("{head}venues:\n  okx: {{map: {map}}}\nscopes:\n  {scope}\n")
         };
@@ -413,11 +430,12 @@ seal_every: 500ms
     #[test]
     fn only_cold_scopes_can_enable_quotes() {
         let with = |scopes: &str| {
-            let head = GOOD.split_once("scopes:").unwrap().0;
+            let head = VALID_YAML.split_once("scopes:").unwrap().0;
             let scopes = format!("scopes:\n  warm/global: {{symbols: [BTC/USD]}}\n  {scopes}\n");
             read_worker_text("worker.yaml", &format!("{head}{scopes}"))
         };
-        let kept = |scopes: &str| with(scopes).unwrap().scopes.values().any(|scope| scope.quotes);
+        let kept =
+            |scopes: &str| with(scopes).unwrap().scopes.values().any(|scope| scope.stores_quotes);
         assert!(kept("cold/global: {symbols: [BTC/USD], quotes: true}"));
         assert!(!kept("cold/global: {symbols: [BTC/USD]}"));
         let refused = with("warm/eu: {symbols: [BTC/EUR], quotes: true}").unwrap_err().to_string();
@@ -426,15 +444,16 @@ seal_every: 500ms
 
     #[test]
     fn nats_url_and_subject_are_validated() {
-        let with =
-            |nats: &str| read_worker_text("worker.yaml", &format!("{GOOD}nats: {{{nats}}}\n"));
+        let with = |nats: &str| {
+            read_worker_text("worker.yaml", &format!("{VALID_YAML}nats: {{{nats}}}\n"))
+        };
         let problem = |nats: &str| with(nats).unwrap_err().to_string();
         assert!(problem("url: nats.example:4222").contains("must begin with nats://"));
         assert!(problem("url: 'nats://me:secret@nats.example'").contains("`credentials`"));
         assert!(problem("url: nats://n, subject: 'a.>'").contains("letters"));
         let read = with("url: nats://nats.example:4222");
         match HAS_NATS {
-            true => assert_eq!(read.unwrap().fanout[0].to.name(), "nats"),
+            true => assert_eq!(read.unwrap().fanout[0].broker.name(), "nats"),
             false => assert!(read.unwrap_err().to_string().contains("--features nats")),
         }
     }
@@ -444,8 +463,10 @@ seal_every: 500ms
         let scope = "scopes:\n  cold/eu: {symbols: [BTC/EUR], residency: eu-west-1}\n";
         let is_refused = |region: &str| {
             let bucket = format!("cold: {{s3: {{bucket: history, region: {region}}}}}\n");
-            let read =
-                read_worker_text("worker.yaml", &(GOOD.replace("scopes:\n", scope) + &bucket));
+            let read = read_worker_text(
+                "worker.yaml",
+                &(VALID_YAML.replace("scopes:\n", scope) + &bucket),
+            );
             read.is_err_and(|error| error.to_string().contains("cold/eu must stay in eu-west-1"))
         };
         assert!(is_refused("us-east-1") && !is_refused("eu-west-1"));
@@ -453,8 +474,9 @@ seal_every: 500ms
 
     #[test]
     fn bucket_settings_are_validated_and_get_defaults() {
-        let with =
-            |s3: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{s3: {{{s3}}}}}\n"));
+        let with = |s3: &str| {
+            read_worker_text("worker.yaml", &format!("{VALID_YAML}cold: {{s3: {{{s3}}}}}\n"))
+        };
         let problem = |s3: &str| with(s3).unwrap_err().to_string();
         assert!(problem("prefix: a").contains("cold.s3.bucket"));
         assert!(problem("bucket: History").contains("lowercase letters"));

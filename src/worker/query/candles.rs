@@ -8,7 +8,7 @@ use super::history::TableSnapshot;
 use super::timelines::{self, QualitySummary};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
-use crate::tiers::cold::closed::{self, closed_to, to_table_candle};
+use crate::tiers::cold::closed::{self, first_unclosed_minute, to_table_candle};
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::Timeline;
 use crate::tiers::warm::candle::{Candle, CandleState};
@@ -30,13 +30,13 @@ pub struct CandleReader {
     warm: Option<CandleStoreHandle>,
     history: Option<TableSnapshot>,
     /// The selected sources that the warm tier has.
-    pub live: Vec<LiveSource>,
+    pub live_sources: Vec<LiveSource>,
     /// The warm scope's log position when the quality of each source was determined. The candles read later are at
     /// least this new.
     pub position: Position,
     /// Whether the warm scope's records state how far each source's trades are complete. Records of older cluster
     /// versions do not.
-    has_proofs: bool,
+    has_completeness_proofs: bool,
     /// By source, the closed minutes that the tables lack or have in an older revision; `None` if too many to list.
     revised_minutes: OnceLock<Option<BTreeMap<Source, IdSet>>>,
     /// The current time. For a source that exists only in the cold tables, a candle counts as closed if it ends by this
@@ -52,7 +52,7 @@ pub struct LiveSource {
     /// Every one-minute candle before this time has closed.
     pub closed_to_us: u64,
     pub timeline: Timeline,
-    not_issued: IdSet,
+    ids_skipped_by_venue: IdSet,
 }
 
 impl CandleReader {
@@ -65,38 +65,41 @@ impl CandleReader {
         selection: &Selection,
         now: WallTime,
     ) -> Result<Self, QueryError> {
-        let (mut live, mut position, mut has_proofs) = (Vec::new(), Position::START, false);
+        let (mut live_sources, mut position, mut has_completeness_proofs) =
+            (Vec::new(), Position::START, false);
         let mut expired_before_us = 0;
         if let Some((candles, followed)) = &warm {
             let extents = candles.extents(hot.ledger())?;
-            (position, has_proofs) = (extents.position, extents.proofs.newest().is_some());
+            (position, has_completeness_proofs) =
+                (extents.position, extents.proofs.newest().is_some());
             expired_before_us = extents.proofs.expired_before().0 * 1000;
             let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
-            for source in sources.into_iter().filter(|it| selects(selection, it)) {
+            for source in sources.into_iter().filter(|it| is_source_selected(selection, it)) {
                 let (extent, proof) = (extents.sources.get(source), extents.proofs.get(source));
                 let damaged = candles.damage().open_times(source, &(0..u64::MAX));
-                let by_watermark = proof.map_or(0, |it| closed_to(it.watermark) * MINUTE_US);
+                let by_watermark =
+                    proof.map_or(0, |it| first_unclosed_minute(it.watermark) * MINUTE_US);
                 let stored = (extent, &extents.proofs);
                 let timeline =
                     timelines::of_candles(hot, source, stored, damaged, history.as_ref(), now);
-                live.push(LiveSource {
+                live_sources.push(LiveSource {
                     source: source.clone(),
                     first_us: extent.map_or(now.0 * 1000, |it| it.first_us),
                     closed_to_us: extent.map_or(0, |it| it.closed_to_us).max(by_watermark),
                     timeline,
-                    not_issued: hot.ledger().not_issued(source),
+                    ids_skipped_by_venue: hot.ledger().not_issued(source),
                 });
             }
         }
-        live.sort_by(|a, b| a.key().cmp(&b.key()));
+        live_sources.sort_by(|a, b| a.key().cmp(&b.key()));
         let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
         let revised_minutes = OnceLock::new();
         Ok(Self {
             warm,
             history,
-            live,
+            live_sources,
             position,
-            has_proofs,
+            has_completeness_proofs,
             revised_minutes,
             now_us,
             expired_before_us,
@@ -108,18 +111,24 @@ impl CandleReader {
     }
 
     /// Returns the quality of the selected sources during the selected times.
-    pub fn summary(&self, selection: &Selection) -> QualitySummary {
-        let timelines = self.selected(selection).map(|it| (&it.source, &it.timeline));
-        let has_others = self.first_times(selection).len() > self.selected(selection).count();
+    pub fn quality_summary(&self, selection: &Selection) -> QualitySummary {
+        let timelines = self.selected_live_sources(selection).map(|it| (&it.source, &it.timeline));
+        let has_others =
+            self.first_times(selection).len() > self.selected_live_sources(selection).count();
         let summary =
             timelines::summarize(timelines, &selection.times, self.history.as_ref(), has_others);
-        QualitySummary { proven_to: summary.proven_to.filter(|_| self.has_proofs), ..summary }
+        QualitySummary {
+            proven_to: summary.proven_to.filter(|_| self.has_completeness_proofs),
+            ..summary
+        }
     }
 
     /// Returns the selected sources of all tiers, each with a time before which it has no candle.
     pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, u64> {
-        let mut firsts: BTreeMap<_, _> =
-            self.selected(selection).map(|it| (it.source.to_string(), it.first_us)).collect();
+        let mut firsts: BTreeMap<_, _> = self
+            .selected_live_sources(selection)
+            .map(|it| (it.source.to_string(), it.first_us))
+            .collect();
         let Some(history) = &self.history else { return firsts };
         let Some(first_us) = history.first_us else { return firsts };
         for source in history.ids.keys().filter(|it| selection.has_named_source(it)) {
@@ -143,10 +152,12 @@ impl CandleReader {
         let mut candles = candles.into_iter().peekable();
         while let Some(first) = candles.peek().cloned() {
             let key = (&*first.venue, first.symbol.as_str());
-            let live = self.live.binary_search_by(|it| it.key().cmp(&key));
+            let live = self.live_sources.binary_search_by(|it| it.key().cmp(&key));
             let in_tables;
             let (timeline, closed_to_us) = match (live, &self.history) {
-                (Ok(at), _) => (&self.live[at].timeline, self.live[at].closed_to_us),
+                (Ok(at), _) => {
+                    (&self.live_sources[at].timeline, self.live_sources[at].closed_to_us)
+                }
                 (Err(_), history) => {
                     let of_history = |history| timelines::of_history(history, &first.source());
                     in_tables =
@@ -157,9 +168,10 @@ impl CandleReader {
             while let Some(candle) = candles.next_if(|it| it.has_same_source(&first)) {
                 let times = candle.open_us..candle.open_us + interval.micros();
                 let closed = times.end <= closed_to_us;
-                let doubt = timeline.candle_unproven_reason(times, closed, candle.complete);
-                let candle = TableCandle { complete: doubt.is_none(), ..candle };
-                rows.push(IntervalCandle { interval, candle, closed, doubt });
+                let unproven_reason =
+                    timeline.candle_unproven_reason(times, closed, candle.complete);
+                let candle = TableCandle { complete: unproven_reason.is_none(), ..candle };
+                rows.push(IntervalCandle { interval, candle, closed, unproven_reason });
             }
         }
         Ok(rows)
@@ -167,7 +179,7 @@ impl CandleReader {
 
     fn minutes(&self, selection: &Selection) -> Result<Vec<TableCandle>, QueryError> {
         let mut minutes = Vec::new();
-        for live in self.selected(selection) {
+        for live in self.selected_live_sources(selection) {
             minutes.extend(self.warm_minutes(live, selection.times.clone())?.0);
         }
         let Some(history) = &self.history else { return Ok(minutes) };
@@ -177,7 +189,7 @@ impl CandleReader {
         let imported = imported.filter(|(source, _)| selection.has_named_source(source));
         let imported =
             imported.filter_map(|(_, minutes)| minutes.last()).map(|last| (last + 1) * MINUTE_US);
-        let warm_from = self.selected(selection).map(|it| it.first_us).max();
+        let warm_from = self.selected_live_sources(selection).map(|it| it.first_us).max();
         let until = warm_from.map_or(u64::MAX, |it| imported.fold(it, u64::max));
         let older = selection.during(selection.times.start..selection.times.end.min(until));
         Ok(merge_minutes(minutes, history.candles(Interval::Minute, &older)?))
@@ -201,7 +213,7 @@ impl CandleReader {
             let minutes = IdRange { first, last: first + interval.minutes() - 1 };
             revised.is_none_or(|all| all.get(source).is_some_and(|it| it.contains_any(minutes)))
         };
-        for live in self.selected(selection) {
+        for live in self.selected_live_sources(selection) {
             let name = live.source.to_string();
             let imported = self.history.as_ref().and_then(|it| it.imported_minutes.get(&name));
             let own = live.rows_in(&stored, |it| it);
@@ -263,7 +275,7 @@ impl CandleReader {
         // If the candle aggregated from warm minutes is incomplete and has fewer trades than the cold table's candle,
         // use the table's, because the warm tier may have lost minutes.
         let has_fewer_trades = |sum: &TableCandle| {
-            let found = stored.binary_search_by(|it| it.key().cmp(&sum.key()));
+            let found = stored.binary_search_by(|it| it.sort_key().cmp(&sum.sort_key()));
             found.is_ok_and(|at| stored[at].trades > sum.trades)
         };
         summed.retain(|sum| sum.complete || !has_fewer_trades(sum));
@@ -304,19 +316,20 @@ impl CandleReader {
         let rows = warm.query_blocking(|store| {
             store.candles(&live.source, times.start, times.end, usize::MAX)
         })?;
-        let (rows, withheld) = warm.for_reader(rows, &live.source, &live.not_issued, times);
+        let (rows, withheld) =
+            warm.filter_for_reader(rows, &live.source, &live.ids_skipped_by_venue, times);
         let flagged = |it: &Candle| TableCandle {
-            complete: it.complete || live.timeline.explains(it.open_us),
+            complete: it.complete || live.timeline.has_known_unproven_reason(it.open_us),
             ..to_table_candle(it)
         };
         Ok((rows.iter().map(flagged).collect(), withheld))
     }
 
-    fn selected<'a>(
+    fn selected_live_sources<'a>(
         &'a self,
         selection: &'a Selection,
     ) -> impl Iterator<Item = &'a LiveSource> + Clone {
-        self.live.iter().filter(|it| selects(selection, &it.source))
+        self.live_sources.iter().filter(|it| is_source_selected(selection, &it.source))
     }
 }
 
@@ -334,7 +347,7 @@ impl LiveSource {
     }
 }
 
-pub fn selects(selection: &Selection, source: &Source) -> bool {
+pub fn is_source_selected(selection: &Selection, source: &Source) -> bool {
     selection.has_source(source.venue.as_str(), &source.symbol)
 }
 
@@ -342,7 +355,8 @@ pub fn selects(selection: &Selection, source: &Source) -> bool {
 /// incomplete warm candle if an import has added trades to that minute or shown the minute to be complete.
 fn merge_minutes(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle> {
     warm.retain(|own| {
-        let other = table.binary_search_by(|it| it.key().cmp(&own.key())).map(|at| &table[at]);
+        let other =
+            table.binary_search_by(|it| it.sort_key().cmp(&own.sort_key())).map(|at| &table[at]);
         own.complete || !other.is_ok_and(|it| (it.trades, it.complete) > (own.trades, false))
     });
     merge_preferring_first(warm, table)
@@ -357,7 +371,7 @@ fn merge_preferring_first(
         return second;
     }
     first.extend(second);
-    first.sort_by(|a, b| a.key().cmp(&b.key()));
+    first.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     first.dedup_by(|a, b| a.open_us == b.open_us && a.has_same_source(b));
     first
 }

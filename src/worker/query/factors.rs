@@ -34,7 +34,7 @@ impl Factors {
     }
 
     /// Returns the row as of `now`. Factors older than [`AS_OF_AGE_MAX`] are marked incomplete.
-    pub fn at(&self, now: WallTime) -> FactorRow {
+    pub fn row_at(&self, now: WallTime) -> FactorRow {
         let mut row = FactorRow { staleness: now.since(self.proven_to), ..self.row.clone() };
         if now.since(row.as_of) > AS_OF_AGE_MAX {
             let reason =
@@ -52,10 +52,13 @@ impl Factors {
 }
 
 /// Returns the factors by venue and symbol.
-pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
+pub fn compute_latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
     let mut by_time = BTreeMap::<u64, Vec<&LiveSource>>::new();
-    for live in &reader.live {
-        by_time.entry(live.timeline.known_to(live.closed_to_us)).or_default().push(live);
+    for live in &reader.live_sources {
+        by_time
+            .entry(live.timeline.last_time_with_known_data(live.closed_to_us))
+            .or_default()
+            .push(live);
     }
     let mut rows = Vec::new();
     for (as_of_us, sources) in by_time {
@@ -65,9 +68,9 @@ pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
         let mut minutes = Vec::new();
         for at_us in factors::reference_times(as_of_us) {
             let of_hour = selection(sources.iter()).during(Interval::Hour.floor(at_us)..at_us);
-            minutes.extend(last_of_each(&reader.read(Interval::Minute, &of_hour)?));
+            minutes.extend(last_candle_per_source(&reader.read(Interval::Minute, &of_hour)?));
         }
-        minutes.sort_by(|a, b| a.candle.key().cmp(&b.candle.key()));
+        minutes.sort_by(|a, b| a.candle.sort_key().cmp(&b.candle.sort_key()));
         let oldest_us = Interval::Hour.floor(factors::reference_times(as_of_us).min().unwrap_or(0));
         let lacks_price = |source: &&&LiveSource| {
             let first = source.rows_in(&hours, |it| &it.candle).first();
@@ -77,7 +80,7 @@ pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
             true => {
                 let before = selection(sources.iter().filter(lacks_price))
                     .during(start.saturating_sub(PRICE_LOOKBACK_US)..start);
-                last_of_each(&reader.read(Interval::Hour, &before)?).collect()
+                last_candle_per_source(&reader.read(Interval::Hour, &before)?).collect()
             }
             false => Vec::new(),
         };
@@ -88,9 +91,9 @@ pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
             let input = FactorInput {
                 as_of_us,
                 hours,
-                earlier: earlier.last(),
+                earlier_candle: earlier.last(),
                 minutes,
-                gap_doubt: &gap_doubt,
+                gap_unproven_reason: &gap_doubt,
             };
             rows.extend(factors::compute(&input).map(|row| with_status(row, source)));
         }
@@ -119,6 +122,6 @@ fn selection<'a>(sources: impl Iterator<Item = &'a &'a LiveSource>) -> Selection
     Selection { venues, symbols, ..Selection::everything() }
 }
 
-fn last_of_each(rows: &[IntervalCandle]) -> impl Iterator<Item = IntervalCandle> {
+fn last_candle_per_source(rows: &[IntervalCandle]) -> impl Iterator<Item = IntervalCandle> {
     rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)).filter_map(|it| it.last().cloned())
 }

@@ -55,7 +55,7 @@ pub struct TradeChunks {
     history: TableSnapshot,
     selection: Selection,
     files: std::vec::IntoIter<DataFile>,
-    open: Option<Scanner<InputFile>>,
+    open_file: Option<Scanner<InputFile>>,
 }
 
 impl TableSnapshot {
@@ -103,9 +103,9 @@ impl TableSnapshot {
             let ids = ids_of(TRADES, &unreplicated_trades)?;
             let mut warm_records = ids_of(CANDLES, &unreplicated(store, CANDLES)?)?;
             warm_records.retain(|name, _| name.parse::<Token>().is_ok());
-            let stale_minutes = Arc::new(store.stale_before(&unreplicated_trades)?);
+            let stale_minutes = Arc::new(store.stale_minutes_before(&unreplicated_trades)?);
             let proofs = if at.is_none() {
-                Proofs::stored(&*store, replicated_seq)?
+                Proofs::read_from_store(&*store, replicated_seq)?
             } else {
                 Proofs::default()
             };
@@ -152,13 +152,13 @@ impl TableSnapshot {
                 selected.flatten().filter(|it| selection.times.contains(&it.open_us)).cloned(),
             );
         }
-        series::keep_latest(&mut candles);
+        series::keep_latest_revisions(&mut candles);
         Ok(candles)
     }
 
     pub fn trades(&self, selection: Selection) -> Result<TradeChunks, QueryError> {
         let files = self.files(TRADES, &selection)?.into_iter();
-        Ok(TradeChunks { history: self.clone(), selection, files, open: None })
+        Ok(TradeChunks { history: self.clone(), selection, files, open_file: None })
     }
 
     fn files(&self, table: &str, selection: &Selection) -> Result<Vec<DataFile>, QueryError> {
@@ -180,12 +180,12 @@ impl TradeChunks {
     pub fn next_chunk(&mut self) -> Result<Option<Vec<TableTrade>>, QueryError> {
         loop {
             if let Some(trades) =
-                self.open.as_mut().map(|it| it.trades(&self.selection)).transpose()?.flatten()
+                self.open_file.as_mut().map(|it| it.trades(&self.selection)).transpose()?.flatten()
             {
                 return Ok(Some(trades));
             }
             let Some(file) = self.files.next() else { return Ok(None) };
-            self.open = Some(self.history.scan(TRADES, &file)?);
+            self.open_file = Some(self.history.scan(TRADES, &file)?);
         }
     }
 }

@@ -25,7 +25,7 @@ pub struct CandleChunks {
     /// The remaining selection. Its start time advances as windows are read.
     selection: Selection,
     /// The sources that may have further rows.
-    wanted: BTreeMap<String, RemainingRows>,
+    remaining_by_source: BTreeMap<String, RemainingRows>,
     window_us: u64,
 }
 
@@ -48,14 +48,16 @@ impl CandleChunks {
             RowLimit::First(rows) | RowLimit::Last(rows) => rows,
         };
         let firsts = reader.first_times(selection);
-        let wanted = |(source, first_us)| {
+        let remaining_by_source = |(source, first_us)| {
             (source, RemainingRows { from_us: interval.floor(first_us), rows })
         };
-        let wanted: BTreeMap<_, _> = firsts.into_iter().filter(|_| rows > 0).map(wanted).collect();
+        let remaining_by_source: BTreeMap<_, _> =
+            firsts.into_iter().filter(|_| rows > 0).map(remaining_by_source).collect();
         let end = interval.ceil(selection.times.end.min(reader.now_us() + Interval::Hour.micros()));
         let selection = selection.during(interval.ceil(selection.times.start)..end);
-        let window_us = rows.min(intervals_max(wanted.len())).max(1) * interval.micros();
-        let mut chunks = Self { reader, interval, selection, wanted, window_us };
+        let window_us =
+            rows.min(intervals_max(remaining_by_source.len())).max(1) * interval.micros();
+        let mut chunks = Self { reader, interval, selection, remaining_by_source, window_us };
         if matches!(limit, RowLimit::Last(_)) {
             chunks.find_starts()?;
         }
@@ -63,7 +65,7 @@ impl CandleChunks {
     }
 
     pub fn next_chunk(&mut self) -> Result<Option<Vec<IntervalCandle>>, QueryError> {
-        let Some(first_us) = self.wanted.values().map(|it| it.from_us).min() else {
+        let Some(first_us) = self.remaining_by_source.values().map(|it| it.from_us).min() else {
             return Ok(None);
         };
         let start = self.selection.times.start.max(first_us);
@@ -72,27 +74,31 @@ impl CandleChunks {
             return Ok(None);
         }
         self.selection.times.start = end;
-        let due = self.wanted.iter().filter(|(_, it)| it.from_us < end).map(|(source, _)| source);
+        let due = self
+            .remaining_by_source
+            .iter()
+            .filter(|(_, it)| it.from_us < end)
+            .map(|(source, _)| source);
         let mut rows =
             self.reader.read(self.interval, &Selection::of_sources(due).during(start..end))?;
         let mut is_kept = Vec::with_capacity(rows.len());
         for of_source in rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
-            let mut wanted = self.wanted.get_mut(&of_source[0].candle.source());
+            let mut wanted = self.remaining_by_source.get_mut(&of_source[0].candle.source());
             is_kept.extend(
                 of_source.iter().map(|row| wanted.as_mut().is_some_and(|it| it.take(&row.candle))),
             );
         }
         let mut is_kept = is_kept.into_iter();
         rows.retain(|_| is_kept.next().unwrap_or(false));
-        self.wanted.retain(|_, it| it.rows > 0);
-        self.window_us = self.next_window_us(self.window_us, self.wanted.len());
+        self.remaining_by_source.retain(|_, it| it.rows > 0);
+        self.window_us = self.next_window_us(self.window_us, self.remaining_by_source.len());
         Ok(Some(rows))
     }
 
     /// For [`RowLimit::Last`], moves each source's start time to the first row to return.
     fn find_starts(&mut self) -> Result<(), QueryError> {
         let mut short: BTreeMap<String, u64> =
-            self.wanted.iter().map(|(source, it)| (source.clone(), it.rows)).collect();
+            self.remaining_by_source.iter().map(|(source, it)| (source.clone(), it.rows)).collect();
         let (mut end, mut window_us) = (self.selection.times.end, self.window_us);
         let mut has_rows = BTreeSet::new();
         while end > self.selection.times.start && !short.is_empty() {
@@ -105,15 +111,19 @@ impl CandleChunks {
                 let taken =
                     usize::try_from(*lacking).map_or(of_source.len(), |it| it.min(of_source.len()));
                 *lacking -= taken as u64;
-                if let Some(wanted) = self.wanted.get_mut(&source).filter(|_| *lacking == 0) {
+                if let Some(wanted) =
+                    self.remaining_by_source.get_mut(&source).filter(|_| *lacking == 0)
+                {
                     wanted.from_us = of_source[of_source.len() - taken].candle.open_us;
                 }
                 has_rows.insert(source);
             }
-            short.retain(|source, lacking| *lacking > 0 && self.wanted[source].from_us < start);
+            short.retain(|source, lacking| {
+                *lacking > 0 && self.remaining_by_source[source].from_us < start
+            });
             (end, window_us) = (start, self.next_window_us(window_us, short.len()));
         }
-        self.wanted.retain(|source, _| has_rows.contains(source));
+        self.remaining_by_source.retain(|source, _| has_rows.contains(source));
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use crate::ingest::model::Source;
 use crate::query::worker_state::WorkerState;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::candle::{Candle, CandleState};
-use crate::tiers::warm::candles::{CandleStoreHandle, CandlesAt};
+use crate::tiers::warm::candles::{CandleStoreHandle, CandlesAtPosition};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
@@ -25,7 +25,7 @@ pub struct ServedMinutes {
     /// state it.
     pub proven_to: Option<WallTime>,
     /// If the requested source has no candles, the sources that do have some; otherwise empty.
-    pub others: Vec<Source>,
+    pub other_sources: Vec<Source>,
 }
 
 /// Returns the latest `limit` candles that open in `times`. If `is_local` is set, includes the candles that this region
@@ -41,7 +41,7 @@ pub async fn latest(
     let (ledger, now) = (worker.hot.ledger(), worker.session.reader_time());
     // Retry until the completeness information (`extents`) is not newer than the candles, so that it never covers
     // trades that the candles lack.
-    let (extents, CandlesAt { mut rows, at: position, others }) = loop {
+    let (extents, CandlesAtPosition { mut rows, at: position, other_sources }) = loop {
         let found = candles.latest(source, times.clone(), limit).await?;
         let extents = match candles.extents_at(found.at) {
             Some(extents) => extents,
@@ -51,15 +51,16 @@ pub async fn latest(
             break (extents, found);
         }
     };
-    let isolated = candles.isolated().freshness().filter(|_| is_local).map(|(proofs, _)| proofs);
+    let isolated =
+        candles.isolated_rows().freshness().filter(|_| is_local).map(|(proofs, _)| proofs);
     if isolated.is_some() {
-        rows = candles.isolated().overlay(rows, source, (times.start, times.end), limit);
+        rows = candles.isolated_rows().overlay(rows, source, (times.start, times.end), limit);
     }
     let proofs = isolated.as_deref().unwrap_or(&extents.proofs);
     let from_us =
         rows.first().filter(|_| rows.len() >= limit).map_or(times.start, |row| row.open_us);
     let (rows, withheld_us) =
-        candles.for_reader(rows, source, &ledger.not_issued(source), from_us..times.end);
+        candles.filter_for_reader(rows, source, &ledger.not_issued(source), from_us..times.end);
     let known = (extents.sources.get(source), proofs);
     let timeline =
         timelines::of_candles(&worker.hot, source, known, withheld_us.clone(), None, now);
@@ -69,11 +70,11 @@ pub async fn latest(
         let doubt = timeline.candle_unproven_reason(
             times,
             is_closed,
-            row.complete || timeline.explains(row.open_us),
+            row.complete || timeline.has_known_unproven_reason(row.open_us),
         );
         (Candle { complete: doubt.is_none(), ..row }, doubt)
     };
     let proven_to = proofs.newest().and(timeline.proven_to());
     let rows = rows.into_iter().map(assess).collect();
-    Ok(ServedMinutes { rows, withheld_us, position, proven_to, others })
+    Ok(ServedMinutes { rows, withheld_us, position, proven_to, other_sources })
 }

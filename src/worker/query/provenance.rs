@@ -19,12 +19,12 @@ pub struct Provenance {
 impl WorkerState {
     pub fn provenance(&self, handle: &ScopeHandle) -> Provenance {
         let view = handle.sink.view();
-        let last = view.last;
+        let last = view.last_header;
         let token = last.map(|last| last.token).unwrap_or_default();
         let held = self.session.holds(handle.sink.scope()).is_some_and(|held| {
             held.token == token && handle.status.borrow().role == Role::Primary
         });
-        let is_read_only = handle.read_only(self.platform.clock.boot()).is_some();
+        let is_read_only = handle.read_only_reason(self.platform.clock.boot()).is_some();
         let is_degraded = view.degraded.is_some()
             || self.session.is_cut_off()
             || self.is_quarantined(handle, &self.region);
@@ -47,7 +47,7 @@ impl WorkerState {
     pub(crate) fn local_provenance(&self, handle: &ScopeHandle) -> Provenance {
         let facts = self.provenance(handle);
         let isolated = match &handle.rows {
-            ScopeData::Candles(candles) => candles.isolated().freshness(),
+            ScopeData::Candles(candles) => candles.isolated_rows().freshness(),
             ScopeData::Tables(_) | ScopeData::None => None,
         };
         match isolated {
@@ -61,7 +61,7 @@ impl WorkerState {
 
     /// Returns `scope` with its staleness measured from `proven_to`, the time up to which the requested sources are
     /// known to be complete. Leaves the staleness unchanged if that time is `None`.
-    pub(crate) fn aged_by_proof(
+    pub(crate) fn with_staleness_since(
         &self,
         scope: Provenance,
         proven_to: Option<WallTime>,

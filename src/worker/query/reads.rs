@@ -3,7 +3,7 @@
 use super::worker_state::WorkerState;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
-use crate::query::candles::{CandleReader, selects};
+use crate::query::candles::{CandleReader, is_source_selected};
 use crate::query::history::{FileCache, TableSnapshot};
 use crate::query::timelines::{self, QualitySummary};
 use crate::run_blocking;
@@ -30,12 +30,12 @@ pub type Chunks<R> = BoxStream<'static, Result<Vec<R>, QueryError>>;
 /// The threads and the file cache that all reads share.
 pub struct ReadPool {
     threads: Arc<Semaphore>,
-    files: Arc<FileCache>,
+    file_cache: Arc<FileCache>,
 }
 
 impl Default for ReadPool {
     fn default() -> Self {
-        Self { threads: Arc::new(Semaphore::new(THREADS_MAX)), files: Arc::default() }
+        Self { threads: Arc::new(Semaphore::new(THREADS_MAX)), file_cache: Arc::default() }
     }
 }
 
@@ -57,9 +57,11 @@ impl WorkerState {
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
             return Ok(None);
         };
-        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.read_pool.files));
+        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.read_pool.file_cache));
         let replicated_seq = last_replicated_seq(sink, &self.session);
-        self.offload(move || TableSnapshot::open(copier, cache, replicated_seq, at)).await.map(Some)
+        self.run_on_read_pool(move || TableSnapshot::open(copier, cache, replicated_seq, at))
+            .await
+            .map(Some)
     }
 
     pub(crate) async fn candle_reader(
@@ -77,8 +79,9 @@ impl WorkerState {
         };
         let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
         let now = at.unwrap_or(self.session.reader_time());
-        let reader =
-            self.offload(move || CandleReader::open(&hot, warm, tables, &selection, now)).await?;
+        let reader = self
+            .run_on_read_pool(move || CandleReader::open(&hot, warm, tables, &selection, now))
+            .await?;
         Ok((reader, history))
     }
 
@@ -86,7 +89,10 @@ impl WorkerState {
         &'a self,
         scopes: &'a ReadableScopes,
     ) -> impl Iterator<Item = &'a Source> {
-        self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.main.sink.scope()))
+        self.hot
+            .sources()
+            .iter()
+            .filter(|it| self.hot.is_source_in_scope(it, scopes.main.sink.scope()))
     }
 
     /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
@@ -98,7 +104,7 @@ impl WorkerState {
         with_log: bool,
     ) -> QualitySummary {
         let now = self.session.reader_time();
-        let live = self.followed_sources(scopes).filter(|it| selects(selection, it));
+        let live = self.followed_sources(scopes).filter(|it| is_source_selected(selection, it));
         let live: Vec<_> = live
             .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))
             .collect();
@@ -115,14 +121,14 @@ impl WorkerState {
 
     /// Builds the metadata that describes a response's data. If `summary` has no time up to which the data is complete,
     /// the staleness of the whole scope is reported.
-    pub(crate) fn origin(
+    pub(crate) fn data_origin(
         &self,
         scopes: &ReadableScopes,
         history: Option<&TableSnapshot>,
         summary: QualitySummary,
     ) -> DataOrigin {
-        let QualitySummary { proven_to, doubt, withheld } = summary;
-        let provenance = self.aged_by_proof(self.provenance(&scopes.main), proven_to);
+        let QualitySummary { proven_to, unproven_reason, withheld } = summary;
+        let provenance = self.with_staleness_since(self.provenance(&scopes.main), proven_to);
         let versions = history.into_iter().flat_map(|it| &it.versions);
         DataOrigin {
             region: self.region.clone(),
@@ -131,8 +137,8 @@ impl WorkerState {
             position: scopes.main.sink.view().end,
             staleness: provenance.staleness,
             proven_to,
-            quality: Some(Quality::of(doubt)),
-            reason: UnprovenReason::reason(doubt).to_owned(),
+            quality: Some(Quality::of(unproven_reason)),
+            reason: UnprovenReason::reason(unproven_reason).to_owned(),
             withheld,
             watermark: provenance.watermark,
             tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),
@@ -158,7 +164,7 @@ impl WorkerState {
     }
 
     /// Runs blocking work on a blocking thread, limited to [`THREADS_MAX`] at a time.
-    pub(crate) async fn offload<T: Send + 'static>(
+    pub(crate) async fn run_on_read_pool<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
@@ -175,7 +181,7 @@ impl WorkerState {
         next: impl FnMut() -> Result<Option<Vec<R>>, QueryError> + Send + 'static,
     ) -> Chunks<R> {
         let chunks = stream::try_unfold((self.clone(), next), |(worker, mut next)| async move {
-            let (chunk, next) = worker.offload(move || Ok((next()?, next))).await?;
+            let (chunk, next) = worker.run_on_read_pool(move || Ok((next()?, next))).await?;
             Ok(chunk.map(|rows| (rows, (worker, next))))
         });
         chunks.boxed()

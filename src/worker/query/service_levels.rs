@@ -6,7 +6,7 @@ use crate::query::worker_state::WorkerState;
 use crate::tiers::handle::ScopeData;
 use crate::tiers::hot::StreamView;
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::model::slo::{Objective, RecoveryTimer, share};
+use cryptorun_core::model::slo::{Objective, RecoveryTimer, parts_per_million};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::SloSample;
 use std::collections::BTreeMap;
@@ -32,8 +32,10 @@ impl ServiceLevels {
             let (thresholds, timer) =
                 (objective.thresholds(), timers.entry(objective).or_default());
             let values = measured.iter().filter(|(of, ..)| *of == objective);
-            let worst = values
-                .reduce(|worst, it| if thresholds.is_past(it.1, worst.1) { it } else { worst });
+            let worst =
+                values.reduce(
+                    |worst, it| if thresholds.is_worse_than(it.1, worst.1) { it } else { worst },
+                );
             timer.sample(&thresholds, worst.map_or(thresholds.target, |it| it.1), now);
             SloSample {
                 region: worker.region.clone(),
@@ -71,22 +73,26 @@ fn measure(worker: &WorkerState) -> Vec<(Objective, u64, String)> {
         let (venue, (missing, all)) = (view.source.venue, missing_trades(&view));
         let lag = Millis::from(worker.hot.lag(&view.source));
         values.push((Objective::HotLag, lag.0, venue.to_string()));
-        values.push((Objective::HotGaps, share(missing, all), venue.to_string()));
+        values.push((Objective::HotGaps, parts_per_million(missing, all), venue.to_string()));
     }
     for (scope, handle) in
-        worker.handles.iter().filter(|(_, handle)| handle.sink.view().last.is_some())
+        worker.handles.iter().filter(|(_, handle)| handle.sink.view().last_header.is_some())
     {
         let lag = if scope.tier == Tier::Warm { Objective::WarmLag } else { Objective::ColdLag };
         let mut add = |objective, value| values.push((objective, value, scope.to_string()));
         match &handle.rows {
             ScopeData::Candles(candles) => {
-                let (_, recent) = candles.cache().reads();
-                (recent.all >= READS_MIN)
-                    .then(|| add(Objective::CacheHits, share(recent.hits, recent.all)));
+                let (_, recent) = candles.cache().read_stats();
+                (recent.lookups >= READS_MIN).then(|| {
+                    add(Objective::CacheHits, parts_per_million(recent.hits, recent.lookups))
+                });
             }
             ScopeData::Tables(replica) => {
                 for it in replica.inventory().into_values() {
-                    add(Objective::Integrity, share(it.missing.max(it.damaged), it.files));
+                    add(
+                        Objective::Integrity,
+                        parts_per_million(it.missing.max(it.damaged_files), it.files),
+                    );
                 }
             }
             ScopeData::None => continue,

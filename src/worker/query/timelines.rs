@@ -23,7 +23,7 @@ const WITHHELD_MAX: usize = 1_000;
 pub struct QualitySummary {
     /// The time up to which all sources are known to have every trade; `None` if no source is recorded live.
     pub proven_to: Option<WallTime>,
-    pub doubt: Option<UnprovenReason>,
+    pub unproven_reason: Option<UnprovenReason>,
     pub withheld: Vec<WithheldMinute>,
 }
 
@@ -40,7 +40,9 @@ pub fn of_candles(
     // Records written before cluster version 5 have only a watermark and do not say how far their trades are complete.
     // For those, work this out from what the venue has reported to this region.
     let proof = proofs.get(source).map(|proof| match extent.filter(|_| proof.last_id.is_none()) {
-        Some(it) => hot.ledger().evidence(source).extend(proof, &it.ids, it.newest, now),
+        Some(it) => {
+            hot.ledger().id_evidence(source).extend_proof(proof, &it.ids, it.newest_trade, now)
+        }
         None => proof,
     });
     let allowed =
@@ -50,7 +52,7 @@ pub fn of_candles(
     let in_tables = history.and_then(|it| it.ids.get(&name));
     let expired_before = proofs.expired_before();
     let last_expired =
-        extent.and_then(|it| hot.ledger().last_expired(source, &it.ids, expired_before));
+        extent.and_then(|it| hot.ledger().last_expired_id(source, &it.ids, expired_before));
     let live_from_us = match extent {
         // The oldest remaining candle is complete, so no trade occurred between the retention cutoff and that candle.
         Some(it) if last_expired.is_some() && it.live_from_us == it.first_us => {
@@ -58,12 +60,13 @@ pub fn of_candles(
         }
         _ => extent.map_or(u64::MAX, |it| it.live_from_us),
     };
-    let linked_to_us = extent.map_or(0, |it| it.linked_to_us);
+    let linked_to_us = extent.map_or(0, |it| it.gaps_detectable_to_us);
     let timeline = Timeline::new(proof, live_from_us, linked_to_us, is_overdue);
-    let timeline = timeline.with_stale(history.and_then(|it| it.stale_minutes.get(&name)));
+    let timeline =
+        timeline.with_minutes_awaiting_rebuild(history.and_then(|it| it.stale_minutes.get(&name)));
     let timeline = match extent.filter(|it| !it.holes.is_empty()) {
         Some(extent) => {
-            timeline.with_holes(&extent.holes, &hot.ledger().evidence(source), in_tables)
+            timeline.with_holes(&extent.holes, &hot.ledger().id_evidence(source), in_tables)
         }
         None => timeline,
     };
@@ -77,8 +80,8 @@ pub fn of_candles(
         None => timeline.with_expired(expired_before, continues),
     };
     timeline
-        .with_withheld(quarantined.chain(damaged_us))
-        .with_imported(idless_import_ranges(in_tables))
+        .with_withheld_minutes(quarantined.chain(damaged_us))
+        .with_imported(ranges_imported_without_ids(in_tables))
 }
 
 /// Returns the data quality over time of a source's trades in the cold tables and, if `with_log` is set, of its later
@@ -91,14 +94,14 @@ pub fn of_trades(
     now: WallTime,
 ) -> Timeline {
     let (evidence, in_tables) =
-        (hot.ledger().evidence(source), history.ids.get(&source.to_string()));
-    let mut held = in_tables.map(|ids| evidence.live(ids)).unwrap_or_default();
+        (hot.ledger().id_evidence(source), history.ids.get(&source.to_string()));
+    let mut held = in_tables.map(|ids| evidence.live_ids(ids)).unwrap_or_default();
     let mut proof = history.proofs.get(source).unwrap_or_default();
     let mut allowed = hot.overdue_after(source.venue);
     if with_log {
         let later = IdSet::span(held.last().map_or(0, |last| last + 1), u64::MAX);
         held.insert_all(&hot.ledger().retained(source).within(&later));
-        proof = evidence.extend(proof, &held, None, now);
+        proof = evidence.extend_proof(proof, &held, None, now);
     } else {
         allowed.0 += Objective::ColdLag.thresholds().target;
     }
@@ -112,7 +115,7 @@ pub fn of_trades(
     let first = held.first().and_then(|first| evidence.times_us.range(first..).next());
     let live_from_us = first.map_or(u64::MAX, |(_, at_us)| at_us.saturating_add(1));
     let expired_before = history.proofs.expired_before();
-    let last_expired = hot.ledger().last_expired(source, &held, expired_before);
+    let last_expired = hot.ledger().last_expired_id(source, &held, expired_before);
     let live_from_us = match last_expired.filter(|id| !evidence.lost.contains(*id)) {
         Some(_) => history.kept_from_us(),
         None => live_from_us,
@@ -120,15 +123,15 @@ pub fn of_trades(
     Timeline::new(Some(proof), live_from_us, 0, now.since(proof.proven_to) > allowed)
         .with_expired(expired_before, true)
         .with_holes(&holes, &evidence, None)
-        .with_imported(idless_import_ranges(in_tables))
+        .with_imported(ranges_imported_without_ids(in_tables))
 }
 
 /// Returns the data quality over time of a source that exists only in the cold tables.
 pub fn of_history(history: &TableSnapshot, source: &str) -> Timeline {
     Timeline::without_live_record()
         .with_expired(history.proofs.expired_before(), true)
-        .with_stale(history.stale_minutes.get(source))
-        .with_imported(idless_import_ranges(history.ids.get(source)))
+        .with_minutes_awaiting_rebuild(history.stale_minutes.get(source))
+        .with_imported(ranges_imported_without_ids(history.ids.get(source)))
 }
 
 /// Combines the data quality of a response's live sources during `times`. `has_others` says whether the response also
@@ -144,8 +147,8 @@ pub fn summarize<'a>(
     let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
     let proven_to =
         followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
-    let doubt = has_others.then_some(UnprovenReason::Imported);
-    let mut summary = QualitySummary { proven_to, doubt, withheld: Vec::new() };
+    let unproven_reason = has_others.then_some(UnprovenReason::Imported);
+    let mut summary = QualitySummary { proven_to, unproven_reason, withheld: Vec::new() };
     for (source, timeline) in timelines {
         let before_live = IdRange {
             first: times.start / MINUTE_US,
@@ -158,18 +161,18 @@ pub fn summarize<'a>(
         let is_in_tables = history.is_some_and(|it| {
             it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)
         });
-        let doubt = match timeline.unproven_reason(times.clone(), false) {
+        let unproven_reason = match timeline.unproven_reason(times.clone(), false) {
             Some(UnprovenReason::NotRecorded) if is_imported => {
                 timeline.live_unproven_reason(times).max(Some(UnprovenReason::Imported))
             }
             Some(UnprovenReason::Expired) if is_in_tables => {
                 timeline.live_unproven_reason(times).max(Some(UnprovenReason::Archived))
             }
-            doubt => doubt,
+            unproven_reason => unproven_reason,
         };
-        summary.doubt = summary.doubt.max(doubt);
+        summary.unproven_reason = summary.unproven_reason.max(unproven_reason);
         let room = WITHHELD_MAX - summary.withheld.len();
-        summary.withheld.extend(timeline.withheld(times).take(room).map(|open_us| {
+        summary.withheld.extend(timeline.withheld_minutes(times).take(room).map(|open_us| {
             WithheldMinute {
                 venue: source.venue.to_string(),
                 symbol: source.symbol.to_string(),
@@ -180,7 +183,7 @@ pub fn summarize<'a>(
     summary
 }
 
-fn idless_import_ranges(ids: Option<&IdSet>) -> Vec<Range<u64>> {
+fn ranges_imported_without_ids(ids: Option<&IdSet>) -> Vec<Range<u64>> {
     let timed = ids
         .into_iter()
         .flat_map(|ids| ids.ranges().rev().take_while(|it| is_synthetic_id(it.first)));

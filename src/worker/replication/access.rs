@@ -56,7 +56,7 @@ pub enum Denied {
     #[error("{scope} stays in {home}; you are in {from}")]
     Residency { scope: ScopeId, home: RegionName, from: String },
     #[error("{scope}: the cluster has not sent its residency yet; you are in {from}")]
-    NoDirective { scope: ScopeId, from: String },
+    ResidencyNotKnownYet { scope: ScopeId, from: String },
 }
 
 impl Access {
@@ -105,7 +105,7 @@ impl Access {
     pub fn check_residency(&self, scope: &ScopeId, to: &str) -> Result<(), Denied> {
         let directive = self.session.directive(scope);
         if directive.is_none() && to != self.region.as_str() {
-            return Err(Denied::NoDirective { scope: scope.clone(), from: to.to_owned() });
+            return Err(Denied::ResidencyNotKnownYet { scope: scope.clone(), from: to.to_owned() });
         }
         let assigned = directive.and_then(|directive| directive.residency);
         match assigned.iter().chain(self.residencies.get(scope)).find(|home| home.as_str() != to) {

@@ -48,12 +48,12 @@ pub enum FollowStep {
     Applied { count: usize, crosses_epoch: bool },
     /// The follower started or continued copying a snapshot of another region's rows, because that region has deleted
     /// the records that the follower needs.
-    Copied,
+    CopyingRows,
     /// The other region had no new records.
     CaughtUp,
     /// A record has a fencing token that the cluster is not yet known to have granted. The caller should ask the
     /// cluster for its current state.
-    NotGranted,
+    TokenNotGranted,
     /// The local sink was sealed for a promotion whose fencing token is not granted yet. The sink accepts no records
     /// until that token is granted.
     Sealed,
@@ -80,9 +80,9 @@ pub struct Follower {
     avoided_until: BTreeMap<RegionName, BootTime>,
     /// The revision of the last directive seen. A new revision clears `avoided_until`, because a region that failed
     /// earlier may have become usable.
-    rev: u64,
+    directive_rev: u64,
     round_robin_index: usize,
-    copying: Option<RowCopyProgress>,
+    row_copy: Option<RowCopyProgress>,
     /// The position of the last record in the region that most recently responded.
     pub source_end: Position,
 }
@@ -99,15 +99,15 @@ struct RowCopyProgress {
 impl Follower {
     pub fn new(sink: Sink, regions: Arc<Regions>, blobs: Option<Arc<dyn BlobCopier>>) -> Self {
         let source_end = Position::START;
-        let (avoided_until, copying) = (BTreeMap::new(), None);
+        let (avoided_until, row_copy) = (BTreeMap::new(), None);
         Self {
             sink,
             regions,
             blobs,
             avoided_until,
-            rev: 0,
+            directive_rev: 0,
             round_robin_index: 0,
-            copying,
+            row_copy,
             source_end,
         }
     }
@@ -123,12 +123,12 @@ impl Follower {
         directive: &Directive,
         upstream: Option<&RegionName>,
     ) -> FollowStep {
-        if let Some(copying) = self.copying.clone() {
+        if let Some(copying) = self.row_copy.clone() {
             let source = copying.source.clone();
             let copied = self.copy_next_page(directive, copying).await;
-            self.copying = copied.as_ref().ok().cloned().flatten();
+            self.row_copy = copied.as_ref().ok().cloned().flatten();
             return match copied {
-                Ok(Some(_)) => FollowStep::Copied,
+                Ok(Some(_)) => FollowStep::CopyingRows,
                 Ok(None) => FollowStep::Applied { count: 1, crosses_epoch: true },
                 Err(error) => {
                     self.avoid_source(&source, BACKOFF_AFTER_ERROR);
@@ -157,8 +157,8 @@ impl Follower {
         self.source_end = head.end;
         if let Some(oldest) = head.oldest {
             tracing::info!(%scope, %source, oldest, "copying rows: the needed records were deleted");
-            self.copying = Some(RowCopyProgress { source, cursor: None, staged_rows: 0 });
-            return FollowStep::Copied;
+            self.row_copy = Some(RowCopyProgress { source, cursor: None, staged_rows: 0 });
+            return FollowStep::CopyingRows;
         }
         let step = match self.copy_blobs(&records, &source).await {
             Ok(()) => self.apply(&directive.epochs, records).await,
@@ -212,7 +212,7 @@ impl Follower {
                     let (_, records) =
                         self.regions.request(scope, source, TAIL, request, timeout).await?;
                     self.copy_blobs(&records, source).await?;
-                    Ok::<_, FetchError>(self.sink.adopt(token, to, records).await?)
+                    Ok::<_, FetchError>(self.sink.adopt_tail(token, to, records).await?)
                 };
                 last_failure = match adopt.await {
                     Ok(0) => format!("{source} has nothing after record {}", after.seq),
@@ -236,7 +236,7 @@ impl Follower {
         let headers: Vec<_> =
             records.iter().filter_map(|bytes| record::decode_header(bytes).ok()).collect();
         let before = self.sink.view().end.seq;
-        match self.sink.follow(records, epochs.to_vec()).await {
+        match self.sink.append_from_peer(records, epochs.to_vec()).await {
             Ok(count) => {
                 let end = self.sink.view().end.seq;
                 let new = || headers.iter().filter(|h| (before + 1..=end).contains(&h.seq()));
@@ -252,7 +252,7 @@ impl Follower {
                     _ => FollowStep::Applied { count, crosses_epoch },
                 }
             }
-            Err(SinkError::NotGranted { .. }) => FollowStep::NotGranted,
+            Err(SinkError::NotGranted { .. }) => FollowStep::TokenNotGranted,
             Err(SinkError::Sealed { .. }) => FollowStep::Sealed,
             Err(SinkError::Chain(ChainError::Diverged { seq })) => FollowStep::Diverged(seq),
             Err(error) => FollowStep::Failed(error.to_string()),
@@ -265,7 +265,7 @@ impl Follower {
         upstream: Option<&RegionName>,
     ) -> Option<RegionName> {
         let now = self.regions.now();
-        if std::mem::replace(&mut self.rev, directive.rev) != directive.rev {
+        if std::mem::replace(&mut self.directive_rev, directive.rev) != directive.rev {
             self.avoided_until.clear();
         }
         self.avoided_until.retain(|_, until| *until > now);

@@ -67,7 +67,7 @@ struct AddressBook {
     by_scope: BTreeMap<(ScopeId, RegionName), u64>,
     /// When data from each region's primary last arrived.
     last_arrival: BTreeMap<RegionName, BootTime>,
-    last_number: u64,
+    last_peer_number: u64,
 }
 
 struct Worker {
@@ -84,8 +84,8 @@ impl AddressBook {
     fn register(&mut self, scope: &ScopeId, peer: &DirectivePeer) -> (u64, Option<u64>) {
         let mut known = self.workers.iter();
         let known = known.find(|(_, it)| it.region == peer.region && it.id == peer.worker);
-        let number = known.map_or(self.last_number + 1, |(number, _)| *number);
-        self.last_number = self.last_number.max(number);
+        let number = known.map_or(self.last_peer_number + 1, |(number, _)| *number);
+        self.last_peer_number = self.last_peer_number.max(number);
         self.workers.entry(number).or_insert_with(|| Worker {
             region: peer.region.clone(),
             id: peer.worker.clone(),
@@ -195,7 +195,7 @@ impl Regions {
 
     /// Returns the regions with a known worker for a scope, by ascending round-trip time, with unreachable ones last.
     pub fn nearest_first(&self, scope: &ScopeId) -> Vec<RegionName> {
-        let (links, mut regions) = (self.paths(), self.regions_of(scope));
+        let (links, mut regions) = (self.link_statuses(), self.regions_of(scope));
         regions.sort_by_key(|region| match links.get(region) {
             Some(link) => (link.down_for(), link.usual_us),
             None => (Millis::ZERO, u64::MAX),
@@ -226,7 +226,7 @@ impl Regions {
         let now = self.clock.boot();
         if let Some(known) = self.address_book().workers.get_mut(&number) {
             match answered {
-                true => known.monitor.succeeded(now.millis(), micros(now - sent)),
+                true => known.monitor.record_success(now.millis(), micros(now - sent)),
                 false => known.monitor.failed(sent.millis(), now.millis()),
             }
         }
@@ -268,7 +268,7 @@ impl Regions {
     }
 
     /// Returns the link status of each region, based on its most responsive worker.
-    pub fn paths(&self) -> BTreeMap<RegionName, Path> {
+    pub fn link_statuses(&self) -> BTreeMap<RegionName, Path> {
         let now = self.clock.boot().millis();
         let mut links: BTreeMap<RegionName, Path> = BTreeMap::new();
         for known in self.address_book().workers.values() {

@@ -34,7 +34,7 @@ pub const TRADES: u8 = 10;
 pub const COMPARE_ROWS: u8 = 11;
 /// The request kind for fetching what the venues have told another region about each source, such as its latest trade
 /// and skipped ids (`coverage/facts.rs`).
-pub const FACTS: u8 = 12;
+pub const VENUE_FACTS: u8 = 12;
 
 /// Size limit for the records in one response. The frame limit is 16 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 4 << 20;

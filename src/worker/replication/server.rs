@@ -49,8 +49,8 @@ pub struct DataService {
     access: Arc<Access>,
     clock: Arc<dyn Clock>,
     snapshots: OpenSnapshots,
-    calls: BTreeMap<u8, Arc<dyn CallHandler>>,
-    streams: BTreeMap<u8, Arc<dyn StreamHandler>>,
+    call_handlers: BTreeMap<u8, Arc<dyn CallHandler>>,
+    stream_handlers: BTreeMap<u8, Arc<dyn StreamHandler>>,
     stop: CancellationToken,
 }
 
@@ -67,8 +67,8 @@ impl DataService {
         access: Arc<Access>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (snapshots, calls, streams, stop) = Default::default();
-        Self { sinks, session, access, clock, snapshots, calls, streams, stop }
+        let (snapshots, call_handlers, stream_handlers, stop) = Default::default();
+        Self { sinks, session, access, clock, snapshots, call_handlers, stream_handlers, stop }
     }
 
     /// Ends long polls and streams when `stop` is cancelled, so that they do not delay shutdown.
@@ -82,7 +82,7 @@ impl DataService {
         kinds: impl IntoIterator<Item = u8>,
         handler: Arc<dyn CallHandler>,
     ) -> Self {
-        self.calls.extend(kinds.into_iter().map(|kind| (kind, Arc::clone(&handler))));
+        self.call_handlers.extend(kinds.into_iter().map(|kind| (kind, Arc::clone(&handler))));
         self
     }
 
@@ -92,7 +92,7 @@ impl DataService {
         kinds: impl IntoIterator<Item = u8>,
         handler: Arc<dyn StreamHandler>,
     ) -> Self {
-        self.streams.extend(kinds.into_iter().map(|kind| (kind, Arc::clone(&handler))));
+        self.stream_handlers.extend(kinds.into_iter().map(|kind| (kind, Arc::clone(&handler))));
         self
     }
 
@@ -146,7 +146,7 @@ impl DataService {
             region: sink.region().clone(),
             end: view.end,
             rows: view.rows,
-            sealed_at: view.last.map(|header| header.sealed_at).unwrap_or_default(),
+            sealed_at: view.last_header.map(|header| header.sealed_at).unwrap_or_default(),
             highest: view.highest_token,
             wall: self.clock.wall(),
             oldest: None,
@@ -195,9 +195,9 @@ impl Service for DataService {
                 let sink = self.authorized_sink(from, &scope)?;
                 let now = self.clock.boot();
                 let (head, copy, rows) = self.snapshots.page(sink, copy, now).await?;
-                Ok(protocol::encode_page(&self.head(sink), &head, &copy.last, rows))
+                Ok(protocol::encode_page(&self.head(sink), &head, &copy.last_header, rows))
             }
-            other => match self.calls.get(&other) {
+            other => match self.call_handlers.get(&other) {
                 Some(handler) => handler.handle_call(self, from, kind, &body).await,
                 None => Err(format!("no call {other} on the data port").into()),
             },
@@ -208,7 +208,7 @@ impl Service for DataService {
         if from.id.class != Class::Worker {
             return;
         }
-        if let Some(handler) = self.streams.get(&kind) {
+        if let Some(handler) = self.stream_handlers.get(&kind) {
             self.stop.run_until_cancelled(handler.handle_stream(self, from, kind, duplex)).await;
         }
     }

@@ -57,7 +57,7 @@ impl OpenSnapshots {
         if page.next.is_none() {
             lock(&self.0).remove(&number);
         }
-        let head = RowsHead { copy: number, at: copy.at, count: copy.count, next: page.next };
+        let head = RowsHead { copy: number, at: copy.at, count: copy.row_count, next: page.next };
         Ok((head, copy, page.rows))
     }
 }

@@ -12,7 +12,7 @@ use crate::storage::fenced_log::fence::tests::{CandleSink, Host, sink_with_histo
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::Directive;
-use cryptorun_platform::disk::Keep;
+use cryptorun_platform::disk::CrashSurvival;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
 use std::collections::BTreeMap;
@@ -84,13 +84,13 @@ async fn follower_copies_all_rows_when_needed_records_were_deleted() {
         let mut host = Host::new(WEST);
         host.store = Some(folder.path().join("candles.sqlite"));
         let mut west = host.open().unwrap();
-        west.acknowledge(vec![epoch.clone()]).await.unwrap();
+        west.apply_epochs(vec![epoch.clone()]).await.unwrap();
         let mut follower = Follower::new(west.sink.clone(), Arc::clone(&regions), None);
         for _ in 0..killed_after {
             follower.step(&west_directive, Some(&EAST.into())).await;
         }
         drop((west, follower));
-        host.crash(Keep::Everything);
+        host.crash(CrashSurvival::Everything);
         west = host.open().unwrap();
         follower = Follower::new(west.sink.clone(), Arc::clone(&regions), None);
         let mut steps = Vec::new();
@@ -98,7 +98,7 @@ async fn follower_copies_all_rows_when_needed_records_were_deleted() {
             steps.push(follower.step(&west_directive, Some(&EAST.into())).await);
             assert!(steps.len() < 20, "{steps:?}");
         }
-        let copied = steps.contains(&FollowStep::Copied);
+        let copied = steps.contains(&FollowStep::CopyingRows);
         assert!(copied || killed_after == 2, "{steps:?}");
         let digest = |kept: &CandleSink| kept.candles.clone();
         let (here, there) = (digest(&west).digest().await, digest(&east).digest().await);

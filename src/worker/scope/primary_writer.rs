@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 const RESERVE_AFTER_RELEASE: Millis = Millis::secs(60);
 /// If the writer starts and finds that the log ends with its own barrier (the record that stops writing before a
 /// handover), it waits this long before it resumes writing.
-const RESUME_AFTER: Duration = Duration::from_secs(30);
+const RESUME_AFTER_OLD_BARRIER: Duration = Duration::from_secs(30);
 /// How often the lease and the directive are checked without a notification, because a deadline may have passed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -61,7 +61,7 @@ pub struct PrimaryWriter<'a, T: TierWriter> {
     tier: &'a mut T,
     token: Token,
     opened_at: WallTime,
-    drained: Option<DrainState>,
+    drain_state: Option<DrainState>,
     /// The promotion for which this writer stopped writing and then resumed, after a timeout or on a directive. The
     /// writer does not stop for that promotion again.
     abandoned_drain: Option<PromotionId>,
@@ -83,8 +83,8 @@ struct DrainState {
 impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     pub fn new(context: &'a ScopeContext, tier: &'a mut T, token: Token) -> Self {
         let opened_at = context.platform.clock.wall();
-        let (drained, abandoned_drain, fork_fetch) = (None, None, None);
-        Self { context, tier, token, opened_at, drained, abandoned_drain, fork_fetch }
+        let (drain_state, abandoned_drain, fork_fetch) = (None, None, None);
+        Self { context, tier, token, opened_at, drain_state, abandoned_drain, fork_fetch }
     }
 
     pub async fn run(mut self, stop: &CancellationToken) -> EpochEnd {
@@ -111,15 +111,15 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
             status.write_deadline =
                 status.write_deadline.filter(|(of, _)| *of == token).or(Some(due));
         });
-        if self.context.sink.view().last.is_none_or(|last| last.token != token) {
+        if self.context.sink.view().last_header.is_none_or(|last| last.token != token) {
             self.write(BatchKind::EpochStart, PendingWrite::default()).await?;
         } else if self.last_kind() == Some(BatchKind::Barrier) {
             // The log ends with this token's barrier, so writing is paused for a handover. The directive, which is
             // checked below, decides whether the writer resumes or hands over.
             self.context.status.send_modify(|status| status.write_deadline = None);
-            self.drained = Some(DrainState {
+            self.drain_state = Some(DrainState {
                 barrier: self.context.sink.view().end,
-                resume_at: self.context.platform.clock.boot() + RESUME_AFTER,
+                resume_at: self.context.platform.clock.boot() + RESUME_AFTER_OLD_BARRIER,
                 promotion: None,
             });
         }
@@ -138,22 +138,22 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
             }
             tokio::select! {
                 () = stop.cancelled() => return self.release().await,
-                input = next_input(self.tier), if self.drained.is_none() => {
+                input = next_input(self.tier), if self.drain_state.is_none() => {
                     process_input(self.tier, input?).await?;
                 }
                 _ = tick.tick() => {
-                    self.seal_batch().await?;
+                    self.write_next_batch().await?;
                     self.run_maintenance().await?;
                     if self.context.status.send_if_modified(|it| it.write_failure.take().is_some()) {
                         tracing::info!(%scope, "writing works again");
                     }
                 }
-                () = import_waiting.notified(), if self.drained.is_none() => {
+                () = import_waiting.notified(), if self.drain_state.is_none() => {
                     let Some(maintenance) = self.tier.maintenance() else { continue };
                     let pending = maintenance.import(token).await?;
                     self.write_extra_batch(pending).await?;
                 }
-                (order, found) = wait_for_forks(&mut self.fork_fetch), if self.drained.is_none() => {
+                (order, found) = wait_for_forks(&mut self.fork_fetch), if self.drain_state.is_none() => {
                     self.fork_fetch = None;
                     self.merge_forks(order, found).await?;
                 }
@@ -184,7 +184,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
                 }
             }
             WriterAction::Drain { promotion, deadline } => {
-                if self.drained.is_none() && self.abandoned_drain != Some(promotion) {
+                if self.drain_state.is_none() && self.abandoned_drain != Some(promotion) {
                     self.drain(Some(promotion), deadline).await?;
                 }
                 self.resume_if_due(false).await?;
@@ -239,14 +239,14 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         let end = match found {
             Err(error) => ReconcileEnd::Failed { why: error.to_string() },
             Ok(forked) => {
-                let ForkMergeResult { fates, gained: trades } = match self.tier.forks().zip(forked)
-                {
-                    Some((forks, forked)) => forks.merge_fork(&forked).await?,
-                    None => ForkMergeResult::default(),
-                };
-                self.seal_batch().await?;
+                let ForkMergeResult { row_counts, recovered_events: trades } =
+                    match self.tier.forks().zip(forked) {
+                        Some((forks, forked)) => forks.merge_fork(&forked).await?,
+                        None => ForkMergeResult::default(),
+                    };
+                self.write_next_batch().await?;
                 let at = self.context.sink.view().end;
-                ReconcileEnd::Settled { fates, trades, at }
+                ReconcileEnd::Settled { fates: row_counts, trades, at }
             }
         };
         tracing::info!(scope = %self.context.sink.scope(), %end, "forks reconciled");
@@ -256,14 +256,14 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    async fn seal_batch(&mut self) -> Result<(), TierError> {
-        if self.drained.is_some() {
+    async fn write_next_batch(&mut self) -> Result<(), TierError> {
+        if self.drain_state.is_some() {
             return Ok(());
         }
         loop {
             self.drain_input().await?;
             let pending = self.tier.drain(self.watermark(), self.token).await?;
-            let kind = if pending.count == 0 { BatchKind::Heartbeat } else { BatchKind::Data };
+            let kind = if pending.row_count == 0 { BatchKind::Heartbeat } else { BatchKind::Data };
             self.write(kind, pending).await?;
             if !self.has_backlog() {
                 return Ok(());
@@ -281,7 +281,8 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     }
 
     async fn run_maintenance(&mut self) -> Result<(), TierError> {
-        let Some(maintenance) = self.tier.maintenance().filter(|_| self.drained.is_none()) else {
+        let Some(maintenance) = self.tier.maintenance().filter(|_| self.drain_state.is_none())
+        else {
             return Ok(());
         };
         let pending = maintenance.next_maintenance_write(self.token).await?;
@@ -290,7 +291,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
 
     /// Writes a data record outside the batch interval, if it has any rows.
     async fn write_extra_batch(&mut self, pending: PendingWrite) -> Result<(), TierError> {
-        if pending.count > 0 {
+        if pending.row_count > 0 {
             self.write(BatchKind::Data, pending).await?;
         }
         Ok(())
@@ -306,13 +307,13 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     ) -> Result<(), TierError> {
         self.drain_input().await?;
         while self.has_backlog() {
-            self.seal_batch().await?;
+            self.write_next_batch().await?;
         }
         let pending = self.tier.drain(self.watermark(), self.token).await?;
         self.write(BatchKind::Barrier, pending).await?;
         let barrier = self.context.sink.view().end;
         let resume_at = self.context.platform.clock.boot() + deadline.to_duration();
-        self.drained = Some(DrainState { barrier, resume_at, promotion });
+        self.drain_state = Some(DrainState { barrier, resume_at, promotion });
         tracing::info!(scope = %self.context.sink.scope(), seq = barrier.seq, "barrier sealed");
         self.report_role(Role::Primary);
         Ok(())
@@ -321,9 +322,9 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     /// Resumes writing after a pause for a handover, if the directive says so or the handover's deadline has passed.
     async fn resume_if_due(&mut self, is_ordered: bool) -> Result<(), TierError> {
         let now = self.context.platform.clock.boot();
-        if self.drained.as_ref().is_some_and(|drained| is_ordered || now >= drained.resume_at) {
+        if self.drain_state.as_ref().is_some_and(|drained| is_ordered || now >= drained.resume_at) {
             self.write(BatchKind::Reopen, PendingWrite::default()).await?;
-            self.abandoned_drain = self.drained.take().and_then(|drained| drained.promotion);
+            self.abandoned_drain = self.drain_state.take().and_then(|drained| drained.promotion);
             self.report_role(Role::Primary);
         }
         Ok(())
@@ -332,7 +333,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     /// For a planned shutdown, writes the remaining rows and releases the lease. The scope stays reserved for this
     /// worker for `RESERVE_AFTER_RELEASE`.
     async fn release(&mut self) -> Result<EpochEnd, TierError> {
-        if self.drained.is_none() {
+        if self.drain_state.is_none() {
             self.drain(None, RESERVE_AFTER_RELEASE).await?;
         }
         let ScopeContext { sink, client, .. } = self.context;
@@ -346,7 +347,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     async fn fork_pending_rows(&mut self) {
         let before = self.watermark();
         let pending = self.tier.reader().and_then(|it| it.pending_rows(before)).unwrap_or_default();
-        if pending.count == 0 || self.drained.is_some() {
+        if pending.row_count == 0 || self.drain_state.is_some() {
             return;
         }
         let make = self.record_builder(BatchKind::Data, pending);
@@ -359,7 +360,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     async fn write(&mut self, kind: BatchKind, pending: PendingWrite) -> Result<(), TierError> {
         let context = self.context;
         let is_lease_valid = context.session.lease_check(context.sink.scope(), self.token);
-        let (upto, count) = (pending.acknowledge_up_to, u64::from(pending.count));
+        let (upto, count) = (pending.acknowledge_up_to, u64::from(pending.row_count));
         context.sink.write(self.token, self.record_builder(kind, pending), is_lease_valid).await?;
         if let Some(reader) = self.tier.reader().filter(|_| count > 0) {
             reader.acknowledge_written(upto);
@@ -383,7 +384,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         let (token, opened_at) = (self.token, self.opened_at);
         let (sealed_at, watermark) =
             (self.context.platform.clock.wall(), pending.watermark.max(self.watermark()));
-        let PendingWrite { rows, count, proofs, .. } = pending;
+        let PendingWrite { rows, row_count, proofs, .. } = pending;
         let proofs = match proofs.filter(|_| self.context.session.has_cluster_version(PROOFS_SINCE))
         {
             Some(proofs) => proofs.encode(),
@@ -391,17 +392,17 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         };
         move |prev| {
             let header =
-                BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
+                BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: row_count };
             BatchRecord { header, proofs, rows }
         }
     }
 
     fn watermark(&self) -> WallTime {
-        self.context.sink.view().last.map(|last| last.watermark).unwrap_or_default()
+        self.context.sink.view().last_header.map(|last| last.watermark).unwrap_or_default()
     }
 
     fn last_kind(&self) -> Option<BatchKind> {
-        self.context.sink.view().last.map(|last| last.kind)
+        self.context.sink.view().last_header.map(|last| last.kind)
     }
 
     /// Returns the deadline for the next write, two batch intervals from now. A writer that misses it counts as
@@ -412,7 +413,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
 
     /// Updates the reported status, and triggers a renewal to send it immediately.
     fn report_role(&self, role: Role) {
-        let barrier = self.drained.as_ref().map(|drained| drained.barrier);
+        let barrier = self.drain_state.as_ref().map(|drained| drained.barrier);
         let token = self.token;
         self.context.status.send_modify(|status| {
             *status = ScopeWorkerStatus { role, token, barrier, ..status.clone() };

@@ -9,7 +9,7 @@ use crate::scope::validation::{PeerRegions, Validator};
 use crate::storage::fenced_log::fence::{Sink, SinkError};
 use crate::storage::fenced_log::store::StoreFault;
 use crate::storage::findings::StoredPart;
-use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, rest_for};
+use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, scrub_sleep_duration};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::boxed;
@@ -61,7 +61,7 @@ impl Scrubber {
             for error in results.into_iter().filter_map(Result::err).map(|it| it.to_string()) {
                 tracing::warn!(scope = %self.sink.scope(), error, "the scrub failed");
             }
-            let rest = rest_for(self.clock.boot() - begun);
+            let rest = scrub_sleep_duration(self.clock.boot() - begun);
             let due = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY).max(rest);
             // A store may reject records because of damage that no read has detected.
             let is_rejecting = || self.sink.store_failure().is_some();
@@ -97,7 +97,7 @@ impl Scrubber {
             match self.sink.examine_store().await? {
                 Some(remaining) => fault = remaining,
                 None => {
-                    findings.repaired(StoredPart::Store, "restored rows from the tables");
+                    findings.record_repair(StoredPart::Store, "restored rows from the tables");
                     return Ok(());
                 }
             }

@@ -36,7 +36,7 @@ pub enum TierError {
 pub struct PendingWrite {
     /// The concatenated rows, in the tier's encoding.
     pub rows: Vec<u8>,
-    pub count: u32,
+    pub row_count: u32,
     /// All input up to and including this time has been processed.
     pub watermark: WallTime,
     /// For each source, how far its trades are complete once this record is written. `None` repeats the values of the
@@ -49,17 +49,17 @@ pub struct PendingWrite {
 /// The outcome of merging the rows of forks into the scope's log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ForkMergeResult {
-    pub fates: Fates,
+    pub row_counts: Fates,
     /// The number of missing events that the merge recovered.
-    pub gained: u64,
+    pub recovered_events: u64,
 }
 
 impl ForkMergeResult {
     /// Counts a fork row as merged if it supplied any missing events (`gained` is their number), and as a duplicate
     /// otherwise.
     pub fn count_row(&mut self, gained: u64) {
-        self.gained += gained;
-        self.fates += match gained {
+        self.recovered_events += gained;
+        self.row_counts += match gained {
             0 => Fates { duplicate: 1, ..Fates::default() },
             _ => Fates { merged: 1, ..Fates::default() },
         };

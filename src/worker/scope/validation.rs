@@ -41,10 +41,10 @@ use tokio_util::sync::CancellationToken;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The validation interval once a minute of retries has not cleared a fault.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
-const QUICK_RETRIES: u32 = 30;
+const RETRIES_BEFORE_BACKOFF: u32 = 30;
 /// A worker that starts within this time after forks were merged also turns on enhanced alerting, in which checks run
 /// more often and a failure pages.
-const RECENT_MERGE: Millis = Millis::mins(5);
+const RECENT_MERGE_WINDOW: Millis = Millis::mins(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The integrity checks that a tier runs on this region's copy of a scope.
@@ -84,11 +84,11 @@ pub struct CheckResults {
 struct CheckState {
     latest: BTreeMap<Check, CheckResult>,
     /// Failures that have not been reported yet. A failure that is repaired immediately must still reach the audit log.
-    unreported: BTreeMap<Check, CheckResult>,
-    validated: Option<ValidationProgress>,
+    unreported_failures: BTreeMap<Check, CheckResult>,
+    validation_progress: Option<ValidationProgress>,
     /// Checks that each fail for as long as the associated [`Findings`] list unrepaired damage.
-    watched: Vec<(Check, Findings)>,
-    enhanced: Option<EnhancedAlerting>,
+    damage_checks: Vec<(Check, Findings)>,
+    enhanced_alerting: Option<EnhancedAlerting>,
 }
 
 impl CheckResults {
@@ -109,7 +109,7 @@ impl CheckResults {
             tracing::warn!(%scope, %check, cause = result.cause(), "check failed");
             error_label(check)
                 .inspect(|label| self.metrics.data_consistency_errors_total.inc([label]));
-            state.unreported.insert(check, result);
+            state.unreported_failures.insert(check, result);
         } else if failed && !fails {
             tracing::info!(%scope, %check, "check no longer fails");
         }
@@ -120,12 +120,12 @@ impl CheckResults {
 
     /// Makes `check` fail while `findings` has unrepaired damage.
     pub fn watch(&self, check: Check, findings: &Findings) {
-        self.state().watched.push((check, findings.clone()));
+        self.state().damage_checks.push((check, findings.clone()));
     }
 
     /// Updates the checks registered with [`CheckResults::watch`].
     pub fn refresh(&self) {
-        let watched = self.state().watched.clone();
+        let watched = self.state().damage_checks.clone();
         watched.iter().for_each(|(check, findings)| self.set(*check, findings.take_result()));
     }
 
@@ -136,10 +136,10 @@ impl CheckResults {
 
     /// Adds the check results to the scope's status report. Includes only the checks that the cluster version supports,
     /// so that control nodes of different releases draw the same conclusions.
-    pub fn report(&self, report: &mut ScopeReport, session: &SessionState) {
+    pub fn add_to_report(&self, report: &mut ScopeReport, session: &SessionState) {
         self.refresh();
         let mut state = self.state();
-        let mut results = std::mem::take(&mut state.unreported);
+        let mut results = std::mem::take(&mut state.unreported_failures);
         for (check, result) in &state.latest {
             if result.is_failure() || !results.contains_key(check) {
                 results.insert(*check, result.clone());
@@ -148,16 +148,16 @@ impl CheckResults {
         results.retain(|check, _| session.has_cluster_version(check.min_cluster_version()));
         results.iter().for_each(|(check, result)| report.set_check(*check, result));
         if session.has_cluster_version(STORAGE_CHECKS_SINCE)
-            && state.enhanced.is_some_and(EnhancedAlerting::is_escalated)
+            && state.enhanced_alerting.is_some_and(EnhancedAlerting::is_escalated)
         {
             report.set_escalated();
         }
-        state.validated.inspect(|validated| report.set_validated(*validated));
+        state.validation_progress.inspect(|validated| report.set_validation_progress(*validated));
     }
 
-    fn set_enhanced(&self, enhanced: Option<EnhancedAlerting>) {
+    fn set_enhanced_alerting(&self, enhanced: Option<EnhancedAlerting>) {
         let (scope, before) =
-            (&self.scope, std::mem::replace(&mut self.state().enhanced, enhanced));
+            (&self.scope, std::mem::replace(&mut self.state().enhanced_alerting, enhanced));
         match (before, enhanced) {
             (None, Some(_)) => {
                 tracing::info!(%scope, "enhanced alerting begins after a rejoin or a merge")
@@ -174,8 +174,10 @@ impl CheckResults {
     fn count_validation(&self, is_compared: bool) {
         let is_failing =
             self.latest().iter().any(|(check, it)| check.is_about_integrity() && it.is_failure());
-        let enhanced = self.state().enhanced;
-        self.set_enhanced(enhanced.and_then(|it| it.after_validation(is_compared, is_failing)));
+        let enhanced = self.state().enhanced_alerting;
+        self.set_enhanced_alerting(
+            enhanced.and_then(|it| it.after_validation(is_compared, is_failing)),
+        );
     }
 
     fn has_damage(&self) -> bool {
@@ -213,7 +215,7 @@ pub struct ValidationSchedule {
 impl ValidationSchedule {
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
-        self.results.state().validated = Some(ValidationProgress::default());
+        self.results.state().validation_progress = Some(ValidationProgress::default());
         let scrub = async {
             loop {
                 let next = Instant::now() + self.scrub_every;
@@ -231,32 +233,34 @@ impl ValidationSchedule {
             || self.session.directive(&self.results.scope).and_then(|it| it.validate).unwrap_or(0);
         let mut divergence = DivergenceDetector::of(&self.sink);
         loop {
-            let round = requested_round().max(validated.round);
+            let validation_round_number = requested_round().max(validated.validation_round_number);
             let is_compared = self.validator.validate().await;
             let is_current = !self.session.is_cut_off() && (validated.is_current || is_compared);
-            let before =
-                std::mem::replace(&mut validated, ValidationProgress { round, is_current });
-            self.results.state().validated = Some(validated);
+            let before = std::mem::replace(
+                &mut validated,
+                ValidationProgress { validation_round_number, is_current },
+            );
+            self.results.state().validation_progress = Some(validated);
             self.results.count_validation(is_current && is_compared);
             if validated != before {
                 self.session.renew_now();
             }
             retries = if is_current && !self.results.has_damage() { 0 } else { retries + 1 };
             let due = Instant::now() + self.interval(retries);
-            while requested_round() <= round && Instant::now() < due {
+            while requested_round() <= validation_round_number && Instant::now() < due {
                 tokio::select! {
                     _ = directives.changed() => {}
                     () = sleep_until(due.min(Instant::now() + RETRY_INTERVAL)) => {}
                     () = self.validator.wait_for_damage() => break,
                 }
                 if divergence.needs_enhanced_alerting(&self.sink, &self.session) {
-                    self.results.set_enhanced(Some(EnhancedAlerting::default()));
+                    self.results.set_enhanced_alerting(Some(EnhancedAlerting::default()));
                     break;
                 }
                 // The first status report after a network partition must not claim that this region's copy is verified.
                 if self.session.is_cut_off() {
                     (validated.is_current, retries) = (false, 0);
-                    self.results.state().validated = Some(validated);
+                    self.results.state().validation_progress = Some(validated);
                 } else if !validated.is_current && retries == 0 {
                     break;
                 }
@@ -268,11 +272,11 @@ impl ValidationSchedule {
         let enhanced = self
             .results
             .state()
-            .enhanced
+            .enhanced_alerting
             .map_or(Duration::MAX, |_| enhanced_alerting::VALIDATION_INTERVAL);
         self.validate_every.min(enhanced).min(match retries {
             0 => Duration::MAX,
-            1..=QUICK_RETRIES => RETRY_INTERVAL,
+            1..=RETRIES_BEFORE_BACKOFF => RETRY_INTERVAL,
             _ => RETRY_INTERVAL_MAX,
         })
     }
@@ -302,8 +306,9 @@ impl DivergenceDetector {
         let merged_at =
             session.directive(sink.scope()).and_then(|it| it.merged_at).max(self.merged_at);
         let before = std::mem::replace(self, Self { merged_at, ..Self::of(sink) });
-        let is_recent =
-            |at| before.merged_at.is_some() || session.cluster_time().since(at) < RECENT_MERGE;
+        let is_recent = |at| {
+            before.merged_at.is_some() || session.cluster_time().since(at) < RECENT_MERGE_WINDOW
+        };
         before.was_cut_off
             || before.fork_bytes != self.fork_bytes
             || before.merged_at != merged_at && merged_at.is_some_and(is_recent)
@@ -343,7 +348,7 @@ impl PeerRegions {
     }
 
     /// Returns the check result to report when no other region could be compared with.
-    pub fn inconclusive(&self, is_catching_up: bool) -> CheckResult {
+    pub fn inconclusive_result(&self, is_catching_up: bool) -> CheckResult {
         CheckResult::Inconclusive(String::from(match self.count() {
             Some(0) => "no other region keeps this scope",
             _ if is_catching_up => "no other region is at the same record",

@@ -78,10 +78,10 @@ pub const PROVENANCE_SINCE: u32 = 3;
 const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Chunk size for sequential reads.
-const READ_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// The maximum number of events per sync.
-const BATCH_EVENTS: usize = 1_024;
+const BATCH_EVENTS_MAX: usize = 1_024;
 
 /// The minimum interval between appends when few events arrive. One sync per event, with the wakeups that it causes,
 /// would use ten times as much CPU as the rest of the worker. An event after an idle period is not delayed. The
@@ -113,7 +113,7 @@ impl EventLogSettings {
 }
 
 /// Chooses how the log's writer runs (thread or task), each time the log is opened.
-pub type MakeDriver = Arc<dyn Fn() -> WriterMode + Send + Sync>;
+pub type MakeWriterMode = Arc<dyn Fn() -> WriterMode + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EventLogError {
@@ -126,9 +126,9 @@ pub enum EventLogError {
     #[error("the event log's disk failed; the process must stop")]
     Failed(#[source] io::Error),
     #[error("the event log has deleted the requested events")]
-    Deleted,
+    SegmentDeleted,
     #[error("a consumer's name is 1 to 255 bytes long")]
-    Name,
+    InvalidConsumerName,
 }
 
 /// A handle to the event log. Clones share the same log.
@@ -141,7 +141,7 @@ struct Inner {
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
     settings: EventLogSettings,
-    driver: MakeDriver,
+    make_writer_mode: MakeWriterMode,
     log: Mutex<SegmentedLog>,
     summary: Arc<Mutex<LogSummary>>,
     segment_starts: Mutex<SegmentStarts>,
@@ -161,7 +161,7 @@ struct Inner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedEvent {
     pub event: FeedEvent,
-    pub next: LogOffset,
+    pub next_offset: LogOffset,
 }
 
 impl EventLog {
@@ -170,7 +170,7 @@ impl EventLog {
         clock: Arc<dyn Clock>,
         disk: Arc<dyn Disk>,
         settings: EventLogSettings,
-        driver: MakeDriver,
+        make_writer_mode: MakeWriterMode,
     ) -> Result<Self, EventLogError> {
         let summary = Arc::new(Mutex::new(LogSummary::default()));
         let mut recovered = LogSummary::default();
@@ -178,14 +178,14 @@ impl EventLog {
             (None, SegmentStarts::default(), Findings::default());
         let visit = |record: SegmentRecord| match recovered.apply_record(&record) {
             Ok(()) if record.kind == codec::SUMMARY => {
-                starts.record_start(record.at.segment, &recovered.resume);
+                starts.record_start(record.at.segment, &recovered.resume_points);
             }
             Ok(()) => {}
             Err(source) => {
                 damage.get_or_insert(EventLogError::Record { at: record.at, source });
             }
         };
-        let log = open_log(&disk, &settings, &driver, &summary, &findings, visit)?;
+        let log = open_log(&disk, &settings, &make_writer_mode, &summary, &findings, visit)?;
         // A leftover `.damaged` file also counts, because an earlier process may have stopped before it worked out
         // which trades were lost.
         let names = disk.list(&settings.dir).unwrap_or_default();
@@ -200,7 +200,7 @@ impl EventLog {
             clock,
             disk,
             settings,
-            driver,
+            make_writer_mode,
             log: Mutex::new(log),
             summary,
             segment_starts: Mutex::new(starts),
@@ -216,7 +216,7 @@ impl EventLog {
 
     /// Returns, for every source that the log has ever seen, the point at which its feed should resume.
     pub fn all_resume_points(&self) -> BTreeMap<Source, ResumePoint> {
-        lock(&self.inner.summary).resume.clone()
+        lock(&self.inner.summary).resume_points.clone()
     }
 
     /// Calls `on_event` for each event in the two newest segments. Two are read because the newest may be almost empty.
@@ -251,7 +251,7 @@ impl EventLog {
 
     /// Returns, for each source, a trade id such that the log has not deleted any later trade. The map is empty if no
     /// segment was ever deleted. Blocks.
-    pub fn complete_after(&self) -> Result<BTreeMap<Source, u64>, EventLogError> {
+    pub fn retained_after_ids(&self) -> Result<BTreeMap<Source, u64>, EventLogError> {
         let log = self.inner.log();
         if log.first_segment() == 0 {
             return Ok(BTreeMap::new()); // Nothing was ever deleted.
@@ -264,13 +264,17 @@ impl EventLog {
         for record in self.inner.read(at, 1)? {
             before.apply_record(&record).map_err(|source| EventLogError::Record { at, source })?;
         }
-        Ok(before.resume.into_iter().map(|(source, resume)| (source, resume.last.id)).collect())
+        Ok(before
+            .resume_points
+            .into_iter()
+            .map(|(source, resume)| (source, resume.last.id))
+            .collect())
     }
 
     /// Reads a chunk of events from `from`, regardless of acknowledgements. Also returns the next offset, which equals
     /// `from` at the end of the log. Blocks.
     pub fn read(&self, from: LogOffset) -> Result<(Vec<FeedEvent>, LogOffset), EventLogError> {
-        let records = self.inner.read(from, READ_BYTES)?;
+        let records = self.inner.read(from, READ_CHUNK_BYTES)?;
         let next = records.last().map_or(from, |last| last.next);
         let mut events = Vec::with_capacity(records.len());
         for record in &records {
@@ -288,7 +292,7 @@ impl EventLog {
     /// Returns the resume point of each of a venue's symbols that the log has ever seen.
     pub fn resume_points(&self, venue: VenueId) -> ResumePoints {
         let summary = lock(&self.inner.summary);
-        let of_venue = summary.resume.iter().filter(|(source, _)| source.venue == venue);
+        let of_venue = summary.resume_points.iter().filter(|(source, _)| source.venue == venue);
         of_venue.map(|(source, resume)| (source.symbol.clone(), resume.clone())).collect()
     }
 
@@ -296,7 +300,7 @@ impl EventLog {
     #[boxed]
     pub async fn append(&self, events: &[FeedEvent]) -> Result<u64, EventLogError> {
         let mut stored = 0;
-        for batch in events.chunks(BATCH_EVENTS) {
+        for batch in events.chunks(BATCH_EVENTS_MAX) {
             self.wait_below_size_limit().await;
             loop {
                 self.wait_for_disk_space().await;
@@ -319,7 +323,7 @@ impl EventLog {
             }
             let segment = self.inner.log().current_segment();
             let mut summary = lock(&self.inner.summary);
-            lock(&self.inner.segment_starts).record_start(segment, &summary.resume);
+            lock(&self.inner.segment_starts).record_start(segment, &summary.resume_points);
             batch.iter().for_each(|event| summary.apply_event(event));
             drop(summary);
             self.inner.events_appended.notify_waiters();
@@ -354,7 +358,7 @@ impl EventLog {
     /// then on its unacknowledged events are retained.
     pub fn consumer(&self, name: &str) -> Result<Consumer, EventLogError> {
         if name.is_empty() || name.len() > usize::from(u8::MAX) {
-            return Err(EventLogError::Name);
+            return Err(EventLogError::InvalidConsumerName);
         }
         let at = *lock(&self.inner.summary).acknowledged.entry(name.to_owned()).or_default();
         Ok(Consumer::new(self.clone(), name, at))
@@ -448,8 +452,8 @@ impl EventLog {
         loop {
             tokio::time::sleep(FULL_DISK_RETRY_INTERVAL).await;
             let inner = &self.inner;
-            let Inner { disk, settings, driver, summary, findings, .. } = &**inner;
-            match open_log(disk, settings, driver, summary, findings, |_| {}) {
+            let Inner { disk, settings, make_writer_mode, summary, findings, .. } = &**inner;
+            match open_log(disk, settings, make_writer_mode, summary, findings, |_| {}) {
                 Ok(log) => {
                     *lock(&inner.log) = log;
                     inner.events_appended.notify_waiters(); // Wake the readers, because the batch whose append failed may still have reached the disk.
@@ -480,12 +484,12 @@ pub async fn append_feed(
     events: &mut mpsc::Receiver<FeedEvent>,
     stored: impl Fn(&[FeedEvent], u64),
 ) -> Result<(), EventLogError> {
-    let mut batch = Vec::with_capacity(BATCH_EVENTS);
-    while events.recv_many(&mut batch, BATCH_EVENTS).await > 0 {
+    let mut batch = Vec::with_capacity(BATCH_EVENTS_MAX);
+    while events.recv_many(&mut batch, BATCH_EVENTS_MAX).await > 0 {
         let next = Instant::now() + MIN_APPEND_INTERVAL;
         let bytes = event_log.append(&batch).await?;
         stored(&batch, bytes);
-        if batch.len() < BATCH_EVENTS {
+        if batch.len() < BATCH_EVENTS_MAX {
             tokio::time::sleep_until(next).await;
         }
         batch.clear();
@@ -510,7 +514,7 @@ fn decode_event(record: &SegmentRecord) -> Result<Option<FeedEvent>, EventLogErr
 fn open_log(
     disk: &Arc<dyn Disk>,
     settings: &EventLogSettings,
-    driver: &MakeDriver,
+    driver: &MakeWriterMode,
     summary: &Arc<Mutex<LogSummary>>,
     findings: &Findings,
     mut visit: impl FnMut(SegmentRecord),

@@ -66,10 +66,10 @@ pub struct Findings {
 #[derive(Default)]
 struct State {
     /// The cause of each part's unrepaired damage.
-    unrepaired: BTreeMap<StoredPart, String>,
+    unrepaired_damage: BTreeMap<StoredPart, String>,
     /// The cause of damage that no integrity check has reported yet. Even damage that is repaired immediately must fail
     /// the check once, so that it reaches the audit log.
-    unreported: Option<String>,
+    unreported_damage: Option<String>,
     repairs: BTreeMap<StoredPart, u64>,
 }
 
@@ -77,18 +77,18 @@ impl Findings {
     /// Records damage, unless the part is already known to be damaged. `cause` should name the file.
     pub fn found(&self, part: StoredPart, cause: impl ToString) {
         let mut state = lock(&self.state);
-        if let Entry::Vacant(entry) = state.unrepaired.entry(part) {
+        if let Entry::Vacant(entry) = state.unrepaired_damage.entry(part) {
             let cause = cause.to_string();
             tracing::warn!(part = part.as_str(), cause, "stored data is damaged");
             entry.insert(cause.clone());
-            state.unreported = Some(cause);
+            state.unreported_damage = Some(cause);
             self.found.notify_one();
         }
     }
 
     /// Records that a part's damage is repaired, and how.
-    pub fn repaired(&self, part: StoredPart, how: &str) {
-        let cause = lock(&self.state).unrepaired.remove(&part);
+    pub fn record_repair(&self, part: StoredPart, how: &str) {
+        let cause = lock(&self.state).unrepaired_damage.remove(&part);
         tracing::warn!(part = part.as_str(), cause, how, "stored data repaired");
         self.count_repairs(part, 1);
     }
@@ -100,16 +100,16 @@ impl Findings {
 
     /// Forgets a part's recorded damage when the damage has disappeared without a repair.
     pub fn dismiss(&self, part: StoredPart) {
-        lock(&self.state).unrepaired.remove(&part);
+        lock(&self.state).unrepaired_damage.remove(&part);
     }
 
     /// Returns the cause of a part's unrepaired damage.
     pub fn damage(&self, part: StoredPart) -> Option<String> {
-        lock(&self.state).unrepaired.get(&part).cloned()
+        lock(&self.state).unrepaired_damage.get(&part).cloned()
     }
 
     /// Returns the number of repairs since the start.
-    pub fn repairs(&self, part: StoredPart) -> u64 {
+    pub fn repair_count(&self, part: StoredPart) -> u64 {
         lock(&self.state).repairs.get(&part).copied().unwrap_or(0)
     }
 
@@ -117,9 +117,12 @@ impl Findings {
     /// was found and repaired since the last call also gives a failure, once.
     pub fn take_result(&self) -> CheckResult {
         let mut state = lock(&self.state);
-        let unseen = state.unreported.take();
-        let open =
-            state.unrepaired.values().cloned().reduce(|all, cause| format!("{all}; {cause}"));
+        let unseen = state.unreported_damage.take();
+        let open = state
+            .unrepaired_damage
+            .values()
+            .cloned()
+            .reduce(|all, cause| format!("{all}; {cause}"));
         open.or(unseen).map_or(CheckResult::Pass, CheckResult::Fail)
     }
 

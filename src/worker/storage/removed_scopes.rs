@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Returns the folder of a scope's sink, relative to the data folder.
-pub fn folder(scope: &ScopeId) -> PathBuf {
+pub fn scope_folder(scope: &ScopeId) -> PathBuf {
     PathBuf::from(format!("{}-{}", scope.tier, scope.group))
 }
 
@@ -46,7 +46,7 @@ pub fn remove_unconfigured_consumers(
 }
 
 fn is_isolated(disk: &dyn Disk, region: &RegionName, scope: &ScopeId) -> io::Result<bool> {
-    let forks = folder(scope).join("forks");
+    let forks = scope_folder(scope).join("forks");
     Ok(disk.exists(Path::new(&forks))?
         && ForkStore::open(disk, &forks, scope, region, &Default::default())?.isolated_chain().1)
 }
@@ -82,7 +82,7 @@ mod tests {
             ("warm/ended", &[BatchKind::EpochStart, BatchKind::Barrier]),
         ] {
             let scope = name.parse().unwrap();
-            let dir = folder(&scope).join("forks");
+            let dir = scope_folder(&scope).join("forks");
             let mut forks =
                 ForkStore::open(&disk, &dir, &scope, &region, &Default::default()).unwrap();
             let mut end = Position::START;

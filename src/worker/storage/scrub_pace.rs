@@ -12,10 +12,10 @@ pub const LOCAL_SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
 
 /// Sleeps in proportion to the work that a scrub has just done.
 pub async fn rest_after(work: Duration) {
-    sleep(rest_for(work)).await;
+    sleep(scrub_sleep_duration(work)).await;
 }
 
 /// Returns how long a scrub sleeps after `work`.
-pub fn rest_for(work: Duration) -> Duration {
+pub fn scrub_sleep_duration(work: Duration) -> Duration {
     (work * SCRUB_SLEEP_FACTOR).max(Duration::from_millis(10))
 }

@@ -62,7 +62,7 @@ pub(crate) fn last_replicated_seq(sink: &Sink, session: &SessionState) -> u64 {
     let (view, directive) = (sink.view(), session.directive(sink.scope()));
     // The scope's members are unknown until a directive arrives, so assume that there are others.
     let alone = directive.is_some_and(|directive| !directive.has_other_members(sink.region()));
-    if alone { view.end.seq } else { view.replicated.min(view.end.seq) }
+    if alone { view.end.seq } else { view.replicated_seq.min(view.end.seq) }
 }
 
 /// Returns the UTC date of `at` as used in partition names, such as `2026-01-10`.

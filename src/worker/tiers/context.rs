@@ -38,11 +38,11 @@ pub(crate) struct TierSettings {
     pub region: RegionName,
     pub symbol_map: Arc<SymbolMap>,
     /// Whether the scope's symbols come from the cluster.
-    pub has_replicated_symbols: bool,
+    pub symbols_come_from_cluster: bool,
     pub seal_every: Duration,
     pub commit_every: Duration,
     pub sync_every: Duration,
-    pub keep: Duration,
+    pub replaced_file_retention: Duration,
     pub copy_rate: Option<u64>,
     pub csv: bool,
     pub quotes: bool,
@@ -67,7 +67,7 @@ pub(crate) struct TierContext<'a> {
 
 pub(crate) struct AssembledScope {
     /// The job that carries out the control plane's instructions (directives) for the scope.
-    pub scope: Job,
+    pub scope_job: Job,
     pub rows: ScopeData,
     pub validator: Option<Arc<dyn Validator>>,
     pub coverage: Option<CoveredScope>,
@@ -86,7 +86,7 @@ impl TierContext<'_> {
         &self,
         tier: impl TierWriter,
         seal_every: Duration,
-        blobs: Option<Arc<dyn BlobCopier>>,
+        blob_copier: Option<Arc<dyn BlobCopier>>,
     ) -> Job {
         let context = ScopeContext {
             platform: self.platform.clone(),
@@ -96,7 +96,7 @@ impl TierContext<'_> {
             regions: Arc::clone(self.regions),
             status: self.status.clone(),
             seal_every,
-            blobs,
+            blob_copier,
         };
         Box::new(|stop| ScopeWorker::new(context, tier).run(stop))
     }

@@ -33,7 +33,7 @@ use crate::tiers::hot::HotTier;
 use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult};
-use cryptorun_core::model::loss::rows_of;
+use cryptorun_core::model::loss::format_row_count;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::region::RegionName;
@@ -69,7 +69,7 @@ pub trait StoredIds: Send + Sync + 'static {
     async fn stored_ids(&self) -> Result<SourceIds, StoreError>;
 
     /// Returns the ids of the trades that the tier needs to apply a correction, or `None` if it cannot apply it yet.
-    async fn needed_to_correct(&self, _: &Conflict) -> Result<Option<IdSet>, StoreError> {
+    async fn ids_needed_for_correction(&self, _: &Conflict) -> Result<Option<IdSet>, StoreError> {
         Ok(Some(IdSet::new()))
     }
 }
@@ -101,7 +101,7 @@ pub struct CoverageConfig {
 pub struct CoverageTracker {
     config: CoverageConfig,
     ledger: Arc<Ledger>,
-    due: Mutex<BTreeMap<ScopeId, DueIds>>,
+    due_ids_by_scope: Mutex<BTreeMap<ScopeId, DueIds>>,
     /// When this worker last exchanged summaries of its trade ids with each other worker.
     last_exchange: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
     /// Triggers an immediate exchange of trade id summaries with every other worker.
@@ -109,7 +109,7 @@ pub struct CoverageTracker {
     started: Instant,
     /// Whether at least one other region has sent what it learned from the venues: latest trades, skipped ids and
     /// restarts of the trade numbering.
-    has_peer_facts: watch::Sender<bool>,
+    has_venue_facts_from_peer: watch::Sender<bool>,
 }
 
 /// The ids of each source that a scope should hold by now.
@@ -132,9 +132,18 @@ struct IdCoverage {
 impl CoverageTracker {
     pub fn new(config: CoverageConfig) -> Arc<Self> {
         let ledger = Arc::clone(config.hot.ledger());
-        let (due, last_exchange, exchange_now, has_peer_facts) = Default::default();
+        let (due_ids_by_scope, last_exchange, exchange_now, has_venue_facts_from_peer) =
+            Default::default();
         let started = Instant::now();
-        Arc::new(Self { config, ledger, due, last_exchange, exchange_now, started, has_peer_facts })
+        Arc::new(Self {
+            config,
+            ledger,
+            due_ids_by_scope,
+            last_exchange,
+            exchange_now,
+            started,
+            has_venue_facts_from_peer,
+        })
     }
 
     /// Checks coverage, exchanges summaries, repairs holes and saves the ledger until `stop` is cancelled.
@@ -144,7 +153,7 @@ impl CoverageTracker {
             tokio::join!(
                 self.check_loop(),
                 self.summary_exchange_loop(),
-                self.facts_exchange_loop(),
+                self.venue_facts_exchange_loop(),
                 self.repair_loop(),
                 self.save_loop()
             )
@@ -188,7 +197,7 @@ impl CoverageTracker {
                 self.exchange_now.notify_one();
             }
             let now = self.now();
-            let known = self.ledger.advance(now);
+            let known = self.ledger.advance_expected_ranges(now);
             self.advance_due_ids(&self.hot_scope(), HOT_GRACE, now, &known);
             for (id, scope) in &self.config.scopes {
                 self.advance_due_ids(id, scope.grace, now, &known);
@@ -210,7 +219,7 @@ impl CoverageTracker {
         now: BootTime,
         known: &BTreeMap<Source, IdRange>,
     ) {
-        let mut all = lock(&self.due);
+        let mut all = lock(&self.due_ids_by_scope);
         let ids = all.entry(id.clone()).or_default();
         if let Some((_, due)) = ids.next.take_if(|(at, _)| now - *at >= grace) {
             ids.due = due;
@@ -228,7 +237,8 @@ impl CoverageTracker {
         let holes: Vec<(u64, &Source)> = coverages.iter().map(|it| (own(it), &it.source)).collect();
         match holes.iter().max() {
             Some((1.., worst)) => {
-                let trades = rows_of(Tier::Hot, holes.iter().map(|(count, _)| count).sum());
+                let trades =
+                    format_row_count(Tier::Hot, holes.iter().map(|(count, _)| count).sum());
                 CheckResult::Fail(format!("{trades} missing, most of {worst}"))
             }
             _ if coverages.iter().any(|it| it.expected.is_some()) => CheckResult::Pass,
@@ -237,7 +247,7 @@ impl CoverageTracker {
     }
 
     fn due_ids(&self, id: &ScopeId, source: &Source) -> Option<IdRange> {
-        lock(&self.due).get(id)?.due.get(source).copied()
+        lock(&self.due_ids_by_scope).get(id)?.due.get(source).copied()
     }
 
     fn log_coverage(&self) -> Vec<IdCoverage> {
@@ -261,7 +271,7 @@ impl CoverageTracker {
             let stored = stored.get(source).unwrap_or(&none);
             let expected = self.due_ids(id, source).and_then(|due| {
                 let first = self.ledger.first_in_tier(id, source, stored, due.first)?;
-                let expired = self.ledger.last_expired(source, stored, expired_before);
+                let expired = self.ledger.last_expired_id(source, stored, expired_before);
                 Some((expired.map_or(first, |last| first.max(last + 1)), due.last))
             });
             self.id_coverage(source, expected, stored)
@@ -303,7 +313,7 @@ impl CoverageTracker {
         let now = self.config.session.reader_time();
         let last_trade =
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
-        let in_log = self.config.hot.proof(&source).proven_to;
+        let in_log = self.config.hot.completeness_proof(&source).proven_to;
         let allowed = self.config.hot.overdue_after(source.venue);
         // A scope that has not written this source yet cannot be late. In that case, use the time up to which the event
         // log is known to be complete.
@@ -331,7 +341,7 @@ impl CoverageTracker {
         let missing = |ids: IdRange| {
             let times = self.ledger.times_around(&source, ids);
             let to = WallTime(times.end().div_ceil(1000)).min(now);
-            MissingTrades { ids: span(ids), from: WallTime(times.start() / 1000), to }
+            MissingTrades { ids: to_id_span(ids), from: WallTime(times.start() / 1000), to }
         };
         let coverage = SourceCoverage {
             region: self.config.region.clone(),
@@ -339,7 +349,7 @@ impl CoverageTracker {
             venue: source.venue.to_string(),
             symbol: source.symbol.to_string(),
             state,
-            expected: expected.map(span),
+            expected: expected.map(to_id_span),
             holes: holes.ranges().map(missing).collect(),
             lost: lost.ranges().map(missing).collect(),
             confirmed_to,
@@ -371,6 +381,6 @@ impl CoverageTracker {
     }
 }
 
-fn span(ids: IdRange) -> IdSpan {
+fn to_id_span(ids: IdRange) -> IdSpan {
     IdSpan { first: ids.first, last: ids.last }
 }

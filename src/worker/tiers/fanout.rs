@@ -39,7 +39,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fanout {
     /// The broker to publish to. Its name is also the consumer's name in the event log.
-    pub to: BrokerTarget,
+    pub broker: BrokerTarget,
     /// The broker's region. Trades that residency does not allow there are skipped.
     pub region: RegionName,
 }
@@ -53,7 +53,7 @@ impl Fanout {
         metrics: Metrics,
         stop: CancellationToken,
     ) {
-        let publisher = Publisher::new(&self.to, &self.region, &*hot, &metrics);
+        let publisher = Publisher::new(&self.broker, &self.region, &*hot, &metrics);
         stop.run_until_cancelled(publisher.run(log)).await;
     }
 }
@@ -139,7 +139,7 @@ impl<'a> Publisher<'a> {
                 break error;
             }
         };
-        self.start_lag();
+        self.start_lag_timer();
         let (broker, error) = (self.connector.name(), &error as &dyn Error);
         tracing::error!(broker, error, "publishing stopped: cannot read the event log");
     }
@@ -147,7 +147,7 @@ impl<'a> Publisher<'a> {
     /// Waits for events, then publishes until it reaches the end of the log.
     async fn catch_up(&mut self, log: &mut Consumer) -> Result<(), EventLogError> {
         let mut events = log.next(READ_BYTES).await?;
-        self.start_lag();
+        self.start_lag_timer();
         let mut is_at_end = false;
         while !is_at_end {
             // Check for the end before publishing: on a busy feed, new trades always arrive during the publish.
@@ -156,7 +156,7 @@ impl<'a> Publisher<'a> {
                 is_at_end = more.is_empty();
                 events.extend(more);
             }
-            if let Some(end) = events.last().map(|last| last.next) {
+            if let Some(end) = events.last().map(|last| last.next_offset) {
                 self.deliver(&events).await;
                 log.acknowledge(end);
                 events.clear();
@@ -166,7 +166,7 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    fn start_lag(&self) {
+    fn start_lag_timer(&self) {
         self.behind_since.send_modify(|since| *since = since.or(Some(Instant::now())));
     }
 
@@ -227,7 +227,7 @@ impl<'a> Publisher<'a> {
         for logged in events {
             let FeedEvent::Trade(trade, via) = &logged.event else { continue };
             match self.origin.check_residency(&trade.source, self.broker_region.as_str()) {
-                Ok(()) => messages.push(message(trade, via, region, token)),
+                Ok(()) => messages.push(build_message(trade, via, region, token)),
                 Err(Denied::Residency { .. }) => {}
                 Err(unknown) => return Err(unknown),
             }
@@ -244,7 +244,12 @@ struct MessageBody<'a> {
     trade: HotTrade,
 }
 
-fn message(trade: &Trade, via: &Via, region: &RegionName, token: Option<Token>) -> BrokerMessage {
+fn build_message(
+    trade: &Trade,
+    via: &Via,
+    region: &RegionName,
+    token: Option<Token>,
+) -> BrokerMessage {
     let Source { venue, symbol } = &trade.source;
     let mut headers =
         vec![("Cryptorun-Region", region.to_string()), ("Cryptorun-Via", via.to_string())];

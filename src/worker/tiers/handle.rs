@@ -23,7 +23,7 @@ pub struct ScopeHandle {
     pub sink: Sink,
     pub rows: ScopeData,
     pub status: watch::Receiver<ScopeWorkerStatus>,
-    pub results: Arc<CheckResults>,
+    pub check_results: Arc<CheckResults>,
     pub validator: Option<Arc<dyn Validator>>,
 }
 
@@ -37,7 +37,7 @@ pub enum ScopeData {
 
 impl ScopeHandle {
     /// Returns why the holder cannot write, if it cannot.
-    pub fn read_only(&self, now: BootTime) -> Option<String> {
+    pub fn read_only_reason(&self, now: BootTime) -> Option<String> {
         let (since, reason) = self.status.borrow().write_failure.clone()?;
         (now - since >= READ_ONLY_AFTER).then_some(reason)
     }
@@ -56,7 +56,7 @@ impl ScopeHandle {
     /// from the record's watermark, which is in venue time.
     fn record_age(&self, session: &SessionState) -> Millis {
         let is_misdated = |token| session.is_misdated(self.sink.scope(), token);
-        let last = self.sink.view().last;
+        let last = self.sink.view().last_header;
         let stamp = last.map(|it| if is_misdated(it.token) { it.watermark } else { it.sealed_at });
         session.reader_time().since(stamp.unwrap_or_default())
     }
@@ -64,21 +64,24 @@ impl ScopeHandle {
     /// Updates the checks that depend only on the sink's state.
     pub fn refresh_checks(&self, session: &SessionState, now: BootTime) {
         let view = self.sink.view();
-        self.results.set(Check::Chain, view.degraded.map_or(CheckResult::Pass, CheckResult::Fail));
-        self.results
-            .set(Check::Writable, self.read_only(now).map_or(CheckResult::Pass, CheckResult::Fail));
+        self.check_results
+            .set(Check::Chain, view.degraded.map_or(CheckResult::Pass, CheckResult::Fail));
+        self.check_results.set(
+            Check::Writable,
+            self.read_only_reason(now).map_or(CheckResult::Pass, CheckResult::Fail),
+        );
         let limit = match self.sink.scope().tier {
             Tier::Hot | Tier::App => return,
             Tier::Warm => Millis(Objective::WarmLag.thresholds().warning),
             Tier::Cold => Millis(Objective::ColdLag.thresholds().warning),
         };
-        let result = match view.last {
+        let result = match view.last_header {
             None => CheckResult::Inconclusive("nothing is written yet".to_owned()),
             Some(_) if self.record_age(session) > limit => {
                 CheckResult::Fail(format!("the newest record is older than {limit}"))
             }
             Some(_) => CheckResult::Pass,
         };
-        self.results.set(Check::Staleness, result);
+        self.check_results.set(Check::Staleness, result);
     }
 }

@@ -32,9 +32,10 @@ mod venue_ranking;
 pub use quotes::{HotChanges, SourcedQuote};
 pub use recent::ReceivedTrade;
 pub use reconcile::{
-    CompareProgress, Comparison, ComparisonRun, ConflictPolicy, EVERY as COMPARE_EVERY,
+    COMPARISON_INTERVAL as COMPARE_EVERY, CompareProgress, Comparison, ComparisonRun,
+    ConflictPolicy,
 };
-pub use venue_ranking::UNCERTAIN_US;
+pub use venue_ranking::UNCERTAIN_CLOCK_ERROR_US;
 
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
@@ -98,7 +99,7 @@ pub struct HotTier {
     first_segment: AtomicU64,
     /// The feeds that this worker opens on behalf of another region, while it holds the lease of that region's hot
     /// scope.
-    stand_in: Mutex<stand_in::StandInFeeds>,
+    stand_in_feeds: Mutex<stand_in::StandInFeeds>,
     /// By venue, the number of trades that the coverage repair has marked as lost.
     lost: Mutex<BTreeMap<VenueId, u64>>,
     conflict_found: Notify,
@@ -109,7 +110,7 @@ pub struct HotTier {
     preferred_venues: Mutex<venue_ranking::PreferredVenues>,
     comparisons: reconcile::Comparisons,
     /// The offset after the newest trade in memory. Subscribers are woken when trades or peer quotes arrive.
-    end: watch::Sender<u64>,
+    end_offset: watch::Sender<u64>,
 }
 
 pub struct HotTierConfig {
@@ -127,16 +128,16 @@ pub struct HotTierConfig {
     pub history: Arc<dyn TradeHistory>,
     /// Time between anti-entropy comparisons of the regions' event logs.
     pub compare_every: Duration,
-    pub conflicts: ConflictPolicy,
+    pub conflict_policy: ConflictPolicy,
     /// Receives the result of each comparison of this region's event log with other regions' logs.
-    pub compared: mpsc::UnboundedSender<ComparedTrades>,
+    pub comparison_results: mpsc::UnboundedSender<ComparedTrades>,
 }
 
 /// A snapshot of one source's recent trades and gaps.
 pub struct StreamView {
     pub source: Source,
     /// The highest trade id received.
-    pub last: Option<u64>,
+    pub last_id: Option<u64>,
     /// The venue time up to which the feed has delivered this source's trades.
     pub watermark_us: u64,
     /// Ids below `last` that have not been received.
@@ -151,8 +152,8 @@ pub struct StreamView {
 /// Bytes written to the event log and bytes sent to each region, since the process started.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
-    pub stored: u64,
-    pub sent: BTreeMap<RegionName, u64>,
+    pub stored_bytes: u64,
+    pub sent_bytes: BTreeMap<RegionName, u64>,
 }
 
 /// Converts a trade to the form that the API returns.
@@ -205,14 +206,14 @@ impl HotTier {
         recent: RecentTrades,
         ledger: Ledger,
     ) -> Arc<Self> {
-        let end = watch::Sender::new(recent.end());
+        let end_offset = watch::Sender::new(recent.end_offset());
         Arc::new(Self {
             sources: config.scopes.values().flatten().cloned().collect(),
             config,
             log,
             ledger: Arc::new(ledger),
             first_segment: AtomicU64::new(0),
-            stand_in: Mutex::default(),
+            stand_in_feeds: Mutex::default(),
             lost: Mutex::default(),
             conflict_found: Notify::new(),
             recent: Mutex::new(recent),
@@ -221,7 +222,7 @@ impl HotTier {
             traffic: Mutex::default(),
             preferred_venues: Mutex::default(),
             comparisons: reconcile::Comparisons::default(),
-            end,
+            end_offset,
         })
     }
 
@@ -239,7 +240,7 @@ impl HotTier {
         for run in events.split_inclusive(|event| matches!(event, FeedEvent::Evidence { .. })) {
             self.ledger.record_events(run);
             if let Some(FeedEvent::Evidence { source, fact }) = run.last() {
-                self.record_fact(source, *fact);
+                self.record_venue_fact(source, *fact);
             }
         }
         let watermarks = events.iter().filter_map(|event| match event {
@@ -251,18 +252,18 @@ impl HotTier {
             let mut recent = self.recent();
             events.iter().for_each(|event| recent.apply(event, now));
             self.lags().update(&recent, now);
-            recent.end()
+            recent.end_offset()
         };
-        self.end.send_replace(end);
+        self.end_offset.send_replace(end);
     }
 
     /// Counts bytes written to the event log.
     pub fn count_stored_bytes(&self, bytes: u64) {
-        lock(&self.traffic).stored += bytes;
+        lock(&self.traffic).stored_bytes += bytes;
     }
 
     fn count_sent_bytes(&self, to: &RegionName, bytes: usize) {
-        *lock(&self.traffic).sent.entry(to.clone()).or_default() += bytes as u64;
+        *lock(&self.traffic).sent_bytes.entry(to.clone()).or_default() += bytes as u64;
     }
 
     pub fn traffic(&self) -> Traffic {
@@ -275,7 +276,7 @@ impl HotTier {
     }
 
     fn view(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
-        let missing = self.ledger.overdue(source);
+        let missing = self.ledger.overdue_ids(source);
         let lost = missing.within(&self.ledger.lost(source));
         let recent = self.recent().read(source, after, limit);
         StreamView { missing: missing.into(), lost: lost.into(), ..recent }
@@ -326,21 +327,23 @@ impl HotTier {
         from: u64,
     ) -> Option<(Vec<ReceivedTrade>, u64)> {
         let recent = self.recent();
-        let new = (from..recent.end()).filter_map(|offset| recent.get(offset));
+        let new = (from..recent.end_offset()).filter_map(|offset| recent.get(offset));
         let new = new.filter(|received| received.trade.source == *source).cloned();
-        (from >= recent.first()).then(|| (new.collect(), recent.end()))
+        (from >= recent.first()).then(|| (new.collect(), recent.end_offset()))
     }
 
     /// Returns the offset after trade `id` if that trade is in memory. Without an id, returns the end offset.
     pub fn offset_after(&self, source: &Source, id: Option<u64>) -> Option<u64> {
         let recent = self.recent();
-        id.map_or(Some(recent.end()), |id| recent.offset(source, id).map(|offset| offset + 1))
+        id.map_or(Some(recent.end_offset()), |id| {
+            recent.offset(source, id).map(|offset| offset + 1)
+        })
     }
 
     /// Returns a source's replication lag: the longest recent delay from a peer's announcement of a trade until it was
     /// stored here, or how long this region has been cut off from the venue and all other regions.
     pub fn lag(&self, source: &Source) -> Duration {
-        self.lags().longest(source, self.now())
+        self.lags().longest_delay(source, self.now())
     }
 
     /// Starts timing the lag of the ids that another region has announced.
@@ -368,7 +371,7 @@ impl HotTier {
         drop(self.config.platform.spawn.spawn("compare", Box::pin(compared)));
         let mut known = BTreeSet::new();
         loop {
-            for (region, peer_id) in self.partners() {
+            for (region, peer_id) in self.partner_workers() {
                 // Of each pair of regions, the one whose name sorts first opens the link.
                 if region > self.config.region && known.insert(peer_id) {
                     for venue in self.config.feeds.keys() {
@@ -378,7 +381,7 @@ impl HotTier {
                     }
                 }
             }
-            self.track_silence();
+            self.track_cut_off_venues();
             let wait = tokio::time::sleep(POLL_INTERVAL);
             if stop.run_until_cancelled(wait).await.is_none() {
                 return;
@@ -387,8 +390,8 @@ impl HotTier {
     }
 
     /// Marks a venue as silent while its feed is down and no partner region is reachable.
-    fn track_silence(&self) {
-        let partners = self.partners();
+    fn track_cut_off_venues(&self) {
+        let partners = self.partner_workers();
         let is_cut_off = !partners.is_empty()
             && !partners.iter().any(|(region, _)| self.config.regions.is_up(region));
         for (venue, report) in self.feeds() {
@@ -433,21 +436,23 @@ impl HotTier {
 
     /// Builds the `State` message that tells `region` which of a venue's trades this region has. Also returns the
     /// offset after the newest trade that the message covers.
-    fn state_for(&self, venue: VenueId, region: &RegionName) -> (LinkState, u64) {
+    fn link_state_for(&self, venue: VenueId, region: &RegionName) -> (LinkState, u64) {
         let (after, first) = self.push_delay(venue, region);
         let after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
         let recent = self.recent();
         let sources = self.sources_for(venue, region);
-        let held =
-            |source: &Source| SourceState { source: source.clone(), ids: recent.held(source) };
-        (LinkState { after_ms, first, sources: sources.map(held).collect() }, recent.end())
+        let held = |source: &Source| SourceState {
+            source: source.clone(),
+            ids: recent.received_ids(source),
+        };
+        (LinkState { after_ms, first, sources: sources.map(held).collect() }, recent.end_offset())
     }
 
     /// Returns how long `region` should wait for this region to announce a trade before it pushes that trade here, and
     /// whether `region` is the first to push. The region that holds this region's hot scope, or else the nearest
     /// region, pushes first. Each further region waits one announcement delay longer.
     fn push_delay(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
-        let paths = self.config.regions.paths();
+        let paths = self.config.regions.link_statuses();
         let one_way = |to: &RegionName| {
             let measured = paths.get(to).map(|path| Duration::from_micros(path.usual_us / 2));
             measured.unwrap_or(DEFAULT_ONE_WAY_DELAY)
@@ -541,7 +546,9 @@ impl StreamHandler for HotTier {
             Some(venue) if self.config.feeds.contains_key(&venue) => {
                 link::run(self, venue, region, duplex).await;
             }
-            None if kind == message::COMPARE => self.accept_comparison(region, duplex).await,
+            None if kind == message::COMPARE_STREAM_KIND => {
+                self.accept_comparison(region, duplex).await
+            }
             _ => {}
         }
     }

@@ -17,7 +17,7 @@ pub use timeline::{Hole, Timeline, overdue_after};
 use crate::ingest::feed::Latest;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use crate::ingest::sequence::TradeMark;
+use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const FUTURE_TOLERANCE: Millis = Millis::secs(10);
 pub struct IdEvidence {
     pub not_issued: IdSet,
     pub lost: IdSet,
-    pub latest: Option<Latest>,
+    pub venue_latest: Option<Latest>,
     /// The times of some trades by id, beginning with the first that any region received live.
     pub times_us: BTreeMap<u64, u64>,
 }
@@ -44,15 +44,15 @@ impl IdEvidence {
     /// about earlier trades. That time is therefore replaced with the time of the first trade that the proof covers,
     /// even if the trade is earlier. If all trades in `held` precede the first known live trade, the proof's time is
     /// capped at the time of `newest`.
-    pub fn extend(
+    pub fn extend_proof(
         &self,
         proof: SourceProof,
         held: &IdSet,
-        newest: Option<TradeMark>,
+        newest: Option<TradeIdAndTime>,
         now: WallTime,
     ) -> SourceProof {
         let last_id = self.contiguous_end(proof.last_id, held);
-        let venue_latest = self.latest.filter(|latest| match latest.last_id {
+        let venue_latest = self.venue_latest.filter(|latest| match latest.last_id {
             Some(_) => latest.last_id <= last_id,
             None => last_id.is_none() && self.times_us.is_empty(),
         });
@@ -60,7 +60,7 @@ impl IdEvidence {
             last_id.and_then(|id| self.times_us.range(..=id).next_back()).map(|(_, at_us)| *at_us);
         let linked = newest.filter(|it| Some(it.id) <= last_id).map(|it| it.at_us);
         let times = [venue_latest.map(|it| it.to_us), known, linked].into_iter().flatten();
-        let evidence_to = times.filter(|at_us| is_plausible(*at_us, now)).max();
+        let evidence_to = times.filter(|at_us| is_plausible_time(*at_us, now)).max();
         let proven_to = match (proof.last_id, evidence_to.map(|at_us| WallTime(at_us / 1000))) {
             (None, None) => {
                 let held_to = newest.map_or(proof.proven_to, |it| WallTime(it.at_us / 1000));
@@ -76,7 +76,7 @@ impl IdEvidence {
 
     /// Returns the ids in `held` from the first trade that was received live. Earlier ids are imported history, which
     /// may have gaps.
-    pub fn live(&self, held: &IdSet) -> IdSet {
+    pub fn live_ids(&self, held: &IdSet) -> IdSet {
         let first = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
         held.within(&IdSet::span(first, i64::MAX.cast_unsigned()))
     }
@@ -84,17 +84,17 @@ impl IdEvidence {
     /// Returns the last id of the contiguous run that follows `from`, or that starts at the first live id if `from` is
     /// `None`. Skipped and lost ids do not break a run.
     fn contiguous_end(&self, from: Option<u64>, held: &IdSet) -> Option<u64> {
-        let mut settled = self.live(held);
+        let mut settled = self.live_ids(held);
         let first_live = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
         let next = from.map(|id| id.saturating_add(1).max(first_live)).or(settled.first())?;
         settled.insert_all(&self.not_issued);
         settled.insert_all(&self.lost);
-        settled.run_of(next).map(|run| run.last).or(from)
+        settled.range_containing(next).map(|run| run.last).or(from)
     }
 }
 
 /// Returns whether a venue timestamp is at most [`FUTURE_TOLERANCE`] ahead of `now`.
-pub fn is_plausible(at_us: u64, now: WallTime) -> bool {
+pub fn is_plausible_time(at_us: u64, now: WallTime) -> bool {
     at_us / 1000 <= now.0.saturating_add(FUTURE_TOLERANCE.0)
 }
 
@@ -111,11 +111,12 @@ pub fn is_complete(
     proven_to: WallTime,
 ) -> bool {
     let before = ids.first.saturating_sub(1);
-    let first = not_issued.run_of(before).map_or(before, |run| run.first.saturating_sub(1));
+    let first =
+        not_issued.range_containing(before).map_or(before, |run| run.first.saturating_sub(1));
     let after = ids.last.saturating_add(1);
     let last = match held.last() == Some(ids.last) && proven_to.0.saturating_mul(1000) >= end_us {
         true => ids.last,
-        false => not_issued.run_of(after).map_or(after, |run| run.last.saturating_add(1)),
+        false => not_issued.range_containing(after).map_or(after, |run| run.last.saturating_add(1)),
     };
     held.missing_in(IdRange { first, last }).into_iter().all(|ids| not_issued.contains_all(ids))
 }

@@ -1,6 +1,6 @@
 //! Opens a scope's storage on this host: its sink, and the tier's store to which the sink applies records.
 
-use crate::storage::event_log::MakeDriver;
+use crate::storage::event_log::MakeWriterMode;
 use crate::storage::fenced_log::fence::{self, Sink, SinkConfig, SinkOpenError};
 use crate::storage::fenced_log::sqlite::{self, SqliteStore, TierTables};
 use crate::storage::fenced_log::store::StoreError;
@@ -33,11 +33,11 @@ pub enum TierStore {
 #[derive(Clone)]
 pub struct StoreOptions {
     pub owner: Owner,
-    pub driver: MakeDriver,
+    pub driver: MakeWriterMode,
     /// The size of a log segment. If `None`, [`fence::SEGMENT_BYTES`] is used.
     pub segment_bytes: Option<u64>,
     /// The folder that the platform's disk is rooted at. `None` keeps SQLite in memory.
-    pub data: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
     /// A bucket that holds the tables instead of the disk. Requires `data`, where uploads are staged.
     pub bucket: Option<BucketSettings>,
     /// The Unix group that may read the tables on the disk.
@@ -57,7 +57,7 @@ pub fn open(
         owner,
         driver: Arc::new(|| WriterMode::Thread),
         segment_bytes: None,
-        data: Some(data.to_owned()),
+        data_dir: Some(data.to_owned()),
         bucket: bucket.cloned(),
         read_group: None,
     };
@@ -71,8 +71,8 @@ pub fn open_with(
     scope: &ScopeId,
     region: &RegionName,
 ) -> Result<(Sink, TierStore), SinkOpenError> {
-    let dir = removed_scopes::folder(scope);
-    let folder = options.data.as_ref().map(|data| data.join(&dir));
+    let dir = removed_scopes::scope_folder(scope);
+    let folder = options.data_dir.as_ref().map(|data| data.join(&dir));
     let unusable_at = |path: PathBuf, source: io::Error| SinkOpenError::Store {
         scope: scope.clone(),
         source: StoreError::Unusable { path, source: Box::new(source) },
@@ -91,7 +91,9 @@ pub fn open_with(
                 SharedVersionStore::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
             let tables = match (&options.bucket, &folder) {
                 (None, _) => match &options.read_group {
-                    Some(group) => Folder::shared(platform.disk.clone(), dir.clone(), group),
+                    Some(group) => {
+                        Folder::open_for_group(platform.disk.clone(), dir.clone(), group)
+                    }
                     None => Folder::on_disk(platform.disk.clone(), dir.clone()),
                 },
                 (Some(bucket), Some(folder)) => {
@@ -123,7 +125,11 @@ pub fn open_with(
             let file = database("candles.sqlite")?;
             let candles =
                 CandleStoreHandle::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
-            (candles.store(), batch::check as fence::RecordValidator, TierStore::Candles(candles))
+            (
+                candles.store(),
+                batch::validate_record as fence::RecordValidator,
+                TierStore::Candles(candles),
+            )
         }
     };
     let segment_bytes = options.segment_bytes.unwrap_or(fence::SEGMENT_BYTES);

@@ -45,7 +45,7 @@ impl SymbolMap {
     }
 
     /// Resolves a configured symbol and remembers its name for [`SymbolMap::configured`].
-    pub fn follow(&mut self, requested: Source) -> Source {
+    pub fn resolve_and_remember(&mut self, requested: Source) -> Source {
         let source = self.resolve(requested.clone());
         if source != requested {
             self.configured.insert(source.clone(), requested.symbol);

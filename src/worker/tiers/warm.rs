@@ -48,10 +48,10 @@ pub(crate) fn assemble(
     let (prover, stored) = (context.prover(), candles.clone());
     let feeder = Feeder::new(consumer, sources.clone(), prover, stored, history, refilled, clock);
     let followed = FollowedSymbols::new(sources.clone(), Arc::clone(&settings.symbol_map));
-    let followed = Arc::new(followed.replicated(settings.has_replicated_symbols));
+    let followed = Arc::new(followed.with_symbols_from_cluster(settings.symbols_come_from_cluster));
     let (store, interval) = (Arc::new(candles.clone()), settings.seal_every);
     Ok(AssembledScope {
-        scope: context.scope_job(feeder, interval, None),
+        scope_job: context.scope_job(feeder, interval, None),
         rows: ScopeData::Candles(candles.clone()),
         validator: Some(Arc::new(CandleValidator::new(context, candles.clone(), followed))),
         coverage: Some(context.covered_scope(store, refills, interval, Objective::WarmLag)),

@@ -7,12 +7,12 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::REGIONS;
 use cryptorun_lab::probe::{Result, ensure, wait_for};
 
-const WORKER_RESTART: &str = include_str!("../../../../docs/runbooks/worker-restart.md");
-const SWITCHOVER: &str = include_str!("../../../../docs/runbooks/switchover.md");
-const LOST_REGION: &str = include_str!("../../../../docs/runbooks/lost-region.md");
-const FORKS: &str = include_str!("../../../../docs/runbooks/forks.md");
-const PROOF: &str = include_str!("../../../../docs/runbooks/proof.md");
-const LINK_CUT: &str = include_str!("../../../../docs/runbooks/link-cut.md");
+const WORKER_RESTART_RUNBOOK: &str = include_str!("../../../../docs/runbooks/worker-restart.md");
+const SWITCHOVER_RUNBOOK: &str = include_str!("../../../../docs/runbooks/switchover.md");
+const LOST_REGION_RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-region.md");
+const FORKS_RUNBOOK: &str = include_str!("../../../../docs/runbooks/forks.md");
+const PROOF_RUNBOOK: &str = include_str!("../../../../docs/runbooks/proof.md");
+const LINK_CUT_RUNBOOK: &str = include_str!("../../../../docs/runbooks/link-cut.md");
 /// The scope's initial primary region. The switchover moves the scope to [`TARGET`].
 const HOME: &str = REGIONS[0];
 const TARGET: &str = REGIONS[1];
@@ -20,10 +20,13 @@ const TARGET: &str = REGIONS[1];
 const DETECTION_TIMEOUT: Millis = Millis::secs(90);
 
 pub async fn run(world: &World) -> Result {
-    Runbook::new(world, "worker-restart", WORKER_RESTART).follow(&["Planned restart"]).await?;
-    let book = Runbook::new(world, "switchover", SWITCHOVER).with("TARGET", TARGET);
+    Runbook::new(world, "worker-restart", WORKER_RESTART_RUNBOOK)
+        .follow(&["Planned restart"])
+        .await?;
+    let book = Runbook::new(world, "switchover", SWITCHOVER_RUNBOOK).with("TARGET", TARGET);
     book.with("PROMOTION", "P-1").follow(&["Procedure", "Verification"]).await?;
-    let book = Runbook::new(world, "proof", PROOF).with("FOLDER", world.lab.folder.display());
+    let book =
+        Runbook::new(world, "proof", PROOF_RUNBOOK).with("FOLDER", world.lab.folder.display());
     book.with("PROMOTION", "P-1").follow(&["Procedure"]).await?;
     lose_region(world).await?;
     isolate_region(world).await
@@ -35,12 +38,12 @@ async fn lose_region(world: &World) -> Result {
     world.freeze(TARGET)?;
     let request =
         world.wait_for_request(DETECTION_TIMEOUT, |it| it.kind != Kind::Switchover).await?;
-    let book = Runbook::new(world, "lost-region", LOST_REGION);
+    let book = Runbook::new(world, "lost-region", LOST_REGION_RUNBOOK);
     let book = book.with("PROMOTION", request.id).with("TARGET", request.to);
     book.follow(&["Fail over one scope", "Verification"]).await?;
     world.heal()?;
     book.follow(&["When the region is back"]).await?;
-    Runbook::new(world, "forks", FORKS).follow(&["Procedure", "Verification"]).await
+    Runbook::new(world, "forks", FORKS_RUNBOOK).follow(&["Procedure", "Verification"]).await
 }
 
 /// Isolates a region from both others, and checks that it reports partition mode without a split brain.
@@ -51,7 +54,7 @@ async fn isolate_region(world: &World) -> Result {
     world.lab.other_sites(HOME).try_for_each(|other| world.freeze(&other.node_process_name()))?;
     let probe = async || ensure(is_partitioned(site.node_health, HEALTH_TIMEOUT).await?, "off");
     wait_for("partition mode", DETECTION_TIMEOUT, probe).await?;
-    let book = Runbook::new(world, "link-cut", LINK_CUT).with("INSIDE", site.node_api);
+    let book = Runbook::new(world, "link-cut", LINK_CUT_RUNBOOK).with("INSIDE", site.node_api);
     book.follow(&["An isolated region"]).await?;
     world.heal()?;
     book.follow(&["Verification"]).await

@@ -16,10 +16,10 @@ use tokio::time::sleep;
 const NAME: &str = "lost-quorum";
 const RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-quorum.md");
 const SURVIVING_REGION: &str = REGIONS[2];
-const WRITE_FOR: Millis = Millis::secs(3);
+const WRITE_DURATION: Millis = Millis::secs(3);
 
 pub async fn run(world: &World) -> Result {
-    let pause = sleep(WRITE_FOR.to_duration()).map(Ok);
+    let pause = sleep(WRITE_DURATION.to_duration()).map(Ok);
     let ((), acknowledged) = under_load(world, NAME, WRITE_PACE, pause).await?;
     let last = acknowledged.values().map(|ack| ack.index).max().unwrap_or(0);
     let survivor = world.site(SURVIVING_REGION)?.node_api.to_string();

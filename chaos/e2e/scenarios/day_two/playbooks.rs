@@ -6,11 +6,11 @@ use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::REGIONS;
-use cryptorun_lab::demo::stages::{diagnostics, holder_of};
+use cryptorun_lab::demo::stages::{holder_of, summarize_status};
 use cryptorun_lab::probe::{Result, ensure, wait_for};
 
-const FEED_FAILS: &str = include_str!("../../../../docs/runbooks/feed-fails.md");
-const LOST_COPY: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
+const FEED_FAILS_RUNBOOK: &str = include_str!("../../../../docs/runbooks/feed-fails.md");
+const LOST_COPY_RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
 /// The scope's initial primary region. This region loses its copy of the data after the scope has moved to [`TARGET`].
 const HOME: &str = REGIONS[0];
 const TARGET: &str = REGIONS[1];
@@ -21,7 +21,7 @@ const DIAGNOSIS_TIMEOUT: Millis = Millis::secs(50);
 pub async fn run(world: &World) -> Result {
     stall_holder_feed(world).await?;
     let data = world.site(HOME)?.worker_process_name();
-    let book = Runbook::new(world, "lost-copy", LOST_COPY).with_path("WORKER_DATA", data);
+    let book = Runbook::new(world, "lost-copy", LOST_COPY_RUNBOOK).with_path("WORKER_DATA", data);
     book.follow(&["Procedure", "Verification"]).await
 }
 
@@ -30,16 +30,19 @@ async fn stall_holder_feed(world: &World) -> Result {
     wait_for("the diagnosis of the stalled feed", DIAGNOSIS_TIMEOUT, async || {
         let status = world.status().await?;
         let is_stall = |it: &Diagnosis| matches!(it.class, Class::ProviderDegradedLocal { .. });
-        ensure(status.diagnoses.iter().any(|it| it.confirmed && is_stall(it)), diagnostics(&status))
+        ensure(
+            status.diagnoses.iter().any(|it| it.confirmed && is_stall(it)),
+            summarize_status(&status),
+        )
     })
     .await?;
     wait_for("the failover to another region's feed", DIAGNOSIS_TIMEOUT, async || {
         let status = world.status().await?;
         let holder = holder_of(&status, &ScopeId::new(Tier::Hot, HOME));
-        ensure(holder.is_some_and(|holder| holder != HOME), diagnostics(&status))
+        ensure(holder.is_some_and(|holder| holder != HOME), summarize_status(&status))
     })
     .await?;
     let next = format!("P-{}", world.promotions().await?.len() + 1);
-    let book = Runbook::new(world, "feed-fails", FEED_FAILS).with("DEAF", HOME);
+    let book = Runbook::new(world, "feed-fails", FEED_FAILS_RUNBOOK).with("DEAF", HOME);
     book.with("TARGET", TARGET).with("PROMOTION", next).follow(&["Procedure", "Verification"]).await
 }

@@ -18,7 +18,7 @@ pub async fn run(world: &World) -> Result {
     let before = world.baseline().await?;
     let rotation = async {
         let earlier = renewal_counts(world).await?;
-        rotate(world).await?;
+        rotate_all_certificates(world).await?;
         let later = renewal_counts(world).await?;
         let [answered, retried, lost] = std::array::from_fn(|at| later[at] - earlier[at]);
         let text = format!("{answered} answered, {retried} retried, {lost} lost by three workers");
@@ -29,7 +29,7 @@ pub async fn run(world: &World) -> Result {
     check_no_lease_moved(world, &before).await
 }
 
-async fn rotate(world: &World) -> Result {
+async fn rotate_all_certificates(world: &World) -> Result {
     let book = Runbook::new(world, NAME, RUNBOOK)
         .with_path("AUTHORITY", "pki/authority")
         .with_path("NEW", "pki/new")

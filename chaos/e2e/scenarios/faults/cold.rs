@@ -106,7 +106,7 @@ pub async fn fail_over_and_unblock(trial: &mut Trial<'_>) -> Result {
     })
 }
 
-pub async fn flip_bit(trial: &mut Trial<'_>) -> Result {
+pub async fn flip_bit_in_data_files(trial: &mut Trial<'_>) -> Result {
     // Corrupt every file, because compaction may replace any single file before the scrub reaches it.
     let table = trades_table(trial, trial.replica);
     trial.while_frozen(trial.replica, || {
@@ -159,7 +159,7 @@ fn files_in(folder: &Path, extension: &str) -> io::Result<BTreeSet<PathBuf>> {
 }
 
 /// Deletes the largest file of live trades from every region.
-pub async fn delete_everywhere(trial: &mut Trial<'_>) -> Result {
+pub async fn delete_file_in_all_regions(trial: &mut Trial<'_>) -> Result {
     let (world, table) = (trial.world, trades_table(trial, trial.holder));
     let tables: Vec<PathBuf> =
         world.lab.sites.iter().map(|site| trades_table(trial, site)).collect();
@@ -172,12 +172,12 @@ pub async fn delete_everywhere(trial: &mut Trial<'_>) -> Result {
             names.max_by_key(|name| (name.parent().map(Path::to_owned), size(name)));
         newest_and_largest.map(PathBuf::from).or_fail("no common file")
     });
-    trial.file = common.await?;
-    Ok(tables.iter().try_for_each(|table| fs::remove_file(table.join(&trial.file)))?)
+    trial.damaged_file = common.await?;
+    Ok(tables.iter().try_for_each(|table| fs::remove_file(table.join(&trial.damaged_file)))?)
 }
 
-pub async fn mark_lost(trial: &mut Trial<'_>) -> Result {
-    let file = trial.file.display().to_string();
+pub async fn mark_file_lost(trial: &mut Trial<'_>) -> Result {
+    let file = trial.damaged_file.display().to_string();
     trial.world.run_cli(&["cold", "mark-lost", &file, "--yes"], &[0]).await?;
     expect_audited(trial, "mark_lost", "").await;
     Ok(())

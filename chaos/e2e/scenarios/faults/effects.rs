@@ -36,54 +36,54 @@ const CLOCK_DRIFT_PPM: i64 = 9000;
 const OFFSET_REPORT_DELAY: Millis = Millis::secs(8);
 
 /// The measured effect of one injection.
-pub struct Effect {
+pub struct FaultEffect {
     pub target: String,
     pub is_observed: bool,
     pub evidence: String,
 }
 
-impl Effect {
+impl FaultEffect {
     fn new(target: impl Into<String>, is_observed: bool, evidence: String) -> Self {
         Self { target: target.into(), is_observed, evidence }
     }
 }
 
-pub async fn kill_node(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn kill_node(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     kill(world, &random_site(world).node_process_name()).await
 }
 
-pub async fn kill_leader(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn kill_leader(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     kill(world, &world.leader().await?.node_process_name()).await
 }
 
-pub async fn kill_worker(trial: &Trial<'_>) -> Result<Effect> {
-    kill(trial.world, &random_outage(trial).worker_process_name()).await
+pub async fn kill_worker(trial: &Trial<'_>) -> Result<FaultEffect> {
+    kill(trial.world, &begin_random_outage(trial).worker_process_name()).await
 }
 
-pub async fn kill_region(trial: &Trial<'_>) -> Result<Effect> {
-    kill(trial.world, random_outage(trial).name).await
+pub async fn kill_region(trial: &Trial<'_>) -> Result<FaultEffect> {
+    kill(trial.world, begin_random_outage(trial).name).await
 }
 
-pub async fn freeze_node(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn freeze_node(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let site = random_site(world);
     freeze(world, &site.node_process_name(), site.node_health, ttl_ms(world)).await
 }
 
-pub async fn freeze_holder(trial @ Trial { world, holder, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn freeze_holder(trial @ Trial { world, holder, .. }: &Trial<'_>) -> Result<FaultEffect> {
     trial.begin_outage(holder);
     freeze(world, &holder.worker_process_name(), holder.worker_health, ttl_ms(world) * 3 / 2).await
 }
 
-pub async fn cut_link(trial: &Trial<'_>, direction: Direction) -> Result<Effect> {
+pub async fn cut_link(trial: &Trial<'_>, direction: Direction) -> Result<FaultEffect> {
     let (a, b) = random_link(trial.world);
     cut(trial.world, a, Some(b), direction).await
 }
 
-pub async fn isolate_region(trial: &Trial<'_>) -> Result<Effect> {
-    cut(trial.world, random_outage(trial).name, None, Direction::Both).await
+pub async fn isolate_region(trial: &Trial<'_>) -> Result<FaultEffect> {
+    cut(trial.world, begin_random_outage(trial).name, None, Direction::Both).await
 }
 
-pub async fn flap_link(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn flap_link(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let (a, b) = random_link(world);
     let cuts = || world.sum_over_links(a, Some(b), Direction::Both, |link| link.cuts);
     let cut_ms = || world.sum_over_links(a, Some(b), Direction::Both, |link| link.cut_ms);
@@ -96,10 +96,10 @@ pub async fn flap_link(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
     }
     let (flaps, down) = (cuts() - cuts_before, Millis((cut_ms() - cut_ms_before) / 2));
     let text = format!("down {} times, {down} in all", flaps / 2);
-    Ok(Effect::new(format!("{a} = {b}"), flaps == FLAP_COUNT * 2, text))
+    Ok(FaultEffect::new(format!("{a} = {b}"), flaps == FLAP_COUNT * 2, text))
 }
 
-pub async fn slow_link(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn slow_link(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let (a, b) = random_link(world);
     let usual = world.sum_over_links(a, Some(b), Direction::Both, |link| link.delay_us);
     let (slowed, begun, mut seen) = (usual * 3, now(), 0);
@@ -115,10 +115,10 @@ pub async fn slow_link(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
     }
     let [from, to, reported] = [usual, slowed, seen].map(|us| us / 1000);
     let text = format!("round trip {from} ms -> {to} ms, {reported} ms in the region's report");
-    Ok(Effect::new(format!("{a} = {b}"), seen >= slowed, text))
+    Ok(FaultEffect::new(format!("{a} = {b}"), seen >= slowed, text))
 }
 
-pub async fn lose_packets(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn lose_packets(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let (a, b) = random_link(world);
     for (from, to) in [(a, b), (b, a)] {
         let matches = match_routes(world, |route| route.from == from && route.to == to);
@@ -129,11 +129,11 @@ pub async fn lose_packets(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
     sleep(Duration::from_millis(ttl_ms(world) * 2)).await;
     let lost = namespaces.dropped_packets(a)? + namespaces.dropped_packets(b)?;
     let text = format!("{lost} packets of {PACKET_LOSS_PERCENT} % lost in {}", since(begun));
-    Ok(Effect::new(format!("{a} = {b}"), lost > 0, text))
+    Ok(FaultEffect::new(format!("{a} = {b}"), lost > 0, text))
 }
 
 /// Drops the Raft traffic of one node, and nothing else.
-pub async fn cut_node(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn cut_raft_traffic(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let site = random_site(world);
     let outgoing = match_routes(world, |route| route.from == site.name && route.purpose == "raft");
     world.drop_packets(site.name, &[outgoing, match_ports(site.node_raft.port())].concat())?;
@@ -141,7 +141,9 @@ pub async fn cut_node(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
 }
 
 /// Drops the traffic between the holder's worker and all nodes, and nothing else.
-pub async fn cut_worker(trial @ Trial { world, holder: site, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn cut_worker_from_nodes(
+    trial @ Trial { world, holder: site, .. }: &Trial<'_>,
+) -> Result<FaultEffect> {
     trial.begin_outage(site);
     let remote = match_routes(world, |route| route.from == site.name && route.purpose == "api");
     // Match only traffic within the region, so that users can still reach the node.
@@ -151,8 +153,8 @@ pub async fn cut_worker(trial @ Trial { world, holder: site, .. }: &Trial<'_>) -
     watch_partition_mode(world, site, site.worker_process_name(), site.worker_health).await
 }
 
-pub async fn unplug_region(trial: &Trial<'_>) -> Result<Effect> {
-    let site = random_outage(trial);
+pub async fn unplug_region(trial: &Trial<'_>) -> Result<FaultEffect> {
+    let site = begin_random_outage(trial);
     trial.world.unplug(site.name)?;
     let (begun, mut probes, mut responses) = (now(), 0, 0);
     while since(begun) < fault_duration(trial.world) {
@@ -163,10 +165,10 @@ pub async fn unplug_region(trial: &Trial<'_>) -> Result<Effect> {
         sleep(POLL_INTERVAL).await;
     }
     let text = format!("unplugged for {}, {responses} of {probes} probes succeeded", since(begun));
-    Ok(Effect::new(site.name, responses == 0, text))
+    Ok(FaultEffect::new(site.name, responses == 0, text))
 }
 
-pub async fn transfer_leadership(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn transfer_leadership(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let from = world.leader().await?.name;
     let (to, begun) = (random_other_site(world, from)?.name, now());
     world.run_cli(&["cluster", "transfer-leader", "--to", to], &[0]).await?;
@@ -174,18 +176,18 @@ pub async fn transfer_leadership(Trial { world, .. }: &Trial<'_>) -> Result<Effe
         let leader = world.ana().status().await?.at.leader.or_fail("no leader")?;
         ensure(leader.as_str() == to, format!("{leader} leads"))
     });
-    Ok(Effect::new(to, leads.await.is_ok(), format!("{from} -> {to} in {}", since(begun))))
+    Ok(FaultEffect::new(to, leads.await.is_ok(), format!("{from} -> {to} in {}", since(begun))))
 }
 
-pub async fn switch_over(Trial { world, holder, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn switch_over(Trial { world, holder, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let (from, to, begun) = (holder.name, random_other_site(world, holder.name)?.name, now());
     let id = world.request_switchover(to).await?;
     let ended = world.wait_for_promotion_end(id, Millis::secs(120)).await?;
     let text = format!("{id} {from} -> {to}: {:?} in {}", ended.state, since(begun));
-    Ok(Effect::new(to, is_done(&ended), text))
+    Ok(FaultEffect::new(to, is_done(&ended), text))
 }
 
-pub async fn rolling_restart(trial @ Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn rolling_restart(trial @ Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let sites = &world.lab.sites;
     let nodes = sites.iter().map(|it| (it.node_process_name(), it.node_health, None));
     let workers = sites.iter().map(|it| (it.worker_process_name(), it.worker_health, Some(it)));
@@ -201,14 +203,14 @@ pub async fn rolling_restart(trial @ Trial { world, .. }: &Trial<'_>) -> Result<
         .await?;
     }
     let text = format!("{} in {}", ends.join(", "), since(begun));
-    Ok(Effect::new("3 nodes, 3 workers", ends.iter().all(|end| end == "exit 0"), text))
+    Ok(FaultEffect::new("3 nodes, 3 workers", ends.iter().all(|end| end == "exit 0"), text))
 }
 
 /// Kills the holder's region, and keeps it down until the approved failover has moved the scope.
-pub async fn lose_region(trial @ Trial { world, holder, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn lose_region(trial @ Trial { world, holder, .. }: &Trial<'_>) -> Result<FaultEffect> {
     trial.begin_outage(holder);
-    world.keep_down(holder.name, KillSignal::Kill)?;
-    let (lost, timeout) = (now(), Millis(world.options.detection().0 + 60_000));
+    world.kill_and_keep_down(holder.name, KillSignal::Kill)?;
+    let (lost, timeout) = (now(), Millis(world.options.detection_time().0 + 60_000));
     let moved = wait_for("a new holder", timeout, async || {
         let status = world.ana().status().await?;
         let to = holder_of(&status, &trial.scope).filter(|to| *to != holder.name);
@@ -216,11 +218,11 @@ pub async fn lose_region(trial @ Trial { world, holder, .. }: &Trial<'_>) -> Res
         Ok(format!("{to} holds the scope {} later", since(lost)))
     });
     let moved = moved.await;
-    Ok(Effect::new(holder.name, moved.is_ok(), moved.unwrap_or_else(|it| it.to_string())))
+    Ok(FaultEffect::new(holder.name, moved.is_ok(), moved.unwrap_or_else(|it| it.to_string())))
 }
 
 /// Steps a follower's wall clock forward or backward.
-pub async fn shift_wall_clock(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn shift_wall_clock(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let site = random_other_site(world, world.leader().await?.name)?;
     let by = (1000 + world.random.below(3000)).cast_signed() * random_sign(world);
     world.skew_clock(&site.node_process_name(), 0, by)?;
@@ -238,11 +240,11 @@ pub async fn shift_wall_clock(Trial { world, .. }: &Trial<'_>) -> Result<Effect>
         sleep(POLL_INTERVAL * 3).await;
     }
     let text = format!("by {by} ms for {}, {seen} ms in the other regions' reports", since(begun));
-    Ok(Effect::new(site.node_process_name(), (seen - by).abs() < by.abs() / 2, text))
+    Ok(FaultEffect::new(site.node_process_name(), (seen - by).abs() < by.abs() / 2, text))
 }
 
 /// Makes a process's clock run fast or slow, at a rate that leases tolerate and the process cannot detect.
-pub async fn drift_clock(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn drift_clock(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let (name, shim) = (random_process(world), world.shim()?);
     let ppm = CLOCK_DRIFT_PPM * random_sign(world);
     let (ahead_before, reads_before, begun) =
@@ -252,24 +254,24 @@ pub async fn drift_clock(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
     let gained = shim.ahead_ms(&name) - ahead_before;
     let reads = shim.clock_reads(&name)? - reads_before;
     let text = format!("{ppm} ppm for {}: {gained} ms, {reads} readings", since(begun));
-    Ok(Effect::new(name, gained != 0 && reads > 0, text))
+    Ok(FaultEffect::new(name, gained != 0 && reads > 0, text))
 }
 
-pub async fn slow_syncs(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn slow_syncs(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     let (name, shim) = (random_process(world), world.shim()?);
     let (by, before, begun) = (50 + world.random.below(450), shim.delayed_syncs(&name)?, now());
     world.slow_syncs(&name, by)?;
     sleep(fault_duration(world).to_duration()).await;
     let slowed = shim.delayed_syncs(&name)? - before;
     let text = format!("{slowed} syncs took {by} ms longer in {}", since(begun));
-    Ok(Effect::new(name, slowed > 0, text))
+    Ok(FaultEffect::new(name, slowed > 0, text))
 }
 
-pub async fn fill_node_disk(Trial { world, .. }: &Trial<'_>) -> Result<Effect> {
+pub async fn fill_node_disk(Trial { world, .. }: &Trial<'_>) -> Result<FaultEffect> {
     fill_disk(world, &world.disks()?.node).await
 }
 
-pub async fn fill_worker_disk(trial: &Trial<'_>) -> Result<Effect> {
+pub async fn fill_worker_disk(trial: &Trial<'_>) -> Result<FaultEffect> {
     let disk = &trial.world.disks()?.worker;
     trial.begin_outage(&disk.site);
     fill_disk(trial.world, disk).await
@@ -277,7 +279,7 @@ pub async fn fill_worker_disk(trial: &Trial<'_>) -> Result<Effect> {
 
 /// Fills a process's disk. A worker preallocates its files and may not notice, so a process that logs no error is
 /// killed and must restart on the full disk.
-async fn fill_disk(world: &World, disk: &Disk) -> Result<Effect> {
+async fn fill_disk(world: &World, disk: &Disk) -> Result<FaultEffect> {
     let errors = || world.log_of(&disk.process).matches(DISK_FULL).count();
     let starts = || world.process(&disk.process).map_or(0, |process| process.starts);
     let (starts_before, errors_before) = (starts(), errors());
@@ -304,15 +306,15 @@ async fn fill_disk(world: &World, disk: &Disk) -> Result<Effect> {
         since(begun),
         if killed { ", killed meanwhile" } else { "" },
     );
-    Ok(Effect::new(&disk.process, full && (logged > 0 || reported || exits > 0), text))
+    Ok(FaultEffect::new(&disk.process, full && (logged > 0 || reported || exits > 0), text))
 }
 
-async fn kill(world: &World, target: &str) -> Result<Effect> {
+async fn kill(world: &World, target: &str) -> Result<FaultEffect> {
     // Wait for a random time, so that the kill hits a random point in the cycles of batch writes and lease renewals.
     sleep(Duration::from_millis(world.random.below(1000))).await;
     let (killed, ends) = (now(), restart(world, target, KillSignal::Kill).await?);
     let text = format!("{}, all up after {}", ends.join("; "), since(killed));
-    Ok(Effect::new(target, ends.iter().all(|end| end == "signal 9"), text))
+    Ok(FaultEffect::new(target, ends.iter().all(|end| end == "signal 9"), text))
 }
 
 /// Kills a process or a region, and waits until it runs again. Returns how each process ended.
@@ -329,7 +331,7 @@ async fn restart(world: &World, target: &str, signal: KillSignal) -> Result<Vec<
 }
 
 /// Freezes a process for `min_ms` plus a random part of a lease's duration.
-async fn freeze(world: &World, name: &str, health: SocketAddr, min_ms: u64) -> Result<Effect> {
+async fn freeze(world: &World, name: &str, health: SocketAddr, min_ms: u64) -> Result<FaultEffect> {
     let span = Millis(min_ms + world.random.below(ttl_ms(world)));
     world.freeze(name)?;
     let (stopped, mut probes, mut responses) = (now(), 0, 0);
@@ -341,10 +343,10 @@ async fn freeze(world: &World, name: &str, health: SocketAddr, min_ms: u64) -> R
     let frozen = world.process(name).filter(|it| it.state == ProcessState::Frozen);
     let is_stopped = frozen.and_then(|it| kernel_state(it.pid?)) == Some('T');
     let text = format!("state T for {}, {responses} of {probes} probes succeeded", since(stopped));
-    Ok(Effect::new(name, is_stopped && responses == 0, text))
+    Ok(FaultEffect::new(name, is_stopped && responses == 0, text))
 }
 
-async fn cut(world: &World, a: &str, b: Option<&str>, direction: Direction) -> Result<Effect> {
+async fn cut(world: &World, a: &str, b: Option<&str>, direction: Direction) -> Result<FaultEffect> {
     let delivered = || world.sum_over_links(a, b, direction, |link| link.bytes);
     let before = delivered();
     sleep(Duration::from_millis(600)).await;
@@ -361,7 +363,7 @@ async fn cut(world: &World, a: &str, b: Option<&str>, direction: Direction) -> R
     let target = b.map_or(a.to_owned(), |b| format!("{a} {sign} {b}"));
     let text =
         format!("{leaked} bytes in {span} ({flowed} in 600ms before), {held} held at the end");
-    Ok(Effect::new(target, flowed > 0 && leaked == 0, text))
+    Ok(FaultEffect::new(target, flowed > 0 && leaked == 0, text))
 }
 
 /// Polls the health endpoint of a process whose packets are being dropped. The fault counts as effective if the process
@@ -371,7 +373,7 @@ async fn watch_partition_mode(
     site: &Site,
     process: String,
     health: SocketAddr,
-) -> Result<Effect> {
+) -> Result<FaultEffect> {
     let (begun, span) = (now(), Millis(fault_duration(world).0 + ttl_ms(world)));
     let mut reported_after = None;
     while since(begun) < span {
@@ -383,7 +385,7 @@ async fn watch_partition_mode(
     let lost = world.namespaces()?.dropped_packets(site.name)?;
     let when = reported_after.map_or("never reported".to_owned(), |it| format!("after {it}"));
     let text = format!("{lost} packets dropped in {}, partition_mode {when}", since(begun));
-    Ok(Effect::new(process, lost > 0 && reported_after.is_some(), text))
+    Ok(FaultEffect::new(process, lost > 0 && reported_after.is_some(), text))
 }
 
 /// Returns the nftables expressions that match TCP traffic to and from the relays of the selected routes.
@@ -412,7 +414,7 @@ fn random_site(world: &World) -> &Site {
 }
 
 /// Picks a random site, and records that its worker is about to become unavailable.
-fn random_outage<'a>(trial: &Trial<'a>) -> &'a Site {
+fn begin_random_outage<'a>(trial: &Trial<'a>) -> &'a Site {
     let site = random_site(trial.world);
     trial.begin_outage(site);
     site

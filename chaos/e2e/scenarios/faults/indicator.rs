@@ -33,15 +33,15 @@ pub enum Indicator {
     /// read even while the worker's region is isolated.
     Breach(Objective),
     /// A data validation check fails in the monitored region.
-    Fails(Check),
+    CheckFails(Check),
     /// The monitored worker's error counter with this `check` label increases.
-    Errors(&'static str),
+    ErrorCount(&'static str),
     /// A command exits with code 1.
     Command(&'static [&'static str]),
 }
 
 /// The state of a health indicator. Each variant holds the observed value as text.
-pub enum Reading {
+pub enum IndicatorReading {
     Green(String),
     Red(String),
     /// The indicator is inconclusive or was not measured.
@@ -53,31 +53,35 @@ impl Indicator {
     pub fn required() -> Vec<Self> {
         let objectives = Objective::ALL.map(Self::Slo).into_iter();
         objectives
-            .chain(Check::ALL.map(Self::Fails))
-            .chain(ERROR_LABELS.map(Self::Errors))
+            .chain(Check::ALL.map(Self::CheckFails))
+            .chain(ERROR_LABELS.map(Self::ErrorCount))
             .collect()
     }
 
-    pub async fn read(self, trial: &Trial<'_>) -> Result<Reading> {
+    pub async fn read(self, trial: &Trial<'_>) -> Result<IndicatorReading> {
         match self {
             Self::Slo(objective) => read_slo(trial, objective).await,
             Self::Breach(objective) => read_breach(trial, objective).await,
-            Self::Fails(check) => read_check(trial, check).await,
-            Self::Errors(label) => {
+            Self::CheckFails(check) => read_check(trial, check).await,
+            Self::ErrorCount(label) => {
                 let count =
                     |counts: &BTreeMap<String, u64>| counts.get(label).copied().unwrap_or(0);
                 let (before, now) =
                     (count(&trial.error_counts), count(&error_counts(trial).await?));
                 let evidence = format!("{before}, then {now}");
-                Ok(if now > before { Reading::Red(evidence) } else { Reading::Green(evidence) })
+                Ok(if now > before {
+                    IndicatorReading::Red(evidence)
+                } else {
+                    IndicatorReading::Green(evidence)
+                })
             }
             Self::Command(args) => {
                 let output = trial.world.ana().run_cli(args).await?;
                 let text = format!("{}{}", output.stdout, output.stderr);
                 let last = text.lines().last().unwrap_or_default();
                 match output.code {
-                    0 => Ok(Reading::Green("exit 0".to_owned())),
-                    1 => Ok(Reading::Red(format!("exit 1: {last}"))),
+                    0 => Ok(IndicatorReading::Green("exit 0".to_owned())),
+                    1 => Ok(IndicatorReading::Red(format!("exit 1: {last}"))),
                     code => fail(format!("exit {code}: {last}")),
                 }
             }
@@ -88,12 +92,12 @@ impl Indicator {
     /// otherwise.
     pub async fn has_fired(self, trial: &Trial<'_>) -> Result<String> {
         let evidence = match self.read(trial).await? {
-            Reading::Red(evidence) => return Ok(evidence),
-            Reading::Green(evidence) | Reading::Unknown(evidence) => evidence,
+            IndicatorReading::Red(evidence) => return Ok(evidence),
+            IndicatorReading::Green(evidence) | IndicatorReading::Unknown(evidence) => evidence,
         };
         // Damage that is repaired immediately shows only in the audit log.
-        let Self::Fails(check) = self else { return fail(evidence) };
-        let prefix = format!("{check} in {}:", trial.watched.name);
+        let Self::CheckFails(check) = self else { return fail(evidence) };
+        let prefix = format!("{check} in {}:", trial.monitored_site.name);
         trial.find_audit_entry("check_failed", &prefix).await.or(fail(evidence))
     }
 }
@@ -103,8 +107,8 @@ impl fmt::Display for Indicator {
         match self {
             Self::Slo(objective) => write!(f, "slo {}", objective.as_str()),
             Self::Breach(objective) => write!(f, "breach of {}", objective.as_str()),
-            Self::Fails(check) => write!(f, "check {check}"),
-            Self::Errors(label) => write!(f, "check=\"{label}\""),
+            Self::CheckFails(check) => write!(f, "check {check}"),
+            Self::ErrorCount(label) => write!(f, "check=\"{label}\""),
             Self::Command(args) => write!(f, "`{}`", args.join(" ")),
         }
     }
@@ -112,7 +116,7 @@ impl fmt::Display for Indicator {
 
 /// Returns the monitored worker's error counts by label. Fails if the labels differ from [`ERROR_LABELS`].
 pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>> {
-    let page = fetch_page(trial.watched.worker_health, "/metrics").await?;
+    let page = fetch_page(trial.monitored_site.worker_health, "/metrics").await?;
     let sample = |line: &str| {
         let (label, count) =
             line.strip_prefix(ERRORS_TOTAL)?.strip_prefix("{check=\"")?.split_once("\"} ")?;
@@ -124,7 +128,7 @@ pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>> {
     ensure(counts.keys().eq(ERROR_LABELS), mismatch).map(|()| counts)
 }
 
-async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading> {
+async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<IndicatorReading> {
     let rows: Vec<Value> = trial.world.cli_json(&["slo"]).await?;
     let row =
         rows.iter().find(|row| row["objective"] == objective.as_str()).or_fail("no such row")?;
@@ -132,22 +136,26 @@ async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading> {
         if row["now_ppm"].is_null() { (&row["now_ms"], "ms") } else { (&row["now_ppm"], "ppm") };
     let evidence = format!("{} at {value} {unit} in {}", row["level"], row["at"]);
     Ok(match row["level"].as_str() {
-        Some("ok") => Reading::Green(evidence),
-        Some("warn" | "crit") => Reading::Red(evidence),
-        _ => Reading::Unknown(evidence),
+        Some("ok") => IndicatorReading::Green(evidence),
+        Some("warn" | "crit") => IndicatorReading::Red(evidence),
+        _ => IndicatorReading::Unknown(evidence),
     })
 }
 
-async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<Reading> {
-    let page = fetch_page(trial.watched.worker_health, "/metrics").await?;
+async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<IndicatorReading> {
+    let page = fetch_page(trial.monitored_site.worker_health, "/metrics").await?;
     let series = format!("cryptorun_slo_breach_seconds{{objective=\"{}\",", objective.as_str());
     let sample =
         page.lines().find(|line| line.starts_with(&series)).or_fail("no such series")?.to_owned();
-    Ok(if sample.ends_with(" 0") { Reading::Green(sample) } else { Reading::Red(sample) })
+    Ok(if sample.ends_with(" 0") {
+        IndicatorReading::Green(sample)
+    } else {
+        IndicatorReading::Red(sample)
+    })
 }
 
-async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading> {
-    let (scope, site) = (&trial.scope, trial.watched);
+async fn read_check(trial: &Trial<'_>, check: Check) -> Result<IndicatorReading> {
+    let (scope, site) = (&trial.scope, trial.monitored_site);
     let copies: Vec<ScopeChecks> = trial.world.get(site, "/v1/data/checks").await?;
     let mut statuses =
         copies.into_iter().filter(|copy| copy.scope == *scope).flat_map(|copy| copy.checks);
@@ -162,8 +170,8 @@ async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading> {
     let page = fetch_page(site.worker_health, "/metrics").await?;
     ensure(page.lines().any(|line| line == gauge), format!("the metrics page lacks {gauge}"))?;
     Ok(match status.verdict {
-        Verdict::Yes => Reading::Green("passes".to_owned()),
-        Verdict::No => Reading::Red(status.cause),
-        Verdict::Inconclusive => Reading::Unknown(status.cause),
+        Verdict::Yes => IndicatorReading::Green("passes".to_owned()),
+        Verdict::No => IndicatorReading::Red(status.cause),
+        Verdict::Inconclusive => IndicatorReading::Unknown(status.cause),
     })
 }

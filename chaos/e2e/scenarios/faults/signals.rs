@@ -11,7 +11,7 @@ use cryptorun_lab::protocol::Exchange;
 /// The diagnosis that a fault is expected to cause. Unless a variant says otherwise, the diagnosis must name the region
 /// [`Trial::replica`], or that region's link to [`Trial::third_region`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Diagnosed {
+pub enum ExpectedDiagnosis {
     Nothing,
     LinkCut,
     /// The link is cut only in the direction from the replica's region to the holder's region.
@@ -28,7 +28,7 @@ pub enum Diagnosed {
     ProviderOutage,
 }
 
-impl Diagnosed {
+impl ExpectedDiagnosis {
     /// Returns how long the fault stays injected.
     pub fn duration(self) -> Millis {
         match self {
@@ -41,8 +41,10 @@ impl Diagnosed {
 
     pub fn matches(self, class: Option<&Class>, trial: &Trial) -> bool {
         let is = |region: &RegionName, site: &Site| region.as_str() == site.name;
-        let (from, to) =
-            (trial.replica, if self == Self::OneWayLink { trial.holder } else { trial.third });
+        let (from, to) = (
+            trial.replica,
+            if self == Self::OneWayLink { trial.holder } else { trial.third_region },
+        );
         match (self, class) {
             (Self::Nothing, None) | (Self::ProviderOutage, Some(Class::ProviderOutage { .. })) => {
                 true
@@ -69,47 +71,54 @@ impl Diagnosed {
 }
 
 /// The indicators that must fire under a fault, and clear afterwards.
-pub struct Indicators {
+pub struct ExpectedIndicators {
     /// The tier whose `global` scope the fault damages.
     pub tier: Tier,
     /// The indicators that must show a problem, in the order in which the test waits for them.
-    pub red: Vec<Indicator>,
+    pub must_fire: Vec<Indicator>,
     /// Whether the indicators are read in the holder's region instead of the replica's.
-    pub at_holder: bool,
-    pub within: Millis,
+    pub read_at_holder: bool,
+    pub fire_timeout: Millis,
     /// Whether the test cluster must simulate all four venues.
     pub all_venues: bool,
     /// Whether the fault takes so long that `--quick` skips it.
     pub is_slow: bool,
 }
 
-impl Indicators {
-    pub fn of(tier: Tier, red: &[Indicator]) -> Self {
-        let (red, within) = (red.to_vec(), Millis::secs(60));
-        Self { tier, red, at_holder: false, within, all_venues: false, is_slow: false }
+impl ExpectedIndicators {
+    pub fn of(tier: Tier, must_fire: &[Indicator]) -> Self {
+        let (must_fire, fire_timeout) = (must_fire.to_vec(), Millis::secs(60));
+        Self {
+            tier,
+            must_fire,
+            read_at_holder: false,
+            fire_timeout,
+            all_venues: false,
+            is_slow: false,
+        }
     }
 }
 
 /// The alerts that a fault raises during a soak. No other alert may fire.
 #[derive(Default)]
-pub struct Alerts {
+pub struct ExpectedAlerts {
     /// How long the fault lasts.
     pub duration: Millis,
     /// The alert that must fire: its name, followed by its class, venue and cause where it has them.
-    pub fires: Option<&'static str>,
+    pub must_fire: Option<&'static str>,
     /// Other alerts that are allowed to fire, because the fault causes them in some runs.
     pub may_fire: &'static [&'static str],
     /// The venues and pairs whose quotes may become stale. `None` means all pairs of the venue.
     pub may_be_stale: Vec<(Exchange, Option<&'static str>)>,
 }
 
-impl Alerts {
+impl ExpectedAlerts {
     pub fn none(duration_ms: u64) -> Self {
         Self { duration: Millis(duration_ms), ..Self::default() }
     }
 
     pub fn only(alert: &'static str, duration_ms: u64) -> Self {
-        Self { fires: Some(alert), ..Self::none(duration_ms) }
+        Self { must_fire: Some(alert), ..Self::none(duration_ms) }
     }
 
     pub fn allowing_stale(mut self, venue: Exchange, symbol: Option<&'static str>) -> Self {

@@ -1,8 +1,10 @@
 //! The fault table. To add a fault, add a row. Scenarios run their rows in this order.
 
-use super::Indicator::{self, Breach, Command, Errors, Fails, Slo};
+use super::Indicator::{self, Breach, CheckFails, Command, ErrorCount, Slo};
 use super::Requirement::{Compiler, Namespaces};
-use super::{Alerts, Diagnosed, Fault, Indicators, Trial, cold, effects, warm};
+use super::{
+    ExpectedAlerts, ExpectedDiagnosis, ExpectedIndicators, Fault, Trial, cold, effects, warm,
+};
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::scope::Tier::{Cold, Hot, Warm};
 use cryptorun_core::model::slo::Objective;
@@ -29,17 +31,24 @@ const LONG_STALL: Millis = Millis::secs(105);
 const SHORT_STALL: Millis = Millis::secs(40);
 /// A fault duration that allows for one poll of the venue's trade list, one Prometheus scrape, and an alert rule's
 /// `for` period.
-const LONG_MS: u64 = 170_000;
-const SHORT_MS: u64 = 70_000;
+const LONG_FAULT_MS: u64 = 170_000;
+const SHORT_FAULT_MS: u64 = 70_000;
 const MAINTENANCE_MS: u64 = 100_000;
 const COVERAGE_COMMAND: Indicator = Command(&["data", "coverage"]);
 
 pub fn table() -> Vec<Fault> {
-    let sections = [random_targets(), diagnosed(), hot_tier(), cold_tier(), warm_tier(), venues()];
+    let sections = [
+        random_target_faults(),
+        diagnosis_faults(),
+        hot_tier_faults(),
+        cold_tier_faults(),
+        warm_tier_faults(),
+        venue_faults(),
+    ];
     sections.into_iter().flatten().collect()
 }
 
-fn random_targets() -> Vec<Fault> {
+fn random_target_faults() -> Vec<Fault> {
     vec![
         Fault::measured("kill -9 a node", effects::kill_node),
         Fault::measured("kill -9 the leader", effects::kill_leader),
@@ -55,8 +64,9 @@ fn random_targets() -> Vec<Fault> {
         Fault::measured("flap a link", effects::flap_link),
         Fault::measured("slow a link", effects::slow_link),
         Fault::measured("lose packets of a link", effects::lose_packets).requiring(Namespaces),
-        Fault::measured("cut a node from its peers only", effects::cut_node).requiring(Namespaces),
-        Fault::measured("cut a worker from all nodes only", effects::cut_worker)
+        Fault::measured("cut a node from its peers only", effects::cut_raft_traffic)
+            .requiring(Namespaces),
+        Fault::measured("cut a worker from all nodes only", effects::cut_worker_from_nodes)
             .requiring(Namespaces),
         Fault::measured("pull a region's cable", effects::unplug_region).requiring(Namespaces),
         Fault::measured("transfer leadership", effects::transfer_leadership),
@@ -71,38 +81,39 @@ fn random_targets() -> Vec<Fault> {
     ]
 }
 
-fn diagnosed() -> Vec<Fault> {
-    let silence = Diagnosed::ProviderOutage.duration();
+fn diagnosis_faults() -> Vec<Fault> {
+    let silence = ExpectedDiagnosis::ProviderOutage.duration();
     vec![
-        Fault::new("nothing", async |_trial| Ok(())).diagnosed_as(Diagnosed::Nothing),
-        Fault::new("link_cut", async |it| it.cut_replica_from(it.third, Direction::Both))
-            .diagnosed_as(Diagnosed::LinkCut),
-        Fault::new("holder_lost", stop_holder).diagnosed_as(Diagnosed::HolderLost),
+        Fault::new("nothing", async |_trial| Ok(())).diagnosed_as(ExpectedDiagnosis::Nothing),
+        Fault::new("link_cut", async |it| it.cut_replica_from(it.third_region, Direction::Both))
+            .diagnosed_as(ExpectedDiagnosis::LinkCut),
+        Fault::new("holder_lost", stop_holder).diagnosed_as(ExpectedDiagnosis::HolderLost),
         Fault::new("slow_disk", async |it| {
             it.world.slow_syncs(&it.replica_worker(), SYNC_DELAY_MS)
         })
         .requiring(Compiler)
-        .diagnosed_as(Diagnosed::SlowDisk),
+        .diagnosed_as(ExpectedDiagnosis::SlowDisk),
         Fault::new("clock_bad", async |it| {
             it.world.skew_region_clocks(it.replica, QUARANTINED_OFFSET_MS)
         })
         .requiring(Compiler)
-        .diagnosed_as(Diagnosed::ClockBad),
+        .diagnosed_as(ExpectedDiagnosis::ClockBad),
         Fault::new("provider_degraded_local", async move |it| it.stall_replica(silence).await)
-            .diagnosed_as(Diagnosed::ProviderDegradedLocal),
+            .diagnosed_as(ExpectedDiagnosis::ProviderDegradedLocal),
         Fault::new("provider_outage", async move |it| it.world.venue.stall(None, silence).await)
-            .diagnosed_as(Diagnosed::ProviderOutage),
+            .diagnosed_as(ExpectedDiagnosis::ProviderOutage),
         // This fault must run last in its test cluster, because the signs of overload persist for a minute.
-        Fault::periodic("overloaded", starve_node_of_cpu).diagnosed_as(Diagnosed::Overloaded),
+        Fault::periodic("overloaded", starve_node_of_cpu)
+            .diagnosed_as(ExpectedDiagnosis::Overloaded),
         Fault::new("one_way_link", async |it| it.cut_replica_from(it.holder, Direction::AToB))
-            .diagnosed_as(Diagnosed::OneWayLink),
-        Fault::periodic("flapping", flap_link).diagnosed_as(Diagnosed::Flapping),
+            .diagnosed_as(ExpectedDiagnosis::OneWayLink),
+        Fault::periodic("flapping", flap_link).diagnosed_as(ExpectedDiagnosis::Flapping),
         Fault::new("region_lost", async |it| it.world.freeze(it.replica.name))
-            .diagnosed_as(Diagnosed::RegionLost),
+            .diagnosed_as(ExpectedDiagnosis::RegionLost),
     ]
 }
 
-fn hot_tier() -> Vec<Fault> {
+fn hot_tier_faults() -> Vec<Fault> {
     // All regions lose the same trades, and cannot fetch them until the rate limit ends.
     let rate_limit = VenueFault::RateLimit { venue: Kraken, ms: 25_000, ban: false };
     let lost = VenueFault::Drop { channel: VenueChannel::Trade, frames: 15, client: None };
@@ -110,48 +121,57 @@ fn hot_tier() -> Vec<Fault> {
         Fault::new("slow link", async |it| {
             it.world.set_round_trip(REGIONS[1], REGIONS[2], SLOW_RTT_US)
         })
-        .raises(Indicators::of(Hot, &[Slo(Objective::RoundTrip)])),
+        .expecting_indicators(ExpectedIndicators::of(Hot, &[Slo(Objective::RoundTrip)])),
         // Only the worker's clock is changed, so the nodes' clocks still agree.
         Fault::new("worker clock ahead", async |it| {
             it.world.skew_clock(&it.replica_worker(), 0, 2_000)
         })
         .requiring(Compiler)
-        .raises(Indicators::of(Hot, &[Slo(Objective::ClockSkew)])),
+        .expecting_indicators(ExpectedIndicators::of(Hot, &[Slo(Objective::ClockSkew)])),
         Fault::new("no feed and no other worker", starve_replica_of_trades)
-            .raises(Indicators::of(Hot, &[Slo(Objective::HotLag)])),
+            .expecting_indicators(ExpectedIndicators::of(Hot, &[Slo(Objective::HotLag)])),
         Fault::at_venue("frames lost while the venue refuses repairs", [rate_limit, lost])
-            .raises(Indicators::of(Hot, &[Slo(Objective::HotGaps), COVERAGE_COMMAND])),
+            .expecting_indicators(ExpectedIndicators::of(
+                Hot,
+                &[Slo(Objective::HotGaps), COVERAGE_COMMAND],
+            )),
     ]
 }
 
-fn cold_tier() -> Vec<Fault> {
-    let of = |red: &[Indicator]| Indicators::of(Cold, red);
-    let unwritable = of(&[Fails(Check::Writable), Command(&["replication", "status", "--check"])]);
+fn cold_tier_faults() -> Vec<Fault> {
+    let of = |red: &[Indicator]| ExpectedIndicators::of(Cold, red);
+    let unwritable =
+        of(&[CheckFails(Check::Writable), Command(&["replication", "status", "--check"])]);
     vec![
         Fault::new("symbol left out of the holder's cold scope", cold::omit_symbol)
             .healed_by(cold::restore_symbol)
-            .raises(of(&[Fails(Check::Coverage), Errors("coverage"), COVERAGE_COMMAND])),
+            .expecting_indicators(of(&[
+                CheckFails(Check::Coverage),
+                ErrorCount("coverage"),
+                COVERAGE_COMMAND,
+            ])),
         Fault::new("import while the followers are down", cold::import_without_followers)
-            .raises(of(&[]))
+            .expecting_indicators(of(&[]))
             .verified_by(cold::import_survives_failover),
         Fault::new("read-only holder", cold::block_writes)
             .healed_by(cold::fail_over_and_unblock)
-            .raises(Indicators { at_holder: true, ..unwritable }),
-        Fault::new("flipped bit in a Parquet file", cold::flip_bit).raises(of(&[
-            Fails(Check::Files),
-            Errors("corrupt"),
-            Slo(Objective::Integrity),
-        ])),
+            .expecting_indicators(ExpectedIndicators { read_at_holder: true, ..unwritable }),
+        Fault::new("flipped bit in a Parquet file", cold::flip_bit_in_data_files)
+            .expecting_indicators(of(&[
+                CheckFails(Check::Files),
+                ErrorCount("corrupt"),
+                Slo(Objective::Integrity),
+            ])),
         Fault::new("flipped bit in a table's log", cold::flip_bit_in_log)
-            .raises(of(&[Fails(Check::Storage)])),
+            .expecting_indicators(of(&[CheckFails(Check::Storage)])),
         // This test cluster has no hot scope, so the event log check is reported under the worker's first scope, which
         // is a warm scope.
         Fault::new("flipped bit in the event log", cold::flip_bit_in_event_log)
-            .raises(Indicators::of(Warm, &[Fails(Check::EventLog)])),
-        Fault::new("file lost everywhere and marked lost", cold::delete_everywhere)
-            .healed_by(cold::mark_lost)
-            .raises(of(&[
-                Fails(Check::Files),
+            .expecting_indicators(ExpectedIndicators::of(Warm, &[CheckFails(Check::EventLog)])),
+        Fault::new("file lost everywhere and marked lost", cold::delete_file_in_all_regions)
+            .healed_by(cold::mark_file_lost)
+            .expecting_indicators(of(&[
+                CheckFails(Check::Files),
                 Slo(Objective::Integrity),
                 Command(&["cold", "ls"]),
             ])),
@@ -159,59 +179,69 @@ fn cold_tier() -> Vec<Fault> {
 }
 
 /// Returns the faults that damage candles, or that stop or isolate workers.
-fn warm_tier() -> Vec<Fault> {
-    let of = |red: &[Indicator]| Indicators::of(Warm, red);
+fn warm_tier_faults() -> Vec<Fault> {
+    let of = |red: &[Indicator]| ExpectedIndicators::of(Warm, red);
     let isolated = of(&[
         Breach(Objective::HotLag),
         Command(&["slo", "--check"]),
         Command(&["hot", "gaps"]),
         COVERAGE_COMMAND,
         Breach(Objective::WarmLag),
-        Fails(Check::Staleness),
-        Errors("staleness"),
+        CheckFails(Check::Staleness),
+        ErrorCount("staleness"),
     ]);
-    let cold_lag = Indicators::of(Cold, &[Slo(Objective::ColdLag), Fails(Check::Staleness)]);
+    let cold_lag =
+        ExpectedIndicators::of(Cold, &[Slo(Objective::ColdLag), CheckFails(Check::Staleness)]);
     let contradicted = [
-        [Check::Recompute, Check::Cache, Check::Anomaly].map(Fails),
-        ["recompute", "cache", "anomaly"].map(Errors),
+        [Check::Recompute, Check::Cache, Check::Anomaly].map(CheckFails),
+        ["recompute", "cache", "anomaly"].map(ErrorCount),
     ];
     vec![
         Fault::new("edited replica, then a switchover to it", warm::edit_and_switch_over)
-            .raises(of(&[Fails(Check::Structure), Errors("corrupt")]))
+            .expecting_indicators(of(&[CheckFails(Check::Structure), ErrorCount("corrupt")]))
             .verified_by(warm::check_restored),
-        Fault::new("truncated row", warm::truncate)
-            .raises(of(&[Fails(Check::Schema), Errors("schema")]))
+        Fault::new("truncated row", warm::truncate_candle_row)
+            .expecting_indicators(of(&[CheckFails(Check::Schema), ErrorCount("schema")]))
             .verified_by(warm::check_restored),
         Fault::new("plausible wrong row in one copy", warm::forge_in_replica)
-            .raises(of(&[Fails(Check::Digest), Errors("digest")]))
+            .expecting_indicators(of(&[CheckFails(Check::Digest), ErrorCount("digest")]))
             .verified_by(warm::check_restored),
         Fault::new("store rejects records", warm::reject_inserts)
             .healed_by(warm::accept_inserts)
-            .raises(of(&[Fails(Check::Chain), Errors("chain"), Command(&["data", "checks"])])),
+            .expecting_indicators(of(&[
+                CheckFails(Check::Chain),
+                ErrorCount("chain"),
+                Command(&["data", "checks"]),
+            ])),
         Fault::new("readers miss the cache", warm::read_absent_symbol)
-            .healed_by(warm::read_recent)
-            .raises(of(&[Slo(Objective::CacheHits)])),
-        Fault::new("data folder emptied", warm::empty_data_folder).raises(of(&[])),
-        Fault::new("primary restarted with an empty disk", warm::wipe_holder).raises(of(&[])),
-        Fault::new("region and its feeds cut off", isolate_replica)
-            .raises(Indicators { within: Millis::secs(150), ..isolated }),
-        Fault::new("warm holder stopped", stop_holder)
-            .raises(Indicators { within: Millis::secs(150), ..of(&[Slo(Objective::WarmLag)]) }),
-        Fault::new("cold holder stopped for ten minutes", stop_holder).raises(Indicators {
-            within: Millis::mins(12),
-            is_slow: true,
-            ..cold_lag
+            .healed_by(warm::read_cached_candles)
+            .expecting_indicators(of(&[Slo(Objective::CacheHits)])),
+        Fault::new("data folder emptied", warm::empty_data_folder).expecting_indicators(of(&[])),
+        Fault::new("primary restarted with an empty disk", warm::wipe_holder)
+            .expecting_indicators(of(&[])),
+        Fault::new("region and its feeds cut off", isolate_replica).expecting_indicators(
+            ExpectedIndicators { fire_timeout: Millis::secs(150), ..isolated },
+        ),
+        Fault::new("warm holder stopped", stop_holder).expecting_indicators(ExpectedIndicators {
+            fire_timeout: Millis::secs(150),
+            ..of(&[Slo(Objective::WarmLag)])
         }),
-        Fault::new("same wrong prices in every copy", warm::forge_everywhere)
-            .healed_by(warm::undo_everywhere)
-            .raises(Indicators { all_venues: true, ..of(&contradicted.concat()) })
+        Fault::new("cold holder stopped for ten minutes", stop_holder).expecting_indicators(
+            ExpectedIndicators { fire_timeout: Millis::mins(12), is_slow: true, ..cold_lag },
+        ),
+        Fault::new("same wrong prices in every copy", warm::forge_candle_everywhere)
+            .healed_by(warm::restore_candle_everywhere)
+            .expecting_indicators(ExpectedIndicators {
+                all_venues: true,
+                ..of(&contradicted.concat())
+            })
             .verified_by(warm::check_restored),
     ]
 }
 
-fn venues() -> Vec<Fault> {
+fn venue_faults() -> Vec<Fault> {
     use PairFault::{BadBook, BadRow, Delist, Refuse, RestartIds, SilentTrades, Suspend, TickSize};
-    let at_all = |symbol, kind, ms| Exchange::ALL.map(|venue| pair(venue, symbol, kind, ms));
+    let at_all = |symbol, kind, ms| Exchange::ALL.map(|venue| pair_fault(venue, symbol, kind, ms));
     let skips = [(Coinbase, 1), (Okx, 150), (Kraken, 1_500), (Binance, 1_500)]
         .map(|(venue, ids)| VenueFault::SkipIds { venue, symbol: "BTC/USD".into(), ids });
     let then_reconnect = |fault| {
@@ -219,80 +249,104 @@ fn venues() -> Vec<Fault> {
     };
     let late = VenueFault::LateAcks { venue: Kraken, ms: 20_000, delay_ms: 12_000 };
     let region = Some("eu-west-1".into());
-    let blocked =
-        VenueFault::Block { venue: Binance, status: 451, ms: LONG_MS, region, rest_only: false };
-    let stall = VenueFault::Stall { ms: LONG_MS, client: Some("us-west-2/kraken".into()) };
+    let blocked = VenueFault::Block {
+        venue: Binance,
+        status: 451,
+        ms: LONG_FAULT_MS,
+        region,
+        rest_only: false,
+    };
+    let stall = VenueFault::Stall { ms: LONG_FAULT_MS, client: Some("us-west-2/kraken".into()) };
     let degraded = |venue| {
-        Alerts::only("CryptorunTicketDiagnosis provider_degraded_local", LONG_MS)
+        ExpectedAlerts::only("CryptorunTicketDiagnosis provider_degraded_local", LONG_FAULT_MS)
             .allowing_stale(venue, None)
     };
-    let refused = Alerts::only("CryptorunPairSetAside kraken refused", LONG_MS);
+    let refused = ExpectedAlerts::only("CryptorunPairSetAside kraken refused", LONG_FAULT_MS);
     let stale_eth = Exchange::ALL.map(|venue| (venue, Some("ETH/USD"))).into();
     vec![
-        Fault::at_venue("silent trades", at_all("C002/USD", SilentTrades, LONG_MS))
-            .alerts(Alerts::none(LONG_MS)),
-        Fault::at_venue("skipped ids", skips).alerts(Alerts::none(LONG_MS)),
+        Fault::at_venue("silent trades", at_all("C002/USD", SilentTrades, LONG_FAULT_MS))
+            .alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
+        Fault::at_venue("skipped ids", skips).alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
         Fault::at_venue("restarted ids", at_all("C003/USD", RestartIds, 0))
-            .alerts(Alerts::none(LONG_MS)),
+            .alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
         Fault::at_venue("late acknowledgements", then_reconnect(late))
-            .alerts(Alerts::none(LONG_MS).allowing_stale(Kraken, None)),
+            .alerts(ExpectedAlerts::none(LONG_FAULT_MS).allowing_stale(Kraken, None)),
         Fault::at_venue("refused region", [blocked]).alerts(degraded(Binance)),
         Fault::new("forgotten history", forget_missed_trades)
-            .alerts(Alerts::only("CryptorunTradesLost okx", SHORT_MS)),
-        Fault::at_venue("no trades at OKX", [VenueFault::Quiet { venue: Okx, ms: LONG_MS }])
-            .alerts(Alerts::none(LONG_MS)),
-        Fault::at_venue("tick size", at_all("ETH/USD", TickSize, SHORT_MS / 2))
-            .alerts(Alerts { may_be_stale: stale_eth, ..Alerts::none(SHORT_MS) }),
-        of_pair(
+            .alerts(ExpectedAlerts::only("CryptorunTradesLost okx", SHORT_FAULT_MS)),
+        Fault::at_venue("no trades at OKX", [VenueFault::Quiet { venue: Okx, ms: LONG_FAULT_MS }])
+            .alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
+        Fault::at_venue("tick size", at_all("ETH/USD", TickSize, SHORT_FAULT_MS / 2)).alerts(
+            ExpectedAlerts { may_be_stale: stale_eth, ..ExpectedAlerts::none(SHORT_FAULT_MS) },
+        ),
+        pair_fault_with_alert(
             "suspended pair",
             Binance,
             "ETH/USD",
             Suspend,
             "CryptorunPairHalted binance suspended",
         ),
-        of_pair("delisted pair", Okx, "C002/USD", Delist, "CryptorunPairHalted okx delisted"),
-        of_pair("bad book", Kraken, "BTC/USD", BadBook, "CryptorunPairSetAside kraken book"),
-        Fault::at_venue("refused pair", then_reconnect(pair(Kraken, "ETH/USD", Refuse, LONG_MS)))
-            .alerts(refused.allowing_stale(Kraken, None)),
-        rate_limited("429", false),
-        rate_limited("418", true),
-        maintenance("maintenance at Kraken", Kraken),
-        maintenance("maintenance at Coinbase", Coinbase),
+        pair_fault_with_alert(
+            "delisted pair",
+            Okx,
+            "C002/USD",
+            Delist,
+            "CryptorunPairHalted okx delisted",
+        ),
+        pair_fault_with_alert(
+            "bad book",
+            Kraken,
+            "BTC/USD",
+            BadBook,
+            "CryptorunPairSetAside kraken book",
+        ),
+        Fault::at_venue(
+            "refused pair",
+            then_reconnect(pair_fault(Kraken, "ETH/USD", Refuse, LONG_FAULT_MS)),
+        )
+        .alerts(refused.allowing_stale(Kraken, None)),
+        rate_limit_fault("429", false),
+        rate_limit_fault("418", true),
+        maintenance_fault("maintenance at Kraken", Kraken),
+        maintenance_fault("maintenance at Coinbase", Coinbase),
         Fault::at_venue("silent connection in one region", [stall]).alerts(degraded(Kraken)),
-        Fault::at_venue("unreadable row", [pair(Binance, "BTC/USD", BadRow, 0)])
-            .alerts(Alerts::only("CryptorunTradesLost binance", SHORT_MS)),
+        Fault::at_venue("unreadable row", [pair_fault(Binance, "BTC/USD", BadRow, 0)])
+            .alerts(ExpectedAlerts::only("CryptorunTradesLost binance", SHORT_FAULT_MS)),
     ]
 }
 
-fn of_pair(
+fn pair_fault_with_alert(
     name: &'static str,
     venue: Exchange,
     symbol: &'static str,
     kind: PairFault,
     alert: &'static str,
 ) -> Fault {
-    let alerts = Alerts::only(alert, LONG_MS).allowing_stale(venue, Some(symbol));
-    Fault::at_venue(name, [pair(venue, symbol, kind, LONG_MS)]).alerts(alerts)
+    let alerts = ExpectedAlerts::only(alert, LONG_FAULT_MS).allowing_stale(venue, Some(symbol));
+    Fault::at_venue(name, [pair_fault(venue, symbol, kind, LONG_FAULT_MS)]).alerts(alerts)
 }
 
-fn rate_limited(name: &'static str, ban: bool) -> Fault {
-    let limit = VenueFault::RateLimit { venue: Binance, ms: LONG_MS, ban };
+fn rate_limit_fault(name: &'static str, ban: bool) -> Fault {
+    let limit = VenueFault::RateLimit { venue: Binance, ms: LONG_FAULT_MS, ban };
     // Every region loses the same trades, so each region needs the REST API immediately.
     let lose = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
     // The gap stays open until the rate limit ends, and its relative size depends on the affected pair.
     let may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue"];
-    let alerts = Alerts { may_fire, ..Alerts::only("CryptorunVenueRateLimit binance", LONG_MS) };
+    let alerts = ExpectedAlerts {
+        may_fire,
+        ..ExpectedAlerts::only("CryptorunVenueRateLimit binance", LONG_FAULT_MS)
+    };
     Fault::at_venue(name, once(limit).chain(clients_of(Binance).map(lose)))
         .alerts(alerts.allowing_stale(Binance, None))
 }
 
-fn maintenance(name: &'static str, venue: Exchange) -> Fault {
-    let alerts = Alerts::only("CryptorunPageDiagnosis provider_outage", MAINTENANCE_MS);
+fn maintenance_fault(name: &'static str, venue: Exchange) -> Fault {
+    let alerts = ExpectedAlerts::only("CryptorunPageDiagnosis provider_outage", MAINTENANCE_MS);
     Fault::at_venue(name, [VenueFault::Maintenance { venue, ms: MAINTENANCE_MS }])
         .alerts(alerts.allowing_stale(venue, None))
 }
 
-fn pair(venue: Exchange, symbol: &str, kind: PairFault, ms: u64) -> VenueFault {
+fn pair_fault(venue: Exchange, symbol: &str, kind: PairFault, ms: u64) -> VenueFault {
     VenueFault::Pair { venue, symbol: symbol.into(), kind, ms }
 }
 
@@ -317,7 +371,7 @@ async fn starve_node_of_cpu(trial: &mut Trial<'_>) -> Result {
 
 async fn flap_link(trial: &mut Trial<'_>) -> Result {
     match (since(trial.injected_at).0 / FLAP_INTERVAL.0).is_multiple_of(2) {
-        true => trial.cut_replica_from(trial.third, Direction::Both)?,
+        true => trial.cut_replica_from(trial.third_region, Direction::Both)?,
         false => trial.world.heal()?,
     }
     sleep(POLL_INTERVAL * 2).await;
@@ -342,7 +396,7 @@ async fn forget_missed_trades(trial: &mut Trial<'_>) -> Result {
     let (venue, ms) = (&trial.world.venue, 15_000);
     let block = VenueFault::Block { venue: Okx, status: 503, ms, region: None, rest_only: true };
     venue.inject_fault(&block).await?;
-    venue.inject_fault(&pair(Okx, "ETH/USD", PairFault::SilentTrades, ms)).await?;
+    venue.inject_fault(&pair_fault(Okx, "ETH/USD", PairFault::SilentTrades, ms)).await?;
     sleep(Duration::from_secs(6)).await;
-    venue.inject_fault(&pair(Okx, "ETH/USD", PairFault::ForgetHistory, 0)).await
+    venue.inject_fault(&pair_fault(Okx, "ETH/USD", PairFault::ForgetHistory, 0)).await
 }

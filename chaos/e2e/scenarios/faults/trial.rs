@@ -1,9 +1,9 @@
 //! The state of one test of a fault, including the regions that it targets, and helper operations that faults share.
 
 use super::warm::EditedCandle;
-use super::{Effect, Fault};
+use super::{Fault, FaultEffect};
 use crate::verdict::check;
-use crate::world::{World, cold, is_done, promotion_command};
+use crate::world::{World, cold_scope, is_done, promotion_command};
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::Millis;
@@ -35,18 +35,18 @@ pub struct Trial<'a> {
     /// The first region other than the holder. This is never eu-west-1, which has the only copy of the scope `warm/eu`.
     pub replica: &'a Site,
     /// The region that is neither `holder` nor `replica`.
-    pub third: &'a Site,
+    pub third_region: &'a Site,
     /// The region whose indicators are read.
-    pub watched: &'a Site,
+    pub monitored_site: &'a Site,
     pub injected_at: BootTime,
     /// The result of a fault that measures its own effect.
-    pub effect: Option<Effect>,
+    pub effect: Option<FaultEffect>,
     /// The worker's earlier error counts, by label. An error count indicator fires when its count rises above this
     /// baseline.
     pub error_counts: BTreeMap<String, u64>,
-    pub candle: Option<EditedCandle>,
+    pub edited_candle: Option<EditedCandle>,
     /// The history file that was damaged, relative to its table.
-    pub file: PathBuf,
+    pub damaged_file: PathBuf,
     /// The sequence number of the last audit entry before the injection.
     pub audit_start: u64,
 }
@@ -55,26 +55,31 @@ impl<'a> Trial<'a> {
     pub async fn begin(world: &'a World, fault: &Fault) -> Result<Self> {
         let indicators = fault.indicators.as_ref();
         let is_cold = indicators.is_some_and(|it| it.tier == Tier::Cold);
-        let scope = if is_cold { cold() } else { warm_scope() };
+        let scope = if is_cold { cold_scope() } else { warm_scope() };
         let holder = wait_for("a holder of the scope", HOLDER_TIMEOUT, async || {
             world.site(holder_of(&world.status().await?, &scope).or_fail("no holder")?)
         });
         let holder = holder.await?;
         let mut others = world.lab.other_sites(holder.name);
-        let (replica, third) = others.next().zip(others.next()).or_fail("too few regions")?;
+        let (replica, third_region) =
+            others.next().zip(others.next()).or_fail("too few regions")?;
         Ok(Self {
             world,
             name: fault.name,
             scope,
             holder,
             replica,
-            third,
-            watched: if indicators.is_some_and(|it| it.at_holder) { holder } else { replica },
+            third_region,
+            monitored_site: if indicators.is_some_and(|it| it.read_at_holder) {
+                holder
+            } else {
+                replica
+            },
             injected_at: now(),
             effect: None,
             error_counts: BTreeMap::new(),
-            candle: None,
-            file: PathBuf::new(),
+            edited_candle: None,
+            damaged_file: PathBuf::new(),
             audit_start: 0,
         })
     }

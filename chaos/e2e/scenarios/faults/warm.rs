@@ -1,8 +1,8 @@
 //! Faults of the warm tier, most of them made by editing a running worker's SQLite file.
 
 use super::{HANG_TIMEOUT, READING_INTERVAL, Trial};
-use crate::candle_check::{MINUTE_MS, minute};
-use crate::reader::Reader;
+use crate::candle_check::{MINUTE_MS, unix_minute};
+use crate::reader::CandleClient;
 use crate::verdict::check;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::CandleRow;
@@ -44,7 +44,7 @@ pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result {
     Ok(())
 }
 
-pub async fn truncate(trial: &mut Trial<'_>) -> Result {
+pub async fn truncate_candle_row(trial: &mut Trial<'_>) -> Result {
     let row = choose_candle(trial).await?;
     write_row(trial, trial.replica, &row[..PRICES_OFFSET], checksum(&row))
 }
@@ -55,7 +55,7 @@ pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result {
 }
 
 /// Forges the same candle in every copy, so that only the trades, the cache and the other venues contradict it.
-pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result {
+pub async fn forge_candle_everywhere(trial: &mut Trial<'_>) -> Result {
     choose_candle(trial).await?;
     // The validation compares venues on their newest closed minute. Edit the candle early in a minute, so that it is
     // still the newest at the next scheduled validation.
@@ -64,7 +64,7 @@ pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result {
     trial.world.lab.sites.iter().try_for_each(|site| write_row(trial, site, &row, checksum(&row)))
 }
 
-pub async fn undo_everywhere(trial: &mut Trial<'_>) -> Result {
+pub async fn restore_candle_everywhere(trial: &mut Trial<'_>) -> Result {
     let row = &edited_candle(trial)?.stored;
     trial.world.lab.sites.iter().try_for_each(|site| write_row(trial, site, row, checksum(row)))
 }
@@ -94,7 +94,7 @@ pub async fn accept_inserts(trial: &mut Trial<'_>) -> Result {
 
 /// Causes cache misses. A new store fits into the cache, so only a symbol without candles is read from disk every time.
 pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result {
-    let reader = Reader::new(trial.world, trial.replica.name)?;
+    let reader = CandleClient::new(trial.world, trial.replica.name)?;
     for _ in 0..CACHE_MISSES {
         let has_candles = reader.rows("XRP/USD", 1).await.is_ok_and(|rows| !rows.is_empty());
         ensure(!has_candles, "the lab has candles of XRP/USD")?;
@@ -102,8 +102,8 @@ pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result {
     Ok(())
 }
 
-pub async fn read_recent(trial: &mut Trial<'_>) -> Result {
-    let reader = Reader::new(trial.world, trial.replica.name)?;
+pub async fn read_cached_candles(trial: &mut Trial<'_>) -> Result {
+    let reader = CandleClient::new(trial.world, trial.replica.name)?;
     for _ in 0..CACHE_MISSES * 15 {
         reader.rows(SYMBOL, 1).await?;
     }
@@ -130,7 +130,7 @@ pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result {
 /// Wipes the holder's disk in the middle of a minute, so that the new disk lacks the first trades of the open candle.
 pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result {
     choose_candle(trial).await?;
-    trial.candle = None;
+    trial.edited_candle = None;
     wait_for_second(20..35).await;
     trial.world.lose_disk(&trial.holder.worker_process_name()).await?;
     trial.world.heal()
@@ -141,18 +141,20 @@ pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result {
 async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>> {
     let world = trial.world;
     let closed = wait_for("a closed candle", HANG_TIMEOUT, async || {
-        let (previous, mut found) = (minute(SystemClock.wall()) - 1, None);
+        let (previous, mut found) = (unix_minute(SystemClock.wall()) - 1, None);
         for site in &world.lab.sites {
-            let mut rows = Reader::new(world, site.name)?.rows(SYMBOL, 3).await?.into_iter();
+            let mut rows = CandleClient::new(world, site.name)?.rows(SYMBOL, 3).await?.into_iter();
             let row =
                 rows.find(|row| row.open_time.0 == previous * MINUTE_MS && row.state != "open");
             found = Some(row.or_fail(format!("none in {}", site.name))?);
         }
-        found.filter(|_| previous > minute(world.ready_at)).or_fail("only the lab's first minute")
+        found
+            .filter(|_| previous > unix_minute(world.ready_at))
+            .or_fail("only the lab's first minute")
     });
     let as_served = closed.await?;
     let stored = read_row(trial, trial.replica, &as_served)?;
-    trial.candle = Some(EditedCandle { as_served, stored: stored.clone() });
+    trial.edited_candle = Some(EditedCandle { as_served, stored: stored.clone() });
     Ok(stored)
 }
 
@@ -164,12 +166,12 @@ async fn wait_for_second(seconds: std::ops::Range<u64>) {
 }
 
 fn edited_candle<'a>(trial: &'a Trial<'_>) -> Result<&'a EditedCandle> {
-    trial.candle.as_ref().or_fail("no candle was edited")
+    trial.edited_candle.as_ref().or_fail("no candle was edited")
 }
 
 async fn served_candle(trial: &Trial<'_>, site: &Site) -> Result<Option<CandleRow>> {
     let open_time = edited_candle(trial)?.as_served.open_time;
-    let rows = Reader::new(trial.world, site.name)?.rows(SYMBOL, 20).await?;
+    let rows = CandleClient::new(trial.world, site.name)?.rows(SYMBOL, 20).await?;
     Ok(rows.into_iter().find(|row| row.open_time == open_time))
 }
 

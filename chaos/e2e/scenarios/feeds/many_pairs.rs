@@ -23,7 +23,7 @@ const WAIT_TIMEOUT: Millis = Millis::mins(3);
 pub async fn run(arguments: &Arguments) -> Result {
     let config = LabConfig {
         all_venues: true,
-        options: Some(|it| it.pairs = PAIRS),
+        adjust_options: Some(|it| it.pairs = PAIRS),
         ..LabConfig::default()
     };
     run_case(&config, "many pairs", arguments, async |world| {

@@ -4,7 +4,7 @@
 //! Each write is retried under one idempotency key until it gets a response. Acknowledged writes are later verified on
 //! every node, and all operations are recorded for the linearizability check.
 
-use crate::world::{World, warm_eu};
+use crate::world::{World, warm_eu_scope};
 use crate::writes::{self, AcknowledgedWrites, WriteOutcome};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Status;
@@ -92,7 +92,7 @@ async fn read(world: &World, n: usize, turn: usize, log: &ClientLog) {
     let response = world.ana().get_from_node::<Status>(endpoint, "/v1/status").await;
     // A failed read is not recorded, because it says nothing about linearizability.
     let Ok(status) = response else { return };
-    let Some(scope) = scope_of(&status, &warm_eu()) else { return };
+    let Some(scope) = scope_of(&status, &warm_eu_scope()) else { return };
     let value = scope.pause.as_ref().map(|pause| pause.reason.clone());
     let mut log = log.borrow_mut();
     log.reads += 1;

@@ -5,7 +5,7 @@
 //! at least the guard interval. After a released lease the next holder may start at once, but must not overlap.
 
 use crate::verdict::{check, note};
-use crate::world::{WorkerExit, World, warm_eu};
+use crate::world::{WorkerExit, World, warm_eu_scope};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::{Millis, Timing};
 use cryptorun_core::types::token::Token;
@@ -54,7 +54,11 @@ impl LeaseObserver {
     }
 
     /// Returns the start and end of each token's lease, as its holder saw it. The end is `None` if it is unknown.
-    fn epochs(&self, scope: &ScopeId, exits: &[WorkerExit]) -> BTreeMap<Token, (u64, Option<u64>)> {
+    fn lease_periods_by_token(
+        &self,
+        scope: &ScopeId,
+        exits: &[WorkerExit],
+    ) -> BTreeMap<Token, (u64, Option<u64>)> {
         let mut epochs: BTreeMap<Token, (u64, Option<u64>)> = BTreeMap::new();
         for ((region, _, _), span) in self.spans.borrow().iter() {
             if span.scope != *scope {
@@ -87,7 +91,7 @@ impl LeaseObserver {
         let guard = Timing::of(world.options.profile()).guard;
         let audited = world.audit_entries_after(0).await?;
         let (mut expired, mut released, mut unknown) = (Vec::new(), Vec::new(), 0);
-        for scope in [warm_scope(), warm_eu()] {
+        for scope in [warm_scope(), warm_eu_scope()] {
             let name = scope.to_string();
             let expired_tokens: BTreeSet<&str> = audited
                 .iter()
@@ -95,7 +99,7 @@ impl LeaseObserver {
                 .filter(|entry| entry.detail.starts_with("lease ran out"))
                 .filter_map(|entry| entry.detail.rsplit_once("token=").map(|(_, token)| token))
                 .collect();
-            let epochs = self.epochs(&scope, &world.worker_exits.borrow());
+            let epochs = self.lease_periods_by_token(&scope, &world.worker_exits.borrow());
             for ((token, (_, until)), (next, (from, _))) in epochs.iter().zip(epochs.iter().skip(1))
             {
                 let Some(until) = until else {
@@ -151,7 +155,8 @@ mod tests {
         add_span(&holders, "c", 3, 300, 400);
         let exits = [("a", 50, false), ("c", 350, true), ("b", 500, false)]
             .map(|(region, at_ns, graceful)| WorkerExit { region: region.into(), at_ns, graceful });
-        let epochs: Vec<_> = holders.epochs(&warm_scope(), &exits).into_values().collect();
+        let epochs: Vec<_> =
+            holders.lease_periods_by_token(&warm_scope(), &exits).into_values().collect();
         assert_eq!(epochs, [(10, Some(50)), (120, Some(220)), (300, None)]);
     }
 

@@ -22,7 +22,7 @@ pub struct Recording {
     pub exchange: Exchange,
     pub symbols: BTreeSet<String>,
     /// The venue's list of pairs.
-    pub listing: String,
+    pub pair_listing: String,
     /// Binance's order book snapshots from its REST API, by pair.
     pub books: BTreeMap<String, Value>,
     pub frames: Vec<Frame>,
@@ -33,25 +33,32 @@ pub struct Frame {
     pub pair: String,
     pub channel: VenueChannel,
     /// The frame's position in the recording, from 0 (start) to 1 (end). Initial snapshots are at 0.
-    pub at: f64,
+    pub relative_time: f64,
     pub text: String,
     pub has_checksum: bool,
     /// The frame's trades in the format of the venue's REST API.
-    pub rows: Vec<Value>,
+    pub rest_trades: Vec<Value>,
 }
 
 impl Frame {
-    fn new(pair: &str, channel: VenueChannel, at: f64, text: String) -> Self {
-        Self { pair: pair.to_owned(), channel, at, text, has_checksum: false, rows: Vec::new() }
+    fn new(pair: &str, channel: VenueChannel, relative_time: f64, text: String) -> Self {
+        Self {
+            pair: pair.to_owned(),
+            channel,
+            relative_time,
+            text,
+            has_checksum: false,
+            rest_trades: Vec::new(),
+        }
     }
 }
 
 impl Recording {
-    fn new(exchange: Exchange, listing: String) -> Self {
+    fn new(exchange: Exchange, pair_listing: String) -> Self {
         Self {
             exchange,
             symbols: BTreeSet::new(),
-            listing,
+            pair_listing,
             books: BTreeMap::new(),
             frames: Vec::new(),
         }
@@ -59,14 +66,14 @@ impl Recording {
 }
 
 /// The folder of recorded frames.
-pub struct Samples<'a>(pub &'a Path);
+pub struct RecordingFolder<'a>(pub &'a Path);
 
-impl Samples<'_> {
+impl RecordingFolder<'_> {
     /// Loads the Kraken recording of ten pairs at depth 1000.
     pub fn kraken_deep(&self) -> Result<Recording> {
-        let frames = self.received("KRAKEN.ws.50.0.gz")?;
+        let frames = self.read_received_frames("KRAKEN.ws.50.0.gz")?;
         let mut kraken = KrakenBooks::default();
-        frames.iter().try_for_each(|(at, frame)| kraken.add_v1(*at, frame, None))?;
+        frames.iter().try_for_each(|(at, frame)| kraken.add_v1_frame(*at, frame, None))?;
         Ok(kraken.finish())
     }
 
@@ -77,7 +84,8 @@ impl Samples<'_> {
         let file: BTreeMap<&str, &RawValue> = serde_json::from_str(&text)?;
         let updates: Vec<&RawValue> = serde_json::from_str(file["updates"].get())?;
         kraken.precisions.insert("BTC/USD".to_owned(), (1, 8));
-        for (at, frame) in spread([file["init"]].into_iter().chain(updates).collect()) {
+        for (at, frame) in space_frames_evenly([file["init"]].into_iter().chain(updates).collect())
+        {
             let mut text = frame.get().to_owned();
             if let Some(time) =
                 serde_json::from_str::<Value>(&text)?["data"][0]["timestamp"].as_str()
@@ -93,27 +101,30 @@ impl Samples<'_> {
         let frames = items(&file["init"]).chain(items(&file["updates"])).collect();
         // Kraken's two protocol versions format prices with different decimals, so the v1 recording is replayed under a
         // separate pair name.
-        spread(frames).try_for_each(|(at, frame)| kraken.add_v1(at, frame, Some("BTCV1/USD")))?;
+        space_frames_evenly(frames)
+            .try_for_each(|(at, frame)| kraken.add_v1_frame(at, frame, Some("BTCV1/USD")))?;
         for pair in ["xdg-usd", "luna-eur", "gst-eur"] {
             let text = self.read(&format!("gocryptotrader/kraken-v1-{pair}.jsonl"))?;
             let frames =
                 text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
-            spread(frames).try_for_each(|(at, frame)| kraken.add_v1(at, &frame, None))?;
+            space_frames_evenly(frames)
+                .try_for_each(|(at, frame)| kraken.add_v1_frame(at, &frame, None))?;
         }
         Ok(kraken.finish())
     }
 
     pub fn binance(&self, name: &str, books: &str) -> Result<Recording> {
-        let (_, listing) = self.responses(&format!("{name}.instruments.trimmed"))?.remove(0);
+        let (_, listing) =
+            self.read_rest_responses(&format!("{name}.instruments.trimmed"))?.remove(0);
         let mut recording = Recording::new(Binance, listing.to_string());
         let symbol =
             |pair: &Value| format!("{}/{}", text(&pair["baseAsset"]), text(&pair["quoteAsset"]));
         recording.symbols = items(&listing["symbols"]).map(symbol).collect();
-        for (url, book) in self.responses(books)? {
+        for (url, book) in self.read_rest_responses(books)? {
             let pair = url.split(['=', '&']).nth(1).unwrap_or_default();
             recording.books.insert(pair.to_owned(), book);
         }
-        for (at, mut frame) in self.received(&format!("{name}.ws.1.0"))? {
+        for (at, mut frame) in self.read_received_frames(&format!("{name}.ws.1.0"))? {
             let data = &mut frame["data"];
             let (channel, keys): (_, &[&str]) = match text(&data["e"]) {
                 "depthUpdate" => (Book, &["E"]),
@@ -123,19 +134,19 @@ impl Samples<'_> {
             for key in keys {
                 data[key] = MILLIS_PLACEHOLDER.parse::<u64>()?.into();
             }
-            let (pair, rows) = (
+            let (pair, rest_trades) = (
                 text(&data["s"]).to_owned(),
                 Vec::from_iter((channel == Trade).then(|| data.clone())),
             );
             recording
                 .frames
-                .push(Frame { rows, ..Frame::new(&pair, channel, at, frame.to_string()) });
+                .push(Frame { rest_trades, ..Frame::new(&pair, channel, at, frame.to_string()) });
         }
         Ok(recording)
     }
 
     pub fn coinbase(&self) -> Result<Recording> {
-        let (_, listing) = self.responses("COINBASE.instruments.trimmed")?.remove(0);
+        let (_, listing) = self.read_rest_responses("COINBASE.instruments.trimmed")?.remove(0);
         let mut recording = Recording::new(Coinbase, listing.to_string());
         recording.symbols =
             items(&listing).map(|pair| text(&pair["id"]).replace('-', "/")).collect();
@@ -143,7 +154,7 @@ impl Samples<'_> {
             let side = if side == "buy" { "bid" } else { "offer" };
             json!({ "side": side, "price_level": price, "new_quantity": quantity })
         };
-        for (at, frame) in self.received("COINBASE.ws.28.0.gz")? {
+        for (at, frame) in self.read_received_frames("COINBASE.ws.28.0.gz")? {
             let pair = text(&frame["product_id"]);
             let book = |kind: &str, at, updates: Vec<Value>| {
                 let event = json!({ "type": kind, "product_id": pair, "updates": updates });
@@ -162,7 +173,7 @@ impl Samples<'_> {
                     let row = json!({ "trade_id": frame["trade_id"], "product_id": pair, "time": RFC3339_PLACEHOLDER,
                         "price": frame["price"], "size": frame["size"], "side": frame["side"] });
                     let event = json!({ "type": "update", "trades": [row] });
-                    Frame { rows: vec![row], ..Frame::new(pair, Trade, at, event.to_string()) }
+                    Frame { rest_trades: vec![row], ..Frame::new(pair, Trade, at, event.to_string()) }
                 }
                 _ => continue,
             });
@@ -177,7 +188,7 @@ impl Samples<'_> {
             (format!("{}{}", parts[0], parts[2]), parts[1].to_owned())
         };
         let (mut recording, mut pairs) = (Recording::new(Okx, String::new()), Vec::new());
-        for (_, list) in self.responses(instruments)? {
+        for (_, list) in self.read_rest_responses(instruments)? {
             for mut pair in items(&list["data"]).cloned() {
                 let (base, quote) = names(&pair["instId"]);
                 recording.symbols.insert(format!("{base}/{quote}"));
@@ -185,8 +196,8 @@ impl Samples<'_> {
                 pairs.push(pair);
             }
         }
-        recording.listing = json!({ "code": "0", "data": pairs }).to_string();
-        for (at, mut frame) in self.received(frames)? {
+        recording.pair_listing = json!({ "code": "0", "data": pairs }).to_string();
+        for (at, mut frame) in self.read_received_frames(frames)? {
             let (channel, name) = match text(&frame["arg"]["channel"]) {
                 _ if !frame["data"].is_array() => continue,
                 "books" => (Book, "books"),
@@ -201,12 +212,12 @@ impl Samples<'_> {
                 .into_iter()
                 .flatten()
                 .for_each(|it| it["ts"] = MILLIS_PLACEHOLDER.into());
-            let rows = items(&frame["data"]).filter(|_| channel == Trade).cloned().collect();
+            let rest_trades = items(&frame["data"]).filter(|_| channel == Trade).cloned().collect();
             let at = if frame["action"] == "snapshot" { 0.0 } else { at };
             let has_checksum = channel == Book;
             recording.frames.push(Frame {
                 has_checksum,
-                rows,
+                rest_trades,
                 ..Frame::new(&pair, channel, at, frame.to_string())
             });
         }
@@ -215,7 +226,7 @@ impl Samples<'_> {
 
     /// Returns the received frames in a capture file of the `cryptofeed` library. Each frame comes with its relative
     /// time in the recording, from 0 to 1.
-    fn received(&self, name: &str) -> Result<Vec<(f64, Value)>> {
+    fn read_received_frames(&self, name: &str) -> Result<Vec<(f64, Value)>> {
         let frame = |line: &str| {
             let (time, text) = line.split_once(": ")?;
             Some((time.parse::<f64>().ok()?, serde_json::from_str(text).ok()?))
@@ -230,7 +241,7 @@ impl Samples<'_> {
 
     /// Returns the URLs and bodies of the REST responses in a capture file of the `cryptofeed` library. Fails if there
     /// are none.
-    fn responses(&self, name: &str) -> Result<Vec<(String, Value)>> {
+    fn read_rest_responses(&self, name: &str) -> Result<Vec<(String, Value)>> {
         let response = |line: &str| {
             let (url, rest) = line.split_once(" -> ")?;
             Some((url.to_owned(), serde_json::from_str(rest.split_once(": ")?.1).ok()?))
@@ -261,7 +272,7 @@ struct KrakenBooks {
 }
 
 impl KrakenBooks {
-    fn add_v1(&mut self, at: f64, frame: &Value, name: Option<&str>) -> Result {
+    fn add_v1_frame(&mut self, at: f64, frame: &Value, name: Option<&str>) -> Result {
         let Some([_, parts @ .., _, pair]) = frame.as_array().map(Vec::as_slice) else {
             return Ok(());
         };
@@ -302,14 +313,14 @@ impl KrakenBooks {
         let pairs: Vec<Value> = self.precisions.iter().map(pair).collect();
         let listing =
             json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": pairs } });
-        self.frames.sort_by(|a, b| a.at.total_cmp(&b.at));
+        self.frames.sort_by(|a, b| a.relative_time.total_cmp(&b.relative_time));
         let symbols = self.precisions.into_keys().collect();
         Recording { symbols, frames: self.frames, ..Recording::new(Kraken, listing.to_string()) }
     }
 }
 
 /// Assigns evenly spaced relative times, from 0 to 1, to frames that were recorded without a receive time.
-fn spread<T>(frames: Vec<T>) -> impl Iterator<Item = (f64, T)> {
+fn space_frames_evenly<T>(frames: Vec<T>) -> impl Iterator<Item = (f64, T)> {
     let count = frames.len() as f64;
     frames.into_iter().enumerate().map(move |(index, frame)| (index as f64 / count, frame))
 }

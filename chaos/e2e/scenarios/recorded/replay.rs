@@ -35,7 +35,7 @@ pub struct Replay {
     pub websocket: SocketAddr,
     pub rest: SocketAddr,
     /// When the servers started. Playback times are relative to it.
-    loaded: WallTime,
+    started_at: WallTime,
     /// How often each frame with a checksum was sent, keyed by client and venue, and then by the frame's index.
     sent: Mutex<BTreeMap<(String, Exchange), BTreeMap<usize, u64>>>,
 }
@@ -45,9 +45,10 @@ impl Replay {
     pub async fn serve(recordings: Vec<Recording>) -> Result<(Arc<Self>, JoinSet<()>)> {
         let (sockets, requests) =
             (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
-        let (websocket, rest, loaded) =
+        let (websocket, rest, started_at) =
             (sockets.local_addr()?, requests.local_addr()?, SystemClock.wall());
-        let replay = Arc::new(Self { recordings, websocket, rest, loaded, sent: Mutex::default() });
+        let replay =
+            Arc::new(Self { recordings, websocket, rest, started_at, sent: Mutex::default() });
         let (mut servers, shared) = (JoinSet::new(), Arc::clone(&replay));
         let routes = axum::Router::new().fallback(respond).with_state(Arc::clone(&replay));
         servers.spawn(async move { drop(axum::serve(requests, routes).await) });
@@ -61,7 +62,7 @@ impl Replay {
     }
 
     pub fn time_left(&self) -> Millis {
-        (self.loaded + START_DELAY + PLAYBACK_DURATION).since(SystemClock.wall())
+        (self.started_at + START_DELAY + PLAYBACK_DURATION).since(SystemClock.wall())
     }
 
     /// Returns how many frames with a checksum a client was sent more than once.
@@ -82,25 +83,26 @@ impl Replay {
         self.recordings.iter().find(|it| it.exchange == exchange)
     }
 
-    fn due(&self, frame: &Frame) -> WallTime {
-        match frame.at {
-            0.0 => self.loaded,
-            at => self.loaded + START_DELAY + Millis((at * PLAYBACK_DURATION.0 as f64) as u64),
+    fn send_time(&self, frame: &Frame) -> WallTime {
+        match frame.relative_time {
+            0.0 => self.started_at,
+            at => self.started_at + START_DELAY + Millis((at * PLAYBACK_DURATION.0 as f64) as u64),
         }
     }
 
     fn fill_timestamps(&self, frame: &Frame, text: &str) -> String {
-        let ms = self.due(frame).0;
+        let ms = self.send_time(frame).0;
         text.replace(MILLIS_PLACEHOLDER, &ms.to_string())
             .replace(RFC3339_PLACEHOLDER, &rfc3339(ms * 1_000))
     }
 
     /// Returns the trades of a pair that have been played back so far, as comma-separated JSON values.
-    fn rows(&self, exchange: Exchange, pair: &str) -> String {
+    fn trades_json(&self, exchange: Exchange, pair: &str) -> String {
         let frames = self.recording(exchange).into_iter().flat_map(|it| &it.frames);
-        let past = frames.filter(|it| it.pair == pair && self.due(it) <= SystemClock.wall());
-        let rows = past
-            .flat_map(|it| it.rows.iter().map(|row| self.fill_timestamps(it, &row.to_string())));
+        let past = frames.filter(|it| it.pair == pair && self.send_time(it) <= SystemClock.wall());
+        let rows = past.flat_map(|it| {
+            it.rest_trades.iter().map(|row| self.fill_timestamps(it, &row.to_string()))
+        });
         rows.collect::<Vec<_>>().join(",")
     }
 }
@@ -112,13 +114,13 @@ async fn respond(
 ) -> String {
     let param = |key: &str| query.get(key).map_or("", String::as_str);
     let listing =
-        |exchange| replay.recording(exchange).map(|it| it.listing.clone()).unwrap_or_default();
+        |exchange| replay.recording(exchange).map(|it| it.pair_listing.clone()).unwrap_or_default();
     match uri.path() {
         "/0/public/Trades" => {
             json!({ "error": [], "result": { "PAIR": [], "last": "0" } }).to_string()
         }
         "/api/v3/exchangeInfo" => listing(Binance),
-        "/api/v3/aggTrades" => format!("[{}]", replay.rows(Binance, param("symbol"))),
+        "/api/v3/aggTrades" => format!("[{}]", replay.trades_json(Binance, param("symbol"))),
         "/api/v3/depth" => {
             let book = replay.recording(Binance).and_then(|it| it.books.get(param("symbol")));
             book.map(Value::to_string).unwrap_or_default()
@@ -126,9 +128,12 @@ async fn respond(
         "/products" => listing(Coinbase),
         "/api/v5/public/instruments" => listing(Okx),
         "/api/v5/market/trades" => {
-            format!(r#"{{"code":"0","data":[{}]}}"#, replay.rows(Okx, param("instId")))
+            format!(r#"{{"code":"0","data":[{}]}}"#, replay.trades_json(Okx, param("instId")))
         }
-        path => format!("[{}]", replay.rows(Coinbase, path.split('/').nth(2).unwrap_or_default())),
+        path => format!(
+            "[{}]",
+            replay.trades_json(Coinbase, path.split('/').nth(2).unwrap_or_default())
+        ),
     }
 }
 
@@ -145,9 +150,9 @@ async fn serve_connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> 
         replay: &replay,
         recording: replay.recording(exchange)?,
         client: uri.query()?.trim_start_matches("client=").to_owned(),
-        next: BTreeMap::new(),
+        next_frame_index: BTreeMap::new(),
         sequence: 0,
-        out: Vec::new(),
+        outgoing: Vec::new(),
     };
     let (mut ticks, mut count) = (tokio::time::interval(TICK), 0_u64);
     loop {
@@ -163,7 +168,7 @@ async fn serve_connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> 
             None if count.is_multiple_of(TICKS_PER_HEARTBEAT) => subscriber.heartbeat(now),
             None => {}
         }
-        for text in subscriber.out.drain(..) {
+        for text in subscriber.outgoing.drain(..) {
             socket.send(Message::text(text)).await.ok()?;
         }
     }
@@ -174,20 +179,20 @@ struct Subscriber<'a> {
     recording: &'a Recording,
     client: String,
     /// The index of the next frame to consider sending, for each subscribed channel and pair.
-    next: BTreeMap<(VenueChannel, String), usize>,
+    next_frame_index: BTreeMap<(VenueChannel, String), usize>,
     /// The sequence number of the next Coinbase frame.
     sequence: u64,
     /// The frames waiting to be sent.
-    out: Vec<String>,
+    outgoing: Vec<String>,
 }
 
 impl Subscriber<'_> {
     fn send_due(&mut self, now: WallTime) {
         let (replay, recording, mut due) = (self.replay, self.recording, Vec::new());
-        for ((channel, pair), next) in &mut self.next {
+        for ((channel, pair), next) in &mut self.next_frame_index {
             for (index, frame) in recording.frames.iter().enumerate().skip(*next) {
                 if frame.channel == *channel && frame.pair == *pair {
-                    if replay.due(frame) > now {
+                    if replay.send_time(frame) > now {
                         break;
                     }
                     due.push(index);
@@ -199,11 +204,13 @@ impl Subscriber<'_> {
         for (index, frame) in due.into_iter().map(|index| (index, &recording.frames[index])) {
             let text = replay.fill_timestamps(frame, &frame.text);
             match (recording.exchange, frame.channel) {
-                (Coinbase, Book) => self.push_coinbase_frame("l2_data", &text, replay.due(frame)),
-                (Coinbase, Trade) => {
-                    self.push_coinbase_frame("market_trades", &text, replay.due(frame))
+                (Coinbase, Book) => {
+                    self.push_coinbase_frame("l2_data", &text, replay.send_time(frame))
                 }
-                _ => self.out.push(text),
+                (Coinbase, Trade) => {
+                    self.push_coinbase_frame("market_trades", &text, replay.send_time(frame))
+                }
+                _ => self.outgoing.push(text),
             }
             if frame.has_checksum {
                 let key = (self.client.clone(), recording.exchange);
@@ -214,7 +221,7 @@ impl Subscriber<'_> {
 
     fn heartbeat(&mut self, now: WallTime) {
         match self.recording.exchange {
-            Kraken => self.out.push(json!({ "channel": "heartbeat" }).to_string()),
+            Kraken => self.outgoing.push(json!({ "channel": "heartbeat" }).to_string()),
             Coinbase => self.push_coinbase_frame("heartbeats", "{}", now),
             Binance | Okx => {}
         }
@@ -222,23 +229,23 @@ impl Subscriber<'_> {
 
     fn handle_request(&mut self, request: &str, now: WallTime) {
         let Ok(request) = serde_json::from_str::<Value>(request) else {
-            return self.out.push("pong".to_owned()); // OKX's ping is not JSON.
+            return self.outgoing.push("pong".to_owned()); // OKX's ping is not JSON.
         };
         let (method, params) = (text(&request["method"]), &request["params"]);
         match self.recording.exchange {
             Kraken if method == "ping" => {
                 let pong = json!({ "method": "pong", "time_out": rfc3339(now.0 * 1_000) });
-                self.out.push(pong.to_string());
+                self.outgoing.push(pong.to_string());
             }
             Kraken if params["channel"] == "instrument" => {
-                self.out.push(self.recording.listing.clone())
+                self.outgoing.push(self.recording.pair_listing.clone())
             }
             Kraken => {
                 for pair in items(&params["symbol"]) {
                     let is_book = params["channel"] == "book";
                     self.set_subscription(is_book, text(pair), method == "subscribe");
                     let result = json!({ "channel": params["channel"], "symbol": pair });
-                    self.out.push(
+                    self.outgoing.push(
                         json!({ "method": method, "success": true, "result": result }).to_string(),
                     );
                 }
@@ -248,7 +255,7 @@ impl Subscriber<'_> {
                     let is_book = kind != "aggTrade";
                     self.set_subscription(is_book, &pair.to_uppercase(), method == "SUBSCRIBE");
                 }
-                self.out.push(json!({ "result": null, "id": request["id"] }).to_string());
+                self.outgoing.push(json!({ "result": null, "id": request["id"] }).to_string());
             }
             Coinbase => {
                 for pair in items(&request["product_ids"]) {
@@ -256,7 +263,9 @@ impl Subscriber<'_> {
                     self.set_subscription(is_book, text(pair), request["type"] == "subscribe");
                 }
                 let of = |channel| {
-                    Vec::from_iter(self.next.keys().filter(|it| it.0 == channel).map(|it| &it.1))
+                    Vec::from_iter(
+                        self.next_frame_index.keys().filter(|it| it.0 == channel).map(|it| &it.1),
+                    )
                 };
                 let all =
                     json!({ "subscriptions": { "level2": of(Book), "market_trades": of(Trade) } });
@@ -266,7 +275,7 @@ impl Subscriber<'_> {
                 for arg in items(&request["args"]) {
                     let (is_book, pair) = (arg["channel"] == "books", text(&arg["instId"]));
                     self.set_subscription(is_book, pair, request["op"] == "subscribe");
-                    self.out.push(json!({ "event": request["op"], "arg": arg }).to_string());
+                    self.outgoing.push(json!({ "event": request["op"], "arg": arg }).to_string());
                 }
             }
         }
@@ -275,15 +284,15 @@ impl Subscriber<'_> {
     fn set_subscription(&mut self, is_book: bool, pair: &str, is_subscribed: bool) {
         let key = (if is_book { Book } else { Trade }, pair.to_owned());
         match is_subscribed {
-            true => self.next.insert(key, 0),
-            false => self.next.remove(&key),
+            true => self.next_frame_index.insert(key, 0),
+            false => self.next_frame_index.remove(&key),
         };
     }
 
     fn push_coinbase_frame(&mut self, channel: &str, event: &str, at: WallTime) {
         let (time, number) = (rfc3339(at.0 * 1_000), self.sequence);
         self.sequence += 1;
-        self.out.push(format!(
+        self.outgoing.push(format!(
             r#"{{"channel":"{channel}","timestamp":"{time}","sequence_num":{number},"events":[{event}]}}"#
         ));
     }

@@ -2,9 +2,9 @@
 //! may be lost or duplicated.
 
 use super::run_soak;
-use super::watch::Watch;
+use super::watch::SoakMonitor;
 use crate::verdict::{begin_part, check, note};
-use crate::world::{cold, is_done};
+use crate::world::{cold_scope, is_done};
 use crate::{Arguments, stored};
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, Promotion};
@@ -27,13 +27,14 @@ const ALERTS_CLEAR_TIMEOUT: Millis = Millis::mins(12);
 
 pub async fn run(arguments: &Arguments) -> Result {
     run_soak("soak-failover", arguments, async |world, prometheus| {
-        let mut watch = Watch::begin(world, prometheus).await?;
+        let mut watch = SoakMonitor::begin(world, prometheus).await?;
         watch.sample_for(arguments.span.unwrap_or(KILLED_AFTER)).await;
         watch.check_no_alarms();
 
         begin_part(&format!("{PRIMARY} killed"));
-        let (killed_at, mut watch) = (SystemClock.wall(), Watch::begin(world, prometheus).await?);
-        world.keep_down(PRIMARY, KillSignal::Kill)?;
+        let (killed_at, mut watch) =
+            (SystemClock.wall(), SoakMonitor::begin(world, prometheus).await?);
+        world.kill_and_keep_down(PRIMARY, KillSignal::Kill)?;
         watch.sample_for(DOWN_FOR).await;
         world.heal()?;
         watch.check_clears(DOWN_FOR, ALERTS_CLEAR_TIMEOUT).await;
@@ -43,8 +44,8 @@ pub async fn run(arguments: &Arguments) -> Result {
         stored::check_event_logs(world, &span).await?;
         stored::check_tables(world, &span).await?;
         let promotions = world.promotions().await?;
-        let limit = Millis(world.options.detection().0 + FAILOVER_MARGIN.0);
-        for scope in [warm_scope(), cold()] {
+        let limit = Millis(world.options.detection_time().0 + FAILOVER_MARGIN.0);
+        for scope in [warm_scope(), cold_scope()] {
             check_failover(&scope, &promotions, (killed_at, limit));
         }
         let (feed, status) = (ScopeId::new(Tier::Hot, PRIMARY), world.status().await?);

@@ -3,7 +3,7 @@
 
 use super::prometheus::Prometheus;
 use super::run_soak;
-use super::watch::{Sightings, Watch, format_sightings};
+use super::watch::{FirstOccurrences, SoakMonitor, format_problems};
 use crate::faults::{Fault, Trial};
 use crate::verdict::{begin_part, check_empty, check_ok};
 use crate::world::World;
@@ -33,8 +33,8 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
 async fn run_fault(world: &World, prometheus: Option<&Prometheus>, fault: &Fault) -> Result {
     let expected = fault.alerts.as_ref().or_fail("the row lists no alerts")?;
     let mut trial = Trial::begin(world, fault).await?;
-    let (begun, mut watch) = (SystemClock.wall(), Watch::begin(world, prometheus).await?);
-    let (halted, mut stale) = (stale_quotes(world).await?, Sightings::new());
+    let (begun, mut watch) = (SystemClock.wall(), SoakMonitor::begin(world, prometheus).await?);
+    let (halted, mut stale) = (stale_quotes(world).await?, FirstOccurrences::new());
     fault.inject(&mut trial).await?;
     while watch.elapsed() < expected.duration {
         watch.sample().await;
@@ -48,16 +48,17 @@ async fn run_fault(world: &World, prometheus: Option<&Prometheus>, fault: &Fault
     }
     fault.heal(&mut trial).await?;
     watch.check_clears(expected.duration, ALERTS_CLEAR_TIMEOUT).await;
-    if let (Some(alert), Some(_)) = (expected.fires, prometheus) {
+    if let (Some(alert), Some(_)) = (expected.must_fire, prometheus) {
         let first = watch.alerts.get(alert).map(|first| format!("{alert} {first}"));
         check_ok("the expected alert fires", first.or_fail(format!("{alert} never fired")));
     }
     let samples = format!("{} samples", watch.samples);
-    let is_other = |name: &str| Some(name) != expected.fires && !expected.may_fire.contains(&name);
-    check_empty("no other alert fires", format_sightings(&watch.alerts, is_other), &samples);
-    let moved = format_sightings(&watch.moved, |scope| !scope.starts_with("hot/"));
+    let is_other =
+        |name: &str| Some(name) != expected.must_fire && !expected.may_fire.contains(&name);
+    check_empty("no other alert fires", format_problems(&watch.alerts, is_other), &samples);
+    let moved = format_problems(&watch.moved_scopes, |scope| !scope.starts_with("hot/"));
     check_empty("no warm or cold lease moves", moved, &samples);
-    check_empty("other pairs keep their quotes", format_sightings(&stale, |_| true), &samples);
+    check_empty("other pairs keep their quotes", format_problems(&stale, |_| true), &samples);
     fault.verify(&mut trial).await?;
     stored::check_event_logs(world, &(begun..SystemClock.wall())).await
 }

@@ -24,8 +24,8 @@ const QUIET_TRADES_MAX: u64 = 4;
 #[derive(Default)]
 pub struct Timeliness {
     candles: usize,
-    quiet: usize,
-    late: Vec<String>,
+    quiet_pair_candles: usize,
+    late_candles: Vec<String>,
 }
 
 impl Timeliness {
@@ -58,10 +58,10 @@ impl Timeliness {
                 };
                 for response in responses.iter().filter(|_| trades > 0) {
                     self.candles += 1;
-                    self.quiet += usize::from(trades <= QUIET_TRADES_MAX);
+                    self.quiet_pair_candles += usize::from(trades <= QUIET_TRADES_MAX);
                     if !response.rows.iter().any(is_right) {
                         let region = &response.origin.region;
-                        self.late.push(format!("{venue} {symbol} {start} in {region}"));
+                        self.late_candles.push(format!("{venue} {symbol} {start} in {region}"));
                     }
                 }
             }
@@ -70,13 +70,19 @@ impl Timeliness {
     }
 
     pub fn check(&self) {
-        let Self { candles, quiet, late } = self;
+        let Self { candles, quiet_pair_candles, late_candles } = self;
         let name = format!(
             "{MIN_TIMELY_PERCENT} % of closed candles are complete within {COMPLETE_WITHIN}"
         );
-        let timely = candles - late.len();
-        let examples = &late[..late.len().min(6)];
-        let evidence = format!("{timely} of {candles}, {quiet} of quiet pairs; late: {examples:?}");
-        check(&name, *quiet > 0 && 100 * timely >= MIN_TIMELY_PERCENT * candles, evidence);
+        let timely = candles - late_candles.len();
+        let examples = &late_candles[..late_candles.len().min(6)];
+        let evidence = format!(
+            "{timely} of {candles}, {quiet_pair_candles} of quiet pairs; late: {examples:?}"
+        );
+        check(
+            &name,
+            *quiet_pair_candles > 0 && 100 * timely >= MIN_TIMELY_PERCENT * candles,
+            evidence,
+        );
     }
 }

@@ -7,7 +7,7 @@ use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Status;
-use cryptorun_lab::demo::stages::diagnostics;
+use cryptorun_lab::demo::stages::summarize_status;
 use cryptorun_lab::probe::{Result, now, since};
 use cryptorun_platform::clock::BootTime;
 use serde_json::Value;
@@ -21,27 +21,27 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(3);
 const PROGRESS_EVERY: Millis = Millis::mins(5);
 
 /// Maps the name of a problem to the time and details of its first occurrence.
-pub type Sightings = BTreeMap<String, String>;
+pub type FirstOccurrences = BTreeMap<String, String>;
 
-pub struct Watch<'a> {
+pub struct SoakMonitor<'a> {
     world: &'a World,
     prometheus: Option<&'a Prometheus>,
     begun: BootTime,
     tokens: BTreeMap<ScopeId, Token>,
     pub samples: u32,
-    pub alerts: Sightings,
+    pub alerts: FirstOccurrences,
     /// All diagnoses in `status -o json`, including unconfirmed ones.
-    pub diagnoses: Sightings,
+    pub diagnoses: FirstOccurrences,
     /// Scopes that changed their epoch or had no holder.
-    pub moved: Sightings,
-    pub failed_checks: Sightings,
+    pub moved_scopes: FirstOccurrences,
+    pub failed_checks: FirstOccurrences,
     /// The alerts of the last sample.
     firing: BTreeSet<String>,
     /// Whether the last sample showed no problem.
     is_clear: bool,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> SoakMonitor<'a> {
     pub async fn begin(world: &'a World, prometheus: Option<&'a Prometheus>) -> Result<Self> {
         let scopes = world.status().await?.scopes;
         Ok(Self {
@@ -50,10 +50,10 @@ impl<'a> Watch<'a> {
             begun: now(),
             tokens: scopes.into_iter().map(|scope| (scope.scope, scope.token)).collect(),
             samples: 0,
-            alerts: Sightings::new(),
-            diagnoses: Sightings::new(),
-            moved: Sightings::new(),
-            failed_checks: Sightings::new(),
+            alerts: FirstOccurrences::new(),
+            diagnoses: FirstOccurrences::new(),
+            moved_scopes: FirstOccurrences::new(),
+            failed_checks: FirstOccurrences::new(),
             firing: BTreeSet::new(),
             is_clear: false,
         })
@@ -91,13 +91,13 @@ impl<'a> Watch<'a> {
     pub async fn sample(&mut self) {
         let next = sleep(SAMPLE_EVERY);
         (self.samples, self.is_clear) = (self.samples + 1, true);
-        let status = self.check(&["replication", "status"], |out| {
-            Some(diagnostics(&serde_json::from_str(out).ok()?))
+        let status = self.run_check_command(&["replication", "status"], |out| {
+            Some(summarize_status(&serde_json::from_str(out).ok()?))
         });
         if let Ok(status) = serde_json::from_str::<Status>(&status.await) {
             self.read_status(&status);
         }
-        self.check(&["slo"], |out| {
+        self.run_check_command(&["slo"], |out| {
             let levels: Vec<Value> = serde_json::from_str(out).ok()?;
             let missed = levels.iter().filter(|it| it["level"] != "ok").map(Value::to_string);
             Some(missed.collect())
@@ -115,7 +115,11 @@ impl<'a> Watch<'a> {
 
     /// Runs a CLI command with `--check` and returns its output. A failure is recorded, with the output summarized by
     /// the function `explain`.
-    async fn check(&mut self, words: &[&str], explain: fn(&str) -> Option<String>) -> String {
+    async fn run_check_command(
+        &mut self,
+        words: &[&str],
+        explain: fn(&str) -> Option<String>,
+    ) -> String {
         let (name, words) = (words.join(" "), [words, &["--check", "-o", "json"]].concat());
         let (out, failure) = match self.world.ana().run_cli(&words).await {
             Ok(output) if output.code == 0 => return output.stdout,
@@ -137,12 +141,17 @@ impl<'a> Watch<'a> {
             let known = self.tokens.insert(scope.scope.clone(), scope.token);
             if known != Some(scope.token) || scope.holder.is_none() {
                 let detail = format!("{} under token {}", scope.phase, scope.token);
-                self.record(|it| &mut it.moved, scope.scope.to_string(), detail);
+                self.record(|it| &mut it.moved_scopes, scope.scope.to_string(), detail);
             }
         }
     }
 
-    fn record(&mut self, list: fn(&mut Self) -> &mut Sightings, name: String, detail: String) {
+    fn record(
+        &mut self,
+        list: fn(&mut Self) -> &mut FirstOccurrences,
+        name: String,
+        detail: String,
+    ) {
         self.is_clear = false;
         let first = format!("after {} {detail}", self.elapsed());
         list(self).entry(name).or_insert(first.trim_end().to_owned());
@@ -152,18 +161,21 @@ impl<'a> Watch<'a> {
     pub fn check_no_alarms(&self) {
         let samples = format!("{} samples in {}", self.samples, self.elapsed());
         match self.prometheus {
-            Some(_) => check_empty("no alert", format_sightings(&self.alerts, |_| true), &samples),
+            Some(_) => check_empty("no alert", format_problems(&self.alerts, |_| true), &samples),
             None => note("alerts are not checked: no Prometheus"),
         }
-        check_empty("no diagnosis", format_sightings(&self.diagnoses, |_| true), &samples);
-        check_empty("no epoch change", format_sightings(&self.moved, |_| true), &samples);
-        let failed = format_sightings(&self.failed_checks, |_| true);
+        check_empty("no diagnosis", format_problems(&self.diagnoses, |_| true), &samples);
+        check_empty("no epoch change", format_problems(&self.moved_scopes, |_| true), &samples);
+        let failed = format_problems(&self.failed_checks, |_| true);
         check_empty("status --check and slo --check exit 0", failed, &samples);
     }
 }
 
 /// Formats each recorded problem whose name satisfies `is_wanted`, with the time and details of its first occurrence.
-pub fn format_sightings(sightings: &Sightings, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn format_problems(
+    sightings: &FirstOccurrences,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<String> {
     let wanted = sightings.iter().filter(|(name, _)| is_wanted(name));
     wanted.map(|(name, first)| format!("{name} ({first})")).collect()
 }

@@ -7,7 +7,7 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Consistency, Status};
-use cryptorun_lab::demo::stages::{diagnostics, holder_of, is_in_sync, scope_of, warm_scope};
+use cryptorun_lab::demo::stages::{holder_of, is_in_sync, scope_of, summarize_status, warm_scope};
 use cryptorun_lab::http;
 use cryptorun_lab::probe::{Result, ensure, fail, now, since, wait_for};
 use cryptorun_lab::protocol::VenueStatus;
@@ -74,7 +74,7 @@ impl World {
             ensure(process.pid.is_some(), format!("{} is not running", process.name))?;
         }
         let status = self.ana().status().await?;
-        ensure(is_in_sync(&status), diagnostics(&status))?;
+        ensure(is_in_sync(&status), summarize_status(&status))?;
         let (voters_up, voters) = (status.at.voters_up, status.at.voters);
         ensure(voters_up == voters, format!("{voters_up} of {voters} voters"))?;
         let fresh = since(before.at).min(REPORT_AGE_MAX);

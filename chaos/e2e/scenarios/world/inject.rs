@@ -26,7 +26,7 @@ pub struct WorkerExit {
 impl World {
     /// Undoes every fault injected since the last call, in the order of injection.
     pub fn heal(&self) -> Result {
-        self.undo.take().into_iter().try_for_each(|undo| undo(self))
+        self.undo_actions.take().into_iter().try_for_each(|undo| undo(self))
     }
 
     /// Kills a process or a region. The supervisor restarts it. Returns the status of each process before it exits.
@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Kills a process or a region, and prevents its restart until [`World::heal`] is called.
-    pub fn keep_down(&self, target: &str, signal: KillSignal) -> Result {
+    pub fn kill_and_keep_down(&self, target: &str, signal: KillSignal) -> Result {
         self.send_signal(target, signal, true)?;
         let target = target.to_owned();
         self.on_heal(move |world| Ok(world.lab.supervisor.start_again(&target).map(drop)?))
@@ -43,7 +43,7 @@ impl World {
 
     /// Kills one process, prevents its restart until [`World::heal`] is called, and waits until it has exited.
     pub async fn stop_process(&self, process: &str, signal: KillSignal) -> Result {
-        self.keep_down(process, signal)?;
+        self.kill_and_keep_down(process, signal)?;
         self.lab.supervisor.wait_until(process, |it| it.state == ProcessState::Down).await?;
         Ok(())
     }
@@ -173,7 +173,7 @@ impl World {
     }
 
     fn on_heal(&self, undo: impl FnOnce(&World) -> Result + 'static) -> Result {
-        self.undo.borrow_mut().push(Box::new(undo));
+        self.undo_actions.borrow_mut().push(Box::new(undo));
         Ok(())
     }
 }

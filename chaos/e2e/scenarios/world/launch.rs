@@ -5,7 +5,7 @@ use super::{TimeShim, World};
 use crate::Arguments;
 use crate::venue::Venue;
 use crate::verdict::{check_empty, has_case_failed, note, ok_or_fail};
-use cryptorun_lab::demo::layout::{PORT_COUNT, RELEASED_PAIRS};
+use cryptorun_lab::demo::layout::{FIRST_RELEASE_PAIR_COUNT, PORT_COUNT};
 use cryptorun_lab::demo::stages::bring_up;
 use cryptorun_lab::demo::{DemoOptions, Lab};
 use cryptorun_lab::netns::Namespaces;
@@ -28,13 +28,13 @@ pub struct LabConfig<'a> {
     /// The library to preload into every node and worker, which injects clock errors and slow disk syncs.
     pub shim: Option<Rc<TimeShim>>,
     /// Whether to enable the cold tier's tables.
-    pub tables: bool,
+    pub cold_tables: bool,
     /// Whether to create a hot scope for each region's venue feed, so that the feed can fail over to another region.
-    pub feeds: bool,
+    pub feed_failover: bool,
     /// Whether to simulate all four venues instead of only Kraken.
     pub all_venues: bool,
     /// Adjusts the lab's options before the lab is prepared.
-    pub options: Option<fn(&mut DemoOptions)>,
+    pub adjust_options: Option<fn(&mut DemoOptions)>,
     pub setup: Option<SetupHook<'a>>,
 }
 
@@ -83,16 +83,16 @@ fn lab_options(
         hold: true,
         rtt: None,
         json: true,
-        tables: config.tables,
-        feeds: config.feeds,
+        cold_tables: config.cold_tables,
+        feed_failover: config.feed_failover,
         all_venues: config.all_venues,
         namespaces: config.namespaces.clone(),
         ..DemoOptions::lab(arguments.program.canonicalize().or_else(missing)?, data, base_port)
     };
     if arguments.is_released {
-        (options.is_old_release, options.pairs) = (true, RELEASED_PAIRS);
+        (options.is_old_release, options.pairs) = (true, FIRST_RELEASE_PAIR_COUNT);
     }
-    config.options.iter().for_each(|change| change(&mut options));
+    config.adjust_options.iter().for_each(|change| change(&mut options));
     Ok(options)
 }
 
@@ -128,7 +128,7 @@ async fn start(
         worker_exits: RefCell::default(),
         shim: config.shim.clone(),
         disks,
-        undo: RefCell::default(),
+        undo_actions: RefCell::default(),
     })
 }
 

@@ -87,7 +87,7 @@ impl TimeShim {
     pub fn preload_into(&self, lab: &mut Lab) -> Result {
         for site in lab.sites.clone() {
             for name in [site.node_process_name(), site.worker_process_name()] {
-                let page = self.page(&name);
+                let page = self.page_path(&name);
                 File::create(&page)?.set_len(PAGE_BYTES)?;
                 let preload = ("LD_PRELOAD".to_owned(), self.library.display().to_string());
                 let variable = (PAGE_ENV_VAR.to_owned(), page.display().to_string());
@@ -97,12 +97,12 @@ impl TimeShim {
         Ok(())
     }
 
-    fn page(&self, process: &str) -> PathBuf {
+    fn page_path(&self, process: &str) -> PathBuf {
         self.folder.join(format!("{process}.page"))
     }
 
     fn open(&self, process: &str) -> Result<File> {
-        Ok(OpenOptions::new().read(true).write(true).open(self.page(process))?)
+        Ok(OpenOptions::new().read(true).write(true).open(self.page_path(process))?)
     }
 
     /// Makes a process's clocks run fast by `ppm`, and sets its wall clock ahead by `wall_ms`.

@@ -7,7 +7,7 @@ use cryptorun_core::model::audit::Signed;
 
 pub async fn run(context: &mut Context) -> CommandResult {
     let signed: Signed = context.client.get("/v1/audit/checkpoint").await?;
-    let signer = prove::signer(&signed, context.ca.as_deref())?;
+    let signer = prove::verify_checkpoint_signature(&signed, context.ca.as_deref())?;
     context.show(&signed, |signed, _| {
         let end = signed.checkpoint.end;
         match &signer {

@@ -42,7 +42,7 @@ struct ExportSummary {
 
 pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     let mut writer = LineFileWriter::create(&args.out)?; // Fail on a bad path before sending any request.
-    let header = header(&args, context).await?;
+    let header = build_export_header(&args, context).await?;
     writer.write_line(&ExportLine::CryptorunAudit(header.clone()))?;
     let reached = copy_entries(&header, &mut writer, context).await?;
     if reached != header.last {
@@ -69,7 +69,7 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
 }
 
 /// Builds the export's header, which determines the first and last audit entry before any entry is written.
-async fn header(args: &Export, context: &Context) -> Result<ExportHeader, Failure> {
+async fn build_export_header(args: &Export, context: &Context) -> Result<ExportHeader, Failure> {
     let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
     let Some(id) = cluster.id else {
         return Err(Failure::usage_hint(

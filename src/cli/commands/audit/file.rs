@@ -101,11 +101,11 @@ enum BadLine {
 
 /// Reads and verifies an export sequentially.
 pub struct ExportReader<R> {
-    from: R,
+    input: R,
     path: PathBuf,
     header: ExportHeader,
-    chain: LineHashChain,
-    at: Position,
+    line_hashes: LineHashChain,
+    chain_position: Position,
 }
 
 /// Opens an export and reads its header.
@@ -118,12 +118,14 @@ pub fn open(path: &Path) -> Result<ExportReader<BufReader<File>>, ExportReadErro
 
 impl<R: BufRead> ExportReader<R> {
     /// Reads the header from `from`. `path` is used only in error messages.
-    pub fn new(mut from: R, path: &Path) -> Result<Self, ExportReadError> {
+    pub fn new(mut input: R, path: &Path) -> Result<Self, ExportReadError> {
         let mut chain = LineHashChain::default();
         let expected = "the header line, {\"cryptorun_audit\":…}";
-        let damage = |found: String| damaged(None, 1, expected, found);
-        let text = line(&mut from, path)?.map_err(|bad| damage(bad.to_string()))?;
-        if let Some(format) = format_of(&text).filter(|format| *format != u64::from(FORMAT)) {
+        let damage = |found: String| damaged_line_error(None, 1, expected, found);
+        let text = line(&mut input, path)?.map_err(|bad| damage(bad.to_string()))?;
+        if let Some(format) =
+            parse_format_version(&text).filter(|format| *format != u64::from(FORMAT))
+        {
             let path = path.display();
             return Err(ExportReadError::Unreadable(Failure::usage_hint(
                 format!("{path} has format {format}; this program reads format {FORMAT}"),
@@ -141,7 +143,13 @@ impl<R: BufRead> ExportReader<R> {
             return Err(damage("an invalid range".to_owned()));
         }
         chain.add(&text);
-        Ok(Self { from, path: path.to_owned(), at: header.before, header, chain })
+        Ok(Self {
+            input,
+            path: path.to_owned(),
+            chain_position: header.before,
+            header,
+            line_hashes: chain,
+        })
     }
 
     pub fn header(&self) -> &ExportHeader {
@@ -150,37 +158,38 @@ impl<R: BufRead> ExportReader<R> {
 
     /// Returns the next verified entry, or `None` after a valid trailer.
     pub fn next_entry(&mut self) -> Result<Option<AuditEntry>, ExportReadError> {
-        let (number, next) = (self.chain.lines + 1, self.at.seq.saturating_add(1));
-        let is_past_last = self.at.seq == self.header.last.seq;
+        let (number, next) =
+            (self.line_hashes.lines + 1, self.chain_position.seq.saturating_add(1));
+        let is_past_last = self.chain_position.seq == self.header.last.seq;
         let (entry, expected) = match is_past_last {
             true => (None, "the trailer line".to_owned()),
             false => (Some(next), format!("entry {next}")),
         };
-        let damage = |found: String| damaged(entry, number, &expected, found);
-        let text = line(&mut self.from, &self.path)?.map_err(|bad| damage(bad.to_string()))?;
+        let damage = |found: String| damaged_line_error(entry, number, &expected, found);
+        let text = line(&mut self.input, &self.path)?.map_err(|bad| damage(bad.to_string()))?;
         match parse_canonical(&text).map_err(|bad| damage(bad.to_string()))? {
             ExportLine::CryptorunAudit(_) => Err(damage("another beginning".to_owned())),
             ExportLine::Entry(entry) if is_past_last || entry.seq != next => {
                 Err(damage(format!("entry {}", entry.seq)))
             }
             ExportLine::Entry(entry) => {
-                self.at = self.verify_entry(&entry, number)?;
-                self.chain.add(&text);
+                self.chain_position = self.verify_entry(&entry, number)?;
+                self.line_hashes.add(&text);
                 Ok(Some(entry))
             }
             ExportLine::End { .. } if !is_past_last => Err(damage("the trailer line".to_owned())),
             ExportLine::End { lines, hash } => {
-                if (LineHashChain { lines, hash }) != self.chain {
-                    let LineHashChain { lines, hash } = self.chain;
+                if (LineHashChain { lines, hash }) != self.line_hashes {
+                    let LineHashChain { lines, hash } = self.line_hashes;
                     let expected = format!("{lines} lines that hash to {hash}");
                     let found = format!("a line that was changed, or another end: {hash}");
-                    return Err(damaged(None, number, &expected, found));
+                    return Err(damaged_line_error(None, number, &expected, found));
                 }
-                match line(&mut self.from, &self.path)? {
+                match line(&mut self.input, &self.path)? {
                     Err(_) if self.is_at_end() => Ok(None),
                     _ => {
                         let expected = "the end of the file";
-                        Err(damaged(None, number + 1, expected, "more lines".to_owned()))
+                        Err(damaged_line_error(None, number + 1, expected, "more lines".to_owned()))
                     }
                 }
             }
@@ -189,9 +198,10 @@ impl<R: BufRead> ExportReader<R> {
 
     /// Verifies the hash of `entry` and returns the chain position after it.
     fn verify_entry(&self, entry: &AuditEntry, line: u64) -> Result<Position, ExportReadError> {
-        let damage =
-            |expected: String, found: String| damaged(Some(entry.seq), line, &expected, found);
-        let reached = chain::Chain::Audit.append(self.at, &entry.body());
+        let damage = |expected: String, found: String| {
+            damaged_line_error(Some(entry.seq), line, &expected, found)
+        };
+        let reached = chain::Chain::Audit.append(self.chain_position, &entry.body());
         if reached.hash != entry.hash {
             return Err(damage(
                 format!("hash {} of the line's content", reached.hash),
@@ -215,11 +225,16 @@ impl<R: BufRead> ExportReader<R> {
     }
 
     fn is_at_end(&mut self) -> bool {
-        self.from.fill_buf().is_ok_and(<[u8]>::is_empty)
+        self.input.fill_buf().is_ok_and(<[u8]>::is_empty)
     }
 }
 
-fn damaged(entry: Option<u64>, line: u64, expected: &str, found: String) -> ExportReadError {
+fn damaged_line_error(
+    entry: Option<u64>,
+    line: u64,
+    expected: &str,
+    found: String,
+) -> ExportReadError {
     let expected = expected.to_owned();
     ExportReadError::Damaged(Box::new(DamagedLine { entry, line, expected, found }))
 }
@@ -248,13 +263,13 @@ fn parse_canonical(text: &[u8]) -> Result<ExportLine, BadLine> {
 }
 
 /// Returns the format version in a header line.
-fn format_of(text: &[u8]) -> Option<u64> {
+fn parse_format_version(text: &[u8]) -> Option<u64> {
     let line: serde_json::Value = serde_json::from_slice(text).ok()?;
     line.get("cryptorun_audit")?.get("format")?.as_u64()
 }
 
 /// Verifies a whole export and returns the entries that match `predicate`.
-pub fn find_in(
+pub fn find_in_export(
     path: &Path,
     mut predicate: impl FnMut(&AuditEntry) -> bool,
 ) -> Result<AuditMatches, Failure> {

@@ -7,7 +7,7 @@ use clap::Args;
 use cryptorun_core::model::audit::AuditFilter;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::AuditPage;
-use cryptorun_view::audit::{AuditGap, find, period};
+use cryptorun_view::audit::{AuditGap, find, period_filter};
 
 #[derive(Clone, Debug, Args)]
 pub struct List {
@@ -24,30 +24,30 @@ pub struct List {
     #[arg(long, value_name = "WORDS")]
     search: Option<String>,
     /// Only entries from this time on
-    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::parse_time_or_age)]
     since: Option<WallTime>,
     /// Only entries up to this time
-    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::parse_time_or_age)]
     until: Option<WallTime>,
 }
 
 pub async fn run(args: List, context: &mut Context) -> CommandResult {
     let List { subject, search, since, until, .. } = args.clone();
-    let filter = AuditFilter { about: subject, search, ..period(since, until)? };
+    let filter = AuditFilter { mentioned_object: subject, search, ..period_filter(since, until)? };
     let (page, gaps) = match filter.is_empty() {
         true => {
             let from = args.from.map(|seq| format!("&from={seq}")).unwrap_or_default();
             let path = format!("/v1/audit?limit={}{from}", args.limit);
             (context.client.get(&path).await?, Vec::new())
         }
-        false => matching(&filter, &args, context).await?,
+        false => search_entries(&filter, &args, context).await?,
     };
     context.show(&page, |page, screen| render::page(page, &screen.terminal))?;
     Ok(if report_gaps(&gaps, &mut context.screen) { Exit::CheckFailed } else { Exit::Done })
 }
 
 /// Searches the whole log, or from `--from` on, and returns the latest entries that match.
-async fn matching(
+async fn search_entries(
     filter: &AuditFilter,
     args: &List,
     context: &Context,

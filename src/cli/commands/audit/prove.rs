@@ -77,10 +77,10 @@ pub async fn run(args: Prove, context: &mut Context) -> CommandResult {
 }
 
 /// Verifies a saved proof, or proves the entry from an export.
-pub fn offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
+pub fn run_offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
     let Prove { seq, file, head, proof, .. } = args;
     if let Some(path) = proof {
-        let proof = read(&path)?;
+        let proof = read_json_file(&path)?;
         return verify_proof(seq, &proof, client.ca.as_deref(), client.output, screen);
     }
     let (file, head) = (file.unwrap_or_default(), head.unwrap_or_default());
@@ -88,7 +88,7 @@ pub fn offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> Command
 }
 
 /// Reads a JSON file written by another `audit` command.
-pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
+pub(super) fn read_json_file<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
     let failed = |why: String| Failure::usage(format!("cannot read {}: {why}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
     serde_json::from_str(&text).map_err(|error| failed(error.to_string()))
@@ -106,7 +106,7 @@ fn verify_proof(
         Err(why) => Some(why.to_owned()),
         Ok(()) => None,
     };
-    let signer = signer(&proof.under, ca)?;
+    let signer = verify_checkpoint_signature(&proof.under, ca)?;
     let problem = problem.or_else(|| signer.as_ref().err().map(ToString::to_string));
     show(format, screen, proof, |proof, screen| {
         render::short_proof(proof, signer.ok().as_ref(), problem.as_deref(), &screen.terminal)
@@ -115,7 +115,7 @@ fn verify_proof(
 }
 
 /// Verifies a checkpoint's signature against the CAs in `ca` and returns the signing node.
-pub(super) fn signer(
+pub(super) fn verify_checkpoint_signature(
     signed: &Signed,
     ca: Option<&Path>,
 ) -> Result<Result<SpiffeId, SignatureError>, Failure> {

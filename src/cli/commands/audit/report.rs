@@ -4,7 +4,7 @@
 //! outcome and phase durations. While the cluster has the promotion's record (it keeps the last thousand), the report
 //! adds each step, the data loss, and what the approvers agreed to, such as the plan and the maximum loss.
 
-use super::file::find_in;
+use super::file::find_in_export;
 use super::report_gaps;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
@@ -71,10 +71,15 @@ pub struct PhaseDuration {
 
 pub async fn run(args: ReportArgs, context: &mut Context) -> CommandResult {
     let id = args.id.to_string();
-    let about = |what: &str| AuditFilter { about: Some(what.to_owned()), ..AuditFilter::default() };
+    let about = |what: &str| AuditFilter {
+        mentioned_object: Some(what.to_owned()),
+        ..AuditFilter::default()
+    };
     let mut found = find(&about(&id), 1, None, &context.client).await?;
-    if let Some(PromotionSpan { scope, from, to }) = promotion_span(&id, &found.entries) {
-        let meanwhile = find(&about(&scope), from, to, &context.client).await?;
+    if let Some(PromotionSpan { scope, request_seq, outcome_seq }) =
+        promotion_span(&id, &found.entries)
+    {
+        let meanwhile = find(&about(&scope), request_seq, outcome_seq, &context.client).await?;
         for entry in meanwhile.entries {
             if entry.subject == scope && !found.entries.contains(&entry) {
                 found.entries.push(entry);
@@ -93,13 +98,14 @@ pub async fn run(args: ReportArgs, context: &mut Context) -> CommandResult {
 }
 
 /// Builds the report from an export. Reads the file twice, because the scope is known only after finding the request.
-pub fn offline(args: &ReportArgs, format: Format, screen: &mut Screen) -> CommandResult {
+pub fn run_offline(args: &ReportArgs, format: Format, screen: &mut Screen) -> CommandResult {
     let (id, file) = (args.id.to_string(), args.file.clone().unwrap_or_default());
-    let named = find_in(&file, |entry| entry.mentions(&id))?;
+    let named = find_in_export(&file, |entry| entry.mentions(&id))?;
     let span = promotion_span(&id, &named.entries);
-    let found = find_in(&file, |entry| {
+    let found = find_in_export(&file, |entry| {
         let meanwhile = |span: &PromotionSpan| {
-            let within = entry.seq >= span.from && span.to.is_none_or(|to| entry.seq <= to);
+            let within =
+                entry.seq >= span.request_seq && span.outcome_seq.is_none_or(|to| entry.seq <= to);
             within && entry.subject == span.scope
         };
         entry.mentions(&id) || span.as_ref().is_some_and(meanwhile)
@@ -116,18 +122,18 @@ fn print(report: &PromotionAudit, format: Format, screen: &mut Screen) -> Comman
 /// A promotion's scope, and the sequence numbers of the entries that opened and ended it.
 struct PromotionSpan {
     scope: String,
-    from: u64,
-    to: Option<u64>,
+    request_seq: u64,
+    outcome_seq: Option<u64>,
 }
 
 fn promotion_span(id: &str, entries: &[AuditEntry]) -> Option<PromotionSpan> {
-    let request = request(id, entries)?;
+    let request = find_request_entry(id, entries)?;
     let asked: RequestSummary = request.detail.parse().ok()?;
-    let to = outcome(id, entries).map(|entry| entry.seq);
-    Some(PromotionSpan { scope: asked.scope.to_string(), from: request.seq, to })
+    let outcome_seq = outcome(id, entries).map(|entry| entry.seq);
+    Some(PromotionSpan { scope: asked.scope.to_string(), request_seq: request.seq, outcome_seq })
 }
 
-fn request<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
+fn find_request_entry<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
     entries.iter().find(|entry| entry.action == "request" && entry.subject == id)
 }
 
@@ -150,7 +156,7 @@ impl PromotionAudit {
                 "list them with: cryptorun replication history, or cryptorun audit list",
             ));
         }
-        let request = request(&id, &entries);
+        let request = find_request_entry(&id, &entries);
         let ended = outcome(&id, &entries);
         Ok(Self {
             promotion,

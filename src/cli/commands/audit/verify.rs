@@ -67,10 +67,10 @@ async fn verify_checkpoint(
     start: Position,
     context: &Context,
 ) -> Result<(Option<u64>, String), Failure> {
-    let signed: Signed = prove::read(path)?;
+    let signed: Signed = prove::read_json_file(path)?;
     let Checkpoint { end, at, .. } = &signed.checkpoint;
     let (seq, shown) = (end.seq, path.display());
-    let signer = match prove::signer(&signed, context.ca.as_deref())? {
+    let signer = match prove::verify_checkpoint_signature(&signed, context.ca.as_deref())? {
         Ok(signer) => signer,
         Err(why) => return Ok((Some(seq), format!("{shown} proves nothing: {why}"))),
     };
@@ -110,21 +110,21 @@ pub struct FileVerdict {
 }
 
 /// Verifies an export file.
-pub fn offline(args: Verify, format: Format, screen: &mut Screen) -> CommandResult {
+pub fn run_offline(args: Verify, format: Format, screen: &mut Screen) -> CommandResult {
     let file = args.file.unwrap_or_default();
     let mut verdict = FileVerdict { head: args.head, ..FileVerdict::default() };
-    match read(&file, &mut verdict) {
+    match verify_export_file(&file, &mut verdict) {
         Ok(()) => {}
         Err(ExportReadError::Damaged(damage)) => verdict.damage = Some(damage),
         Err(ExportReadError::Unreadable(failure)) => return Err(failure),
     }
     verdict.file = file;
     let is_valid = verdict.damage.is_none() && verdict.head.is_some() == verdict.head_at.is_some();
-    show(format, screen, &verdict, |verdict, _| render::file(verdict))?;
+    show(format, screen, &verdict, |verdict, _| render::format_file_verdict(verdict))?;
     Ok(if is_valid { Exit::Done } else { Exit::CheckFailed })
 }
 
-fn read(file: &Path, verdict: &mut FileVerdict) -> Result<(), ExportReadError> {
+fn verify_export_file(file: &Path, verdict: &mut FileVerdict) -> Result<(), ExportReadError> {
     let mut reader = open(file)?;
     verdict.of = Some(reader.header().clone());
     while let Some(entry) = reader.next_entry()? {

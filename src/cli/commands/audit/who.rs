@@ -1,6 +1,6 @@
 //! `audit who`: lists one identity's actions and refused requests.
 
-use super::file::find_in;
+use super::file::find_in_export;
 use super::report_gaps;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
@@ -14,7 +14,7 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_view::args::Format;
-use cryptorun_view::audit::{AuditGap, AuditMatches, find, period};
+use cryptorun_view::audit::{AuditGap, AuditMatches, find, period_filter};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,10 +25,10 @@ pub struct Who {
     #[arg(value_name = "OPERATOR", value_parser = parse_identity)]
     who: Actor,
     /// Start time
-    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::parse_time_or_age)]
     since: Option<WallTime>,
     /// End time
-    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::parse_time_or_age)]
     until: Option<WallTime>,
     /// Verify and read this export instead of querying the cluster
     #[arg(long, value_name = "FILE")]
@@ -55,7 +55,7 @@ pub struct ActorHistory {
 
 impl Who {
     fn filter(&self) -> Result<AuditFilter, Failure> {
-        Ok(AuditFilter { by: Some(self.who.clone()), ..period(self.since, self.until)? })
+        Ok(AuditFilter { by: Some(self.who.clone()), ..period_filter(self.since, self.until)? })
     }
 
     fn into_history(self, found: AuditMatches) -> ActorHistory {
@@ -111,10 +111,10 @@ async fn ensure_known_user(args: &Who, context: &Context) -> Result<(), Failure>
 }
 
 /// Searches an export instead of the cluster's audit log.
-pub fn offline(args: Who, format: Format, screen: &mut Screen) -> CommandResult {
+pub fn run_offline(args: Who, format: Format, screen: &mut Screen) -> CommandResult {
     let (filter, file) = (args.filter()?, args.file.clone().unwrap_or_default());
     let mut known = BTreeSet::new();
-    let found = find_in(&file, |entry| {
+    let found = find_in_export(&file, |entry| {
         known.insert(entry.actor.to_string());
         filter.matches(entry)
     })?;

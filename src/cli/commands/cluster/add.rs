@@ -14,7 +14,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(110);
 #[derive(Clone, Debug, Args)]
 pub struct Add {
     /// Region of the new node
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: RegionName,
     /// Node number; a wiped node needs a new one [default: the region's, from the configuration]
     #[arg(long, value_name = "N")]

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 pub struct Certs {
     /// Exit 1 if a certificate expires within this time, is untrusted or has no revocation list, if new files
     /// failed to load, or if a process does not respond
-    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::span, num_args = 0..=1,
+    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::parse_span, num_args = 0..=1,
           default_missing_value = "7d")]
     check: Option<std::time::Duration>,
 }
@@ -56,7 +56,7 @@ pub async fn run(args: Certs, context: &mut Context) -> CommandResult {
     let processes = fetch_credentials(context).await?;
     let within = args.check.map_or(Millis(0), Millis::from);
     let report = build_report(processes, within);
-    context.show(&report, |report, screen| text(report, &screen.terminal))?;
+    context.show(&report, |report, screen| format_report(report, &screen.terminal))?;
     let is_healthy = report.findings.is_empty();
     Ok(if args.check.is_some() && !is_healthy { Exit::CheckFailed } else { Exit::Done })
 }
@@ -92,9 +92,9 @@ async fn fetch_credentials(context: &Context) -> Result<Vec<ProcessCredentials>,
 
 /// The latest certificate that an identity is known to present.
 struct PresentedCert {
-    at: WallTime,
+    seen_at: WallTime,
     authority: String,
-    until: WallTime,
+    expires_at: WallTime,
     /// True if the process reported the certificate itself; false if a peer saw it at the time `seen_at`.
     is_self_reported: bool,
 }
@@ -104,7 +104,7 @@ fn build_report(processes: Vec<ProcessCredentials>, within: Millis) -> CertRepor
         processes.iter().filter_map(|process| process.credentials.as_ref()).collect();
     let now = reported.iter().map(|one| one.wall).max().unwrap_or(WallTime(0));
     let ends_soon = |until: WallTime| Millis(until.0.saturating_sub(now.0)) <= within;
-    let presented = presented(&reported, now);
+    let presented = latest_presented_certs(&reported, now);
     let authorities = authorities(&reported, &presented);
     let mut findings = Vec::new();
     for process in processes.iter().filter(|process| process.credentials.is_none()) {
@@ -117,9 +117,11 @@ fn build_report(processes: Vec<ProcessCredentials>, within: Millis) -> CertRepor
         }
     }
     findings.extend(reported.iter().filter_map(|one| missing_crl_finding(one, &presented)));
-    for (id, presents) in presented.iter().filter(|(_, presents)| ends_soon(presents.until)) {
-        findings
-            .push(format!("the certificate of {id} expires at {}", format_time(presents.until)));
+    for (id, presents) in presented.iter().filter(|(_, presents)| ends_soon(presents.expires_at)) {
+        findings.push(format!(
+            "the certificate of {id} expires at {}",
+            format_time(presents.expires_at)
+        ));
     }
     for authority in authorities.values() {
         findings.extend(untrusted_ca_finding(authority, reported.len(), &presented));
@@ -130,19 +132,23 @@ fn build_report(processes: Vec<ProcessCredentials>, within: Millis) -> CertRepor
     CertReport { authorities: authorities.into_values().collect(), processes, findings }
 }
 
-fn presented(reported: &[&Credentials], now: WallTime) -> BTreeMap<String, PresentedCert> {
+fn latest_presented_certs(
+    reported: &[&Credentials],
+    now: WallTime,
+) -> BTreeMap<String, PresentedCert> {
     let mut presented: BTreeMap<String, PresentedCert> = BTreeMap::new();
     for peer in reported.iter().flat_map(|one| &one.peers) {
-        let CertificateSeen { authority, until, .. } = peer.certificate.clone();
-        let seen = PresentedCert { at: peer.at, authority, until, is_self_reported: false };
+        let CertificateSeen { authority, until: expires_at, .. } = peer.certificate.clone();
+        let seen =
+            PresentedCert { seen_at: peer.at, authority, expires_at, is_self_reported: false };
         match presented.get(&peer.id) {
-            Some(newer) if newer.at >= seen.at => {}
+            Some(newer) if newer.seen_at >= seen.seen_at => {}
             _ => drop(presented.insert(peer.id.clone(), seen)),
         }
     }
     for one in reported {
-        let CertificateSeen { authority, until, .. } = one.presents.clone();
-        let own = PresentedCert { at: now, authority, until, is_self_reported: true };
+        let CertificateSeen { authority, until: expires_at, .. } = one.presents.clone();
+        let own = PresentedCert { seen_at: now, authority, expires_at, is_self_reported: true };
         presented.insert(one.process.clone(), own);
     }
     presented
@@ -228,7 +234,7 @@ fn missing_crl_finding(
     })
 }
 
-fn text(report: &CertReport, terminal: &TerminalInfo) -> String {
+fn format_report(report: &CertReport, terminal: &TerminalInfo) -> String {
     let reported = report.processes.iter().filter(|process| process.credentials.is_some()).count();
     let mut authorities =
         Table::new(&["AUTHORITY", "UNTIL", "TRUSTED BY", "PRESENTED BY"]).text_column("NAME");
@@ -282,7 +288,7 @@ mod tests {
         CertificateSeen { serial, authority, until: WallTime(until) }
     }
 
-    fn list(authority: &str) -> RevocationList {
+    fn revocation_list(authority: &str) -> RevocationList {
         let (issued, next) = (WallTime(DAY), None);
         RevocationList { authority: authority.to_owned(), issued, next, revoked: 0 }
     }
@@ -308,7 +314,7 @@ mod tests {
             wall: WallTime(10 * DAY),
             presents: certificate(trusts[0], 30 * DAY),
             trusts: trusts.iter().map(root).collect(),
-            revocations: trusts.iter().map(|authority| list(authority)).collect(),
+            revocations: trusts.iter().map(|authority| revocation_list(authority)).collect(),
             not_taken: None,
             expiries: Vec::new(),
             peers: seen_peers.iter().map(peer).collect(),
@@ -357,7 +363,8 @@ mod tests {
         let with = |lists: &[&str]| {
             let mut process = process("a", &["new", "old", "unused"], &[("ben", "old", 5)]);
             let credentials = process.credentials.as_mut().unwrap();
-            credentials.revocations = lists.iter().map(|authority| list(authority)).collect();
+            credentials.revocations =
+                lists.iter().map(|authority| revocation_list(authority)).collect();
             findings(vec![process], 0)
         };
         assert_eq!(with(&["old", "new"]), Vec::<String>::new());

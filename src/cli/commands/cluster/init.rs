@@ -25,7 +25,7 @@ pub struct Init {
     #[arg(long, value_name = "N")]
     expect: Option<u32>,
     /// Wait until every scope is held and replicated, for 5m or the given time
-    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::span, num_args = 0..=1, default_missing_value = "5m")]
+    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::parse_span, num_args = 0..=1, default_missing_value = "5m")]
     wait: Option<Duration>,
 }
 

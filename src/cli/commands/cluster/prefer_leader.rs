@@ -9,7 +9,7 @@ use cryptorun_core::wire::PreferenceRequest;
 pub struct PreferLeader {
     /// Regions in order of preference; leadership moves to a node that has been healthy for a minute, at most once
     /// in ten minutes
-    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region, required_unless_present = "none")]
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::parse_region, required_unless_present = "none")]
     regions: Vec<RegionName>,
     /// Clear the preference
     #[arg(long, conflicts_with = "regions")]

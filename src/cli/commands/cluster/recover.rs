@@ -47,7 +47,7 @@ pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
     }
     let statuses = query_endpoints(context).await;
     let best = most_advanced(&statuses).cloned();
-    context.screen.result(&table(&statuses, &context.screen.terminal))?;
+    context.screen.write_result(&table(&statuses, &context.screen.terminal))?;
     let Some(best) = best else {
         return Err(Failure::usage_hint(
             "no node of an initialized cluster responds",
@@ -55,7 +55,7 @@ pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
         ));
     };
     let Some(standing) = &best.standing else { return Ok(Exit::CheckFailed) };
-    context.screen.print_stderr(explain(standing));
+    context.screen.print_stderr(describe_most_advanced_node(standing));
     let Some(path) = args.to else {
         context.screen.print_stderr("to continue: cryptorun cluster recover --to FILE");
         return Ok(Exit::CheckFailed);
@@ -107,7 +107,7 @@ fn most_advanced(statuses: &[EndpointStatus]) -> Option<&EndpointStatus> {
         .max_by_key(|one| one.standing.as_ref().map(|s| (s.last_term, s.last)))
 }
 
-fn explain(best: &NodeStatus) -> String {
+fn describe_most_advanced_node(best: &NodeStatus) -> String {
     let beyond = best.last.saturating_sub(best.applied);
     format!(
         "node {} in {} is the most advanced: {} entries applied, {beyond} more in its log.\nAn \

@@ -7,7 +7,7 @@ use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::restore::NodeAddress;
-use cryptorun_core::model::users::more_people;
+use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::wire::{Accepted, RestoreFinishRequest, RestorePartRequest, RestoreRequest};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
     let request = RestoreRequest { backup, expect, begin, seats };
     let begun = client.change(Method::Post, "/v1/cluster/restore", &request).await?;
     let next = next_part(&begun)?;
-    let parts = parts(whole.audit, whole.records);
+    let parts = split_into_parts(whole.audit, whole.records);
     let count = u32::try_from(parts.len()).unwrap_or(u32::MAX);
     for (part, (audit, records)) in (0..).zip(parts).skip_while(|(part, _)| *part < next) {
         let request = RestorePartRequest { backup, part, audit, records };
@@ -66,7 +66,7 @@ pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
             "restored at index {}; no lease is granted until it is approved by {}\n\x20  check:   \
              cryptorun status\n\x20  approve: cryptorun replication approve {id}\n",
             accepted.index,
-            more_people(*people_missing)
+            format_missing_approvers(*people_missing)
         ),
         _ => format!("restored at index {}\n", accepted.index),
     })?;
@@ -85,15 +85,15 @@ fn next_part(begun: &Accepted) -> Result<u32, Failure> {
     }
 }
 
-type Part = (Vec<AuditEntry>, Vec<String>);
+type BackupPart = (Vec<AuditEntry>, Vec<String>);
 
 /// Splits a backup deterministically, so that an interrupted restore can resume.
-fn parts(audit: Vec<AuditEntry>, records: Vec<String>) -> Vec<Part> {
-    let mut parts: Vec<Part> = vec![Part::default()];
+fn split_into_parts(audit: Vec<AuditEntry>, records: Vec<String>) -> Vec<BackupPart> {
+    let mut parts: Vec<BackupPart> = vec![BackupPart::default()];
     let mut weight = 0;
-    let mut fits = |parts: &mut Vec<Part>, bytes: usize| {
+    let mut fits = |parts: &mut Vec<BackupPart>, bytes: usize| {
         if weight > 0 && weight + bytes > PART_BYTES {
-            parts.push(Part::default());
+            parts.push(BackupPart::default());
             weight = 0;
         }
         weight += bytes;
@@ -122,7 +122,7 @@ fn parse_node_address(text: &str) -> Result<NodeAddress, Failure> {
     let (region, rest) = text.split_once('=').ok_or_else(invalid)?;
     let [node, raft, api] = rest.split(',').collect::<Vec<_>>()[..] else { return Err(invalid()) };
     Ok(NodeAddress {
-        region: cryptorun_view::args::region(region)?,
+        region: cryptorun_view::args::parse_region(region)?,
         node: node.parse().map_err(|_| invalid())?,
         raft: raft.to_owned(),
         api: api.to_owned(),
@@ -136,8 +136,8 @@ mod tests {
     #[test]
     fn parts_are_bounded_and_hold_everything_in_order() {
         let records: Vec<String> = (0..900).map(|n| format!("{n:01000}")).collect();
-        let parts = parts(Vec::new(), records.clone());
-        let bytes = |part: &Part| part.1.iter().map(String::len).sum::<usize>();
+        let parts = split_into_parts(Vec::new(), records.clone());
+        let bytes = |part: &BackupPart| part.1.iter().map(String::len).sum::<usize>();
         assert!(parts.len() > 1 && parts.iter().all(|part| bytes(part) <= PART_BYTES));
         let again: Vec<String> = parts.into_iter().flat_map(|(_, records)| records).collect();
         assert_eq!(again, records);

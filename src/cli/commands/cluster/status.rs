@@ -3,7 +3,7 @@
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::wire::ClusterStatus;
-use cryptorun_view::render::status::read_at;
+use cryptorun_view::render::status::format_read_header;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{NONE, or_none};
 use cryptorun_view::terminal::TerminalInfo;
@@ -31,7 +31,7 @@ pub async fn run(args: Status, context: &mut Context) -> CommandResult {
 }
 
 fn table(status: &ClusterStatus, terminal: &TerminalInfo) -> String {
-    let mut text = read_at(&status.at);
+    let mut text = format_read_header(&status.at);
     let profile = status
         .timing
         .map(|t| format!("heartbeat {} · lease {}", t.heartbeat, t.ttl))

@@ -8,7 +8,7 @@ use cryptorun_core::wire::TransferRequest;
 #[derive(Clone, Debug, Args)]
 pub struct TransferLeader {
     /// Region of the new leader
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     to: RegionName,
 }
 

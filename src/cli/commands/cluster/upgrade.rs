@@ -20,8 +20,11 @@ pub async fn run(args: Upgrade, context: &mut Context) -> CommandResult {
     let status: ClusterStatus = context.client.get("/v1/cluster").await?;
     let nodes: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
     let to = status.version + 1;
-    let lacking: Vec<u64> =
-        nodes.iter().filter(|node| !supports(node, to)).map(|node| node.node).collect();
+    let lacking: Vec<u64> = nodes
+        .iter()
+        .filter(|node| !supports_cluster_version(node, to))
+        .map(|node| node.node)
+        .collect();
     if !args.finalise {
         context.show(&nodes, |list, screen| {
             format!(
@@ -37,7 +40,7 @@ pub async fn run(args: Upgrade, context: &mut Context) -> CommandResult {
     rules::request(request, &format!("finish the upgrade to cluster version {to}"), context).await
 }
 
-fn supports(node: &NodeSeen, version: u32) -> bool {
+fn supports_cluster_version(node: &NodeSeen, version: u32) -> bool {
     let versions: Option<Versions> = node.standing.as_ref().map(|standing| standing.versions);
     versions.is_some_and(|v| (v.min..=v.max).contains(&version))
 }

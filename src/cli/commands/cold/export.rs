@@ -6,7 +6,7 @@ use clap::Args;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_view::args::past_time;
+use cryptorun_view::args::parse_time_or_age;
 use futures_util::StreamExt;
 use indicatif::{HumanBytes, ProgressBar};
 use std::io::{self, Write};
@@ -22,13 +22,13 @@ pub struct Export {
     #[arg(long)]
     interval: Option<Interval>,
     /// Start: a time, a date, or a span such as 7d [default: the beginning]
-    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
     since: Option<WallTime>,
     /// End of the time range, exclusive
-    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
     until: Option<WallTime>,
     /// Export the tables as they were at this time
-    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
     at: Option<WallTime>,
     /// File format [default: parquet if --out ends in .parquet, otherwise csv]
     #[arg(long, value_parser = ["csv", "parquet"])]
@@ -59,7 +59,7 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     };
     let mut file = out.map(Output::create).transpose().map_err(cannot_write)?;
     let (worker, group) =
-        args.copy.connect(Tier::Cold, &super::scope(&args.group).group, context).await?;
+        args.copy.connect(Tier::Cold, &super::parse_cold_scope(&args.group).group, context).await?;
     let rows = args
         .interval
         .map_or("trades?".to_owned(), |it| format!("candles?interval={}&", it.as_str()));
@@ -81,7 +81,7 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
         })?;
         match &mut file {
             Some(file) => file.write(&chunk).map_err(cannot_write)?,
-            None => context.screen.bytes(&chunk)?,
+            None => context.screen.write_bytes(&chunk)?,
         }
         written += chunk.len() as u64;
         bar.set_message(HumanBytes(written).to_string());

@@ -9,12 +9,12 @@ mod writer;
 
 pub use writer::ColdHolderClient;
 
-use super::scope;
+use super::parse_cold_scope;
 use crate::{CommandResult, Context, Exit, Failure};
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_archive::import::ImportOptions;
-use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, import_id};
+use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, format_import_id};
 use cryptorun_archive::import::collect::IdRuns;
 use cryptorun_archive::import::columns::{ColumnOverrides, SidePerspective};
 use cryptorun_archive::import::numbers::DecimalSign;
@@ -26,7 +26,7 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_view::client::query;
 use indicatif::{ProgressBar, ProgressStyle};
-use reading::{FileReport, InputFilter, ValidatedInput, check, send};
+use reading::{FileReport, InputFilter, ValidatedInput, send_batches, validate_file};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub struct Import {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
-    #[arg(long, value_name = "VENUE[:PAIR]", value_parser = source::read)]
+    #[arg(long, value_name = "VENUE[:PAIR]", value_parser = source::parse_source_option)]
     source: Option<(VenueName, Option<Symbol>)>,
     /// Read only the members of a zip archive that match, such as '*USD.csv'; may be repeated
     #[arg(long = "member", value_name = "PATTERN")]
@@ -117,11 +117,11 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         symbol,
         columns: args.columns.clone(),
         separator: args.separator,
-        decimal: args.decimal,
-        unit: args.unit,
+        decimal_sign: args.decimal,
+        timestamp_unit: args.unit,
         zone: args.zone.clone(),
-        days: args.dates,
-        side: args.side,
+        day_order: args.dates,
+        side_perspective: args.side,
         without_ids: args.without_ids,
         latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
     });
@@ -134,7 +134,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         let bar = progress_bar("reading", &path, context);
         let read = spawn_blocking({
             let (path, filter, done) = (path.clone(), filter.clone(), Arc::clone(&done));
-            move || check(&path, &options, &filter, &done)
+            move || validate_file(&path, &options, &filter, &done)
         });
         let read = join_with_progress(read, &bar, &done).await;
         let (reports, ids) = read.map_err(|_| damaged_file_error(&path))?;
@@ -163,9 +163,10 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
             "--skip-conflicts keeps the first of them",
         ));
     }
-    let (id, mut sources, mut result) = (import_id(OsRandom.next_u64()), BTreeMap::new(), Ok(()));
+    let (id, mut sources, mut result) =
+        (format_import_id(OsRandom.next_u64()), BTreeMap::new(), Ok(()));
     let (mut writer, parameters) =
-        (ColdHolderClient::new(scope(&args.group)), parameters(&args, &id));
+        (ColdHolderClient::new(parse_cold_scope(&args.group)), import_query_parameters(&args, &id));
     for source in files.iter().filter_map(|file| file.source.clone()) {
         result = import(source, &options, (&mut writer, &parameters), &mut sources, context).await;
         if result.is_err() {
@@ -194,7 +195,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
     result.map(|()| Exit::Done)
 }
 
-fn parameters(args: &Import, id: &str) -> String {
+fn import_query_parameters(args: &Import, id: &str) -> String {
     let names = args.files.iter().take(MAX_LISTED_FILES);
     let names = names.map(|it| it.file_name().unwrap_or_default().to_string_lossy());
     let unlisted = args.files.len().saturating_sub(MAX_LISTED_FILES);
@@ -219,7 +220,7 @@ async fn import(
     let path = source.path().to_owned();
     let read = spawn_blocking({
         let (options, done) = (Arc::clone(options), Arc::clone(&done));
-        move || send(&source, &options, &done, &|batch| to.blocking_send(batch).is_ok())
+        move || send_batches(&source, &options, &done, &|batch| to.blocking_send(batch).is_ok())
     });
     while let Some(batch) = batches.recv().await {
         bar.set_position(done.load(Ordering::Relaxed));

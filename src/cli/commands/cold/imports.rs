@@ -29,14 +29,17 @@ pub async fn list(
     region: Option<&RegionName>,
     context: &mut Context,
 ) -> CommandResult {
-    let imports = read(group, region, context).await?;
+    let imports = fetch_imports(group, region, context).await?;
     context.show(&imports, |imports, screen| table(imports, screen))?;
     Ok(Exit::Done)
 }
 
 pub async fn revert(args: Revert, context: &mut Context) -> CommandResult {
     let find = async |context: &mut Context| {
-        let found = read(&args.group, None, context).await?.into_iter().find(|it| it.id == args.id);
+        let found = fetch_imports(&args.group, None, context)
+            .await?
+            .into_iter()
+            .find(|it| it.id == args.id);
         found.ok_or_else(|| {
             Failure::usage_hint(
                 format!("there is no import {}", args.id),
@@ -58,7 +61,7 @@ pub async fn revert(args: Revert, context: &mut Context) -> CommandResult {
         context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Done);
     }
-    let mut writer = ColdHolderClient::new(super::scope(&args.group));
+    let mut writer = ColdHolderClient::new(super::parse_cold_scope(&args.group));
     writer.post_until_done("imports/revert", &format!("&id={}", args.id), context).await?;
     writer.post_until_done("imports/finish", "", context).await?;
     let reverted = [find(context).await?];
@@ -66,13 +69,14 @@ pub async fn revert(args: Revert, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
-async fn read(
+async fn fetch_imports(
     group: &str,
     region: Option<&RegionName>,
     context: &mut Context,
 ) -> Result<Vec<ImportStatus>, Failure> {
     let (worker, scope) =
-        crate::commands::copies::connect_to_scope(&super::scope(group), region, context).await?;
+        crate::commands::copies::connect_to_scope(&super::parse_cold_scope(group), region, context)
+            .await?;
     worker.get(&format!("/v1/cold/imports?scope={}", query(&scope.to_string()))).await
 }
 

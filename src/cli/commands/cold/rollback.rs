@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Args)]
 pub struct Rollback {
     /// Region whose tables are newer than its worker's state
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: RegionName,
     /// Scope group, such as global in cold/global
     #[arg(long, default_value = "global")]
@@ -22,7 +22,7 @@ pub struct Rollback {
 
 pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
     let (worker, scope) =
-        find_worker(&super::scope(&args.group), Some(&args.region), context).await?;
+        find_worker(&super::parse_cold_scope(&args.group), Some(&args.region), context).await?;
     let worker = context.client.at(&worker);
     let path = format!("/v1/cold/rollback?scope={}", query(&scope.to_string()));
     let mut versions: BTreeMap<String, u64> =

@@ -24,17 +24,17 @@ pub async fn run(args: Revert, context: &mut Context) -> CommandResult {
     let status = rules::fetch(args.rule, None, context).await?;
     let applied = status.rule.state == State::Ended(Outcome::Applied);
     let Change::Configuration { edits } = status.rule.change else {
-        return Err(not_revertible(args.rule, "is not a configuration change"));
+        return Err(not_revertible_error(args.rule, "is not a configuration change"));
     };
     if !applied {
-        return Err(not_revertible(args.rule, "did not take effect"));
+        return Err(not_revertible_error(args.rule, "did not take effect"));
     }
     let edits = edits.into_iter().rev().map(Edit::inverse).collect();
     let command = format!("cryptorun config revert {}", args.rule);
     request_edits(edits, (args.execute, args.reason), &command, context).await
 }
 
-fn not_revertible(rule: RuleId, reason: &str) -> Failure {
+fn not_revertible_error(rule: RuleId, reason: &str) -> Failure {
     Failure::usage_hint(
         format!("{rule} {reason}"),
         "list the changes with: cryptorun config history",

@@ -5,11 +5,11 @@ use crate::{CommandResult, Context, Exit};
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::wire::ScopeChecks;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::workers::query_members;
+use cryptorun_view::workers::query_all_regions;
 
 pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
     let responses =
-        query_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
+        query_all_regions::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
             .await?;
     context.show(&responses.rows, |copies, screen| {
         let mut table = Table::new(&["REGION", "SCOPE", "RESULT"]).text_column("CHECKS");

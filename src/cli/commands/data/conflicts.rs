@@ -4,12 +4,15 @@ use super::RegionArgs;
 use crate::{CommandResult, Context, Exit};
 use cryptorun_core::wire::{HotTrade, TradeConflict};
 use cryptorun_view::render::table::Table;
-use cryptorun_view::workers::query_members;
+use cryptorun_view::workers::query_all_regions;
 
 pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
-    let mut responses =
-        query_members::<TradeConflict>("/v1/data/conflicts", args.region.as_ref(), &context.client)
-            .await?;
+    let mut responses = query_all_regions::<TradeConflict>(
+        "/v1/data/conflicts",
+        args.region.as_ref(),
+        &context.client,
+    )
+    .await?;
     responses.rows.sort_by_key(|it| (it.kept.at, it.venue.clone(), it.symbol.clone(), it.kept.id));
     responses.rows.dedup();
     context.show(&responses.rows, |conflicts, screen| {

@@ -10,11 +10,11 @@ use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{format_time, or_none};
 use cryptorun_view::terminal::TerminalInfo;
-use cryptorun_view::workers::query_members;
+use cryptorun_view::workers::query_all_regions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const STATES: [CoverageState; 5] = [
+const COVERAGE_STATES: [CoverageState; 5] = [
     CoverageState::Complete,
     CoverageState::Quiet,
     CoverageState::Repairing,
@@ -36,14 +36,14 @@ pub struct Coverage {
     #[arg(long)]
     all: bool,
     /// Exit 1 for lost trades only if they are this recent; older ones are still listed
-    #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = cryptorun_view::args::span)]
+    #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = cryptorun_view::args::parse_span)]
     since: Duration,
 }
 
 pub async fn run(args: Coverage, context: &mut Context) -> CommandResult {
     let region = args.filter.region.as_ref();
     let mut responses =
-        query_members::<SourceCoverage>("/v1/data/coverage", region, &context.client).await?;
+        query_all_regions::<SourceCoverage>("/v1/data/coverage", region, &context.client).await?;
     let now = responses.rows.iter().map(|row| row.confirmed_to).max().unwrap_or_default();
     responses.rows.retain(|row| {
         args.symbol.as_ref().is_none_or(|symbol| symbol.as_str() == row.symbol)
@@ -59,16 +59,16 @@ pub async fn run(args: Coverage, context: &mut Context) -> CommandResult {
         summary(rows, &screen.terminal) + &details(rows, lists_all, &screen.terminal)
     })?;
     responses.require_all()?;
-    let has_hole = responses.rows.iter().any(|row| is_hole(row, now, args.since.into()));
+    let has_hole = responses.rows.iter().any(|row| has_coverage_hole(row, now, args.since.into()));
     Ok(if has_hole { Exit::CheckFailed } else { Exit::Done })
 }
 
-fn is_hole(row: &SourceCoverage, now: WallTime, since: Millis) -> bool {
+fn has_coverage_hole(row: &SourceCoverage, now: WallTime, since: Millis) -> bool {
     matches!(row.state, CoverageState::Repairing | CoverageState::Unknown)
         || row.lost.iter().any(|lost| now.since(lost.to) <= since)
 }
 
-fn tone(state: CoverageState) -> Tone {
+fn tone_of_state(state: CoverageState) -> Tone {
     match state {
         CoverageState::Complete | CoverageState::Quiet => Tone::Plain,
         CoverageState::Repairing | CoverageState::Unknown => Tone::Warn,
@@ -86,10 +86,12 @@ fn summary(rows: &[SourceCoverage], terminal: &TerminalInfo) -> String {
         Table::new(&["REGION", "SCOPE", "COMPLETE", "QUIET", "REPAIRING", "LOST", "UNKNOWN"]);
     for ((region, scope), counts) in scopes {
         let count = |state| {
-            counts.get(&state).map_or(Cell::from(0_u64), |count| Cell::toned(count, tone(state)))
+            counts
+                .get(&state)
+                .map_or(Cell::from(0_u64), |count| Cell::toned(count, tone_of_state(state)))
         };
         let mut row = vec![region.into(), scope.into()];
-        row.extend(STATES.map(count));
+        row.extend(COVERAGE_STATES.map(count));
         table.push(row);
     }
     table.draw(terminal)
@@ -125,7 +127,7 @@ fn details(rows: &[SourceCoverage], lists_all: bool, terminal: &TerminalInfo) ->
             &row.scope,
             &row.venue,
             &row.symbol,
-            &Cell::toned(row.state, tone(row.state)),
+            &Cell::toned(row.state, tone_of_state(row.state)),
             &ids(&row.holes),
             &ids(&row.lost),
             &or_none(between),

@@ -29,7 +29,7 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
         _ if client.get::<Status>("/v1/status").await.is_ok() => {}
         Err(failure @ Failure::Refused(_)) => {
             let fix = "ask an admin for the reader role, or run: cryptorun cluster init";
-            findings.push(cluster.fail(cause(&failure), fix));
+            findings.push(cluster.fail(describe_cause(&failure), fix));
             return findings;
         }
         _ => {
@@ -40,7 +40,10 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
     }
     if let Err(failure) = check_processes(context, &mut findings).await {
         findings.push(
-            cluster.fail(cause(&failure), "see one node's own view: cryptorun status --local"),
+            cluster.fail(
+                describe_cause(&failure),
+                "see one node's own view: cryptorun status --local",
+            ),
         );
     }
     findings
@@ -52,10 +55,11 @@ async fn check_endpoint(node: Client) -> Vec<Finding> {
     match node.get::<WhoAmI>("/v1/whoami").await {
         Ok(me) => {
             let clock = FindingBuilder::new("clock", &address);
-            let clock = me.wall.map(|wall| clock.clock(wall, (sent, SystemClock.wall())));
+            let clock =
+                me.wall.map(|wall| clock.check_clock_offset(wall, (sent, SystemClock.wall())));
             [endpoint.ok("accepts your certificate")].into_iter().chain(clock).collect()
         }
-        Err(failure) => vec![endpoint.fail(cause(&failure), CHECK_SERVICE_HINT)],
+        Err(failure) => vec![endpoint.fail(describe_cause(&failure), CHECK_SERVICE_HINT)],
     }
 }
 
@@ -83,7 +87,9 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
                     findings.push(probe.ok(format!("serves {} scopes", session.scopes.len())));
                     findings.extend(feeds.iter().flat_map(check_feed));
                 }
-                Err(failure) => findings.push(probe.fail(cause(&failure), CHECK_SERVICE_HINT)),
+                Err(failure) => {
+                    findings.push(probe.fail(describe_cause(&failure), CHECK_SERVICE_HINT))
+                }
             }
         }
     }
@@ -142,7 +148,7 @@ fn check_feed(feed: &HotFeed) -> Vec<Finding> {
     [state].into_iter().chain(pairs).collect()
 }
 
-fn cause(failure: &Failure) -> String {
+fn describe_cause(failure: &Failure) -> String {
     match failure {
         Failure::Unreachable { tried, .. } => {
             tried.last().map_or(failure.to_string(), |it| it.cause.clone())

@@ -1,6 +1,6 @@
 //! `hot feeds`: shows the state of each venue in each region, and the pairs that are set aside (not being streamed).
 
-use crate::commands::copies::each_region;
+use crate::commands::copies::connect_to_each_region;
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
@@ -13,27 +13,27 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Args)]
 pub struct Feeds {
     /// Only this region
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
 }
 
 pub async fn run(args: Feeds, context: &mut Context) -> CommandResult {
     let mut feeds: Vec<HotFeed> = Vec::new();
-    for workers in each_region(args.region.as_ref(), context).await?.responding {
+    for workers in connect_to_each_region(args.region.as_ref(), context).await?.responding {
         feeds.extend(workers.get::<HotFeed>("/v1/hot/feeds").await?);
     }
     feeds.sort_by(|a, b| (&a.venue, &a.region).cmp(&(&b.venue, &b.region)));
     context.show(&feeds, |feeds, screen| {
-        let mut text = venues(feeds).draw(&screen.terminal);
+        let mut text = build_venue_table(feeds).draw(&screen.terminal);
         if feeds.iter().any(|feed| !feed.set_aside.is_empty()) {
-            text = format!("{text}\n{}", set_aside(feeds).draw(&screen.terminal));
+            text = format!("{text}\n{}", build_set_aside_table(feeds).draw(&screen.terminal));
         }
         text
     })?;
     Ok(Exit::Done)
 }
 
-fn venues(feeds: &[HotFeed]) -> Table {
+fn build_venue_table(feeds: &[HotFeed]) -> Table {
     let mut table =
         Table::new(&["VENUE", "REGION", "STATE", "PAIRS", "SET ASIDE"]).text_column("NOTE");
     for feed in feeds {
@@ -57,7 +57,7 @@ fn venues(feeds: &[HotFeed]) -> Table {
 }
 
 /// Builds the table of pairs that are not being streamed: one row per pair and cause, with the affected regions.
-fn set_aside(feeds: &[HotFeed]) -> Table {
+fn build_set_aside_table(feeds: &[HotFeed]) -> Table {
     let mut pairs: BTreeMap<_, Vec<&RegionName>> = BTreeMap::new();
     for feed in feeds {
         for pair in &feed.set_aside {

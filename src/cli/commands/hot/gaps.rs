@@ -1,6 +1,6 @@
 //! `hot gaps`: shows up to when each region's trades are complete, and which trade ids are missing.
 
-use crate::commands::copies::{ProbedRegions, each_region};
+use crate::commands::copies::{ProbedRegions, connect_to_each_region};
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::model::slo::Objective;
@@ -16,14 +16,14 @@ const SPANS_SHOWN: usize = 3;
 #[derive(Clone, Debug, Args)]
 pub struct Gaps {
     /// Only this region
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
 }
 
 pub async fn run(args: Gaps, context: &mut Context) -> CommandResult {
     let mut streams: Vec<HotStream> = Vec::new();
     let ProbedRegions { responding, unavailable } =
-        each_region(args.region.as_ref(), context).await?;
+        connect_to_each_region(args.region.as_ref(), context).await?;
     for workers in responding {
         streams.extend(workers.get::<HotStream>("/v1/hot/streams").await?);
     }

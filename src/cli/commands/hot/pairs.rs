@@ -1,6 +1,6 @@
 //! `hot pairs`: lists the pairs that each venue trades, and marks the pairs that the cluster ingests.
 
-use crate::commands::copies::one_region;
+use crate::commands::copies::connect_to_one_region;
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
@@ -16,12 +16,12 @@ pub struct Pairs {
     #[arg(long, default_value = "USD", value_name = "ASSET")]
     quote: String,
     /// Region that queries the venues
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
 }
 
 pub async fn run(args: Pairs, context: &mut Context) -> CommandResult {
-    let workers = one_region(args.region.as_ref(), context).await?;
+    let workers = connect_to_one_region(args.region.as_ref(), context).await?;
     let path = format!("/v1/hot/pairs?quote={}", query(&args.quote));
     let mut venues: Vec<HotPairs> = Vec::new();
     for response in workers.get::<HotPairs>(&path).await? {

@@ -1,6 +1,6 @@
 //! `hot quotes`: shows each symbol's current best bid and ask in each region.
 
-use crate::commands::copies::each_region;
+use crate::commands::copies::connect_to_each_region;
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
@@ -18,7 +18,7 @@ pub struct Quotes {
     #[arg(long, value_parser = Symbol::from_str)]
     symbol: Option<Symbol>,
     /// Only this region
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
 }
 
@@ -26,7 +26,7 @@ pub async fn run(args: Quotes, context: &mut Context) -> CommandResult {
     let of = args.symbol.map(|symbol| format!("?symbol={}", query(symbol.as_str())));
     let path = format!("/v1/hot/quotes{}", of.unwrap_or_default());
     let mut quotes: Vec<HotQuote> = Vec::new();
-    for workers in each_region(args.region.as_ref(), context).await?.responding {
+    for workers in connect_to_each_region(args.region.as_ref(), context).await?.responding {
         quotes.extend(workers.get::<HotQuote>(&path).await?);
     }
     // Workers list a pair's preferred venue first, and the stable sort keeps that order.

@@ -1,6 +1,6 @@
 //! `hot reconcile`: compares a region's stored trades with those of every other region, and fills the gaps.
 
-use crate::commands::copies::one_region;
+use crate::commands::copies::connect_to_one_region;
 use crate::commands::replication::follow::spinner;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
@@ -10,13 +10,13 @@ use cryptorun_core::wire::{HotComparison, HotReconciliation};
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use std::time::Duration;
 
-const PATH: &str = "/v1/hot/reconciliation";
+const RECONCILE_PATH: &str = "/v1/hot/reconciliation";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 pub struct Reconcile {
     /// Region that runs the comparison; every region gives the same result
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
     /// Only show the last comparison
     #[arg(long)]
@@ -24,14 +24,17 @@ pub struct Reconcile {
 }
 
 pub async fn run(args: Reconcile, context: &mut Context) -> CommandResult {
-    let workers = one_region(args.region.as_ref(), context).await?;
+    let workers = connect_to_one_region(args.region.as_ref(), context).await?;
     let region = &workers.region;
-    let poll = async || workers.query_all(async |worker| Ok(vec![worker.get(PATH).await?])).await;
+    let poll = async || {
+        workers.query_all(async |worker| Ok(vec![worker.get(RECONCILE_PATH).await?])).await
+    };
     let found = if args.last {
         merge_results(region, poll().await?)
     } else {
-        let begun =
-            workers.query_all(async |worker| Ok(vec![worker.ask(PATH, &()).await?])).await?;
+        let begun = workers
+            .query_all(async |worker| Ok(vec![worker.ask(RECONCILE_PATH, &()).await?]))
+            .await?;
         let bar = spinner(context);
         let print_progress = |now: &HotReconciliation| {
             if let (Some(bar), Some(with)) = (&bar, now.with.last()) {
@@ -65,7 +68,7 @@ pub async fn run(args: Reconcile, context: &mut Context) -> CommandResult {
     };
     context.show(&found, |found, screen| match found.began {
         None => format!("{} has run no comparison since it started", found.region),
-        Some(_) => draw(found).draw(&screen.terminal),
+        Some(_) => build_result_table(found).draw(&screen.terminal),
     })?;
     let is_clean = |it: &HotComparison| it.failed.is_none() && it.conflicts.is_empty();
     Ok(if found.with.iter().all(is_clean) { Exit::Done } else { Exit::CheckFailed })
@@ -86,7 +89,7 @@ fn format_counts(it: &HotComparison) -> String {
     format!("{} compared, {} received, {} sent", it.compared, it.received, it.sent)
 }
 
-fn draw(found: &HotReconciliation) -> Table {
+fn build_result_table(found: &HotReconciliation) -> Table {
     let mut table = Table::new(&[
         "REGION",
         "WITH",

@@ -1,6 +1,6 @@
 //! `hot tail`: prints a symbol's latest trades in one region, and optionally follows new ones.
 
-use crate::commands::copies::{one_region, responds};
+use crate::commands::copies::{connect_to_one_region, is_responding};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
@@ -28,7 +28,7 @@ pub struct Tail {
     #[arg(long)]
     venue: Option<String>,
     /// Region to read from [default: the first that responds]
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
     /// Number of past trades to print
     #[arg(long, short = 'n', default_value_t = 20)]
@@ -49,7 +49,7 @@ pub async fn run(args: Tail, context: &mut Context) -> CommandResult {
     let behind = |id: Option<u64>| id.map(|id| format!("&after={id}")).unwrap_or_default();
     let page = |id| format!("/v1/hot/trades?{of}{}&limit={}", behind(id), args.lines);
     let (mut worker, first) = connect(&page(args.after), args.region.as_ref(), context).await?;
-    show(&first, context)?;
+    print_first_page(&first, context)?;
     if !args.follow {
         return Ok(Exit::Done);
     }
@@ -58,7 +58,7 @@ pub async fn run(args: Tail, context: &mut Context) -> CommandResult {
     // streaming.
     while args.after.is_some() && !rows.is_empty() {
         rows = worker.get::<HotStream>(&page(last)).await?.rows;
-        rows.iter().try_for_each(|row| show_next(row, context))?;
+        rows.iter().try_for_each(|row| print_trade(row, context))?;
         last = rows.last().map(|row| row.id).or(last);
     }
     loop {
@@ -66,7 +66,7 @@ pub async fn run(args: Tail, context: &mut Context) -> CommandResult {
         loop {
             let event = match tokio::time::timeout(PROBE_AFTER, events.next()).await {
                 Ok(Some(Ok(event))) => event,
-                Err(_) if responds(&worker).await => continue,
+                Err(_) if is_responding(&worker).await => continue,
                 _ => break,
             };
             if let Ok(IdSpan { first, last }) = serde_json::from_str(&event.data) {
@@ -76,7 +76,7 @@ pub async fn run(args: Tail, context: &mut Context) -> CommandResult {
             }
             let Ok(row) = serde_json::from_str::<HotTrade>(&event.data) else { continue };
             last = Some(row.id);
-            show_next(&row, context)?;
+            print_trade(&row, context)?;
         }
         tokio::time::sleep(RECONNECT_DELAY).await; // The worker stopped or became unreachable.
         // Trade ids come from the venue and are the same in all regions, so any region can continue after the last id
@@ -92,19 +92,19 @@ async fn connect(
     context: &mut Context,
 ) -> Result<(Client, HotStream), Failure> {
     let read = async |worker: &Client| Ok(vec![(worker.clone(), worker.get(page).await?)]);
-    let found = one_region(region, context).await?.query_all(read).await?.pop();
+    let found = connect_to_one_region(region, context).await?.query_all(read).await?.pop();
     found.ok_or_else(|| Failure::check("no worker serves it"))
 }
 
-fn show_next(row: &HotTrade, context: &mut Context) -> Result<(), Failure> {
+fn print_trade(row: &HotTrade, context: &mut Context) -> Result<(), Failure> {
     match context.format {
-        Format::Table => context.screen.result(&line(row)),
+        Format::Table => context.screen.write_result(&format_trade(row)),
         _ => context.show(row, |_, _| String::new()),
     }
 }
 
 /// Prints the first page. Columns have fixed widths so that streamed rows line up with it.
-fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
+fn print_first_page(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
     if context.format != Format::Table {
         return context.show(stream, |_, _| String::new());
     }
@@ -120,10 +120,10 @@ fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
         "QUANTITY",
         "TAKER"
     );
-    context.screen.result(&(head + &stream.rows.iter().map(line).collect::<String>()))
+    context.screen.write_result(&(head + &stream.rows.iter().map(format_trade).collect::<String>()))
 }
 
-fn line(row: &HotTrade) -> String {
+fn format_trade(row: &HotTrade) -> String {
     let HotTrade { id, price, quantity, taker, via, .. } = row;
     format!("{:<24} {id:>12} {price:>14} {quantity:>18} {taker:<5} {via}\n", format_time(row.at))
 }

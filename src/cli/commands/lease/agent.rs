@@ -1,7 +1,7 @@
 //! `lease agent`: holds a lease, or observes which region holds it, on behalf of long-running local programs.
 
-use super::cannot;
-use super::endpoint::{Held, LeaseResponder, ListenAddress, Listener};
+use super::endpoint::{HeldTokenAndDeadline, LeaseResponder, ListenAddress, Listener};
+use super::map_io_error;
 use clap::Args;
 use cryptorun_client::api::{ApiError, Client};
 use cryptorun_client::lease::{Candidate, Tenure};
@@ -12,7 +12,7 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::ScopeStatus;
 use cryptorun_platform::clock::SystemClock;
 use cryptorun_platform::shutdown::Shutdown;
-use cryptorun_view::args::{ClientArgs, region, span};
+use cryptorun_view::args::{ClientArgs, parse_region, parse_span};
 use cryptorun_view::client::credentials;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::text::list;
@@ -37,13 +37,13 @@ pub struct Agent {
     #[arg(long)]
     follow: bool,
     /// Region to answer for when following [default: the certificate's]
-    #[arg(long, value_parser = region)]
+    #[arg(long, value_parser = parse_region)]
     region: Option<RegionName>,
     /// How long a response to a program stays valid at most; a switchover waits for the last response to expire
-    #[arg(long, value_name = "SPAN", default_value = "2s", value_parser = validity)]
+    #[arg(long, value_name = "SPAN", default_value = "2s", value_parser = parse_max_validity)]
     max_validity: Duration,
     /// Report the holder as degraded when no program has asked for this long
-    #[arg(long, value_name = "SPAN", default_value = "60s", value_parser = span)]
+    #[arg(long, value_name = "SPAN", default_value = "60s", value_parser = parse_span)]
     client_timeout: Duration,
 }
 
@@ -55,9 +55,10 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
         ));
     }
     let (endpoints, tls) = credentials(client)?;
-    let shutdown = Shutdown::on_signals().map_err(cannot("listen for signals"))?;
-    let listener =
-        Listener::bind(&args.listen).await.map_err(cannot("listen on the address of --listen"))?;
+    let shutdown = Shutdown::on_signals().map_err(map_io_error("listen for signals"))?;
+    let listener = Listener::bind(&args.listen)
+        .await
+        .map_err(map_io_error("listen on the address of --listen"))?;
     let responder =
         LeaseResponder::new(args.scope.clone(), args.max_validity, Arc::new(SystemClock));
     let server = tokio::spawn(listener.serve(Arc::clone(&responder)));
@@ -68,7 +69,7 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
         shutdown.token().run_until_cancelled(following).await.unwrap_or(Ok(()))
     } else {
         let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;
-        let ended = hold(&candidate, &args, &responder, &shutdown).await;
+        let ended = hold_lease(&candidate, &args, &responder, &shutdown).await;
         candidate.leave().await;
         ended
     };
@@ -79,7 +80,7 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
     ended.map(|()| 0)
 }
 
-async fn hold(
+async fn hold_lease(
     candidate: &Candidate,
     args: &Agent,
     responder: &LeaseResponder,
@@ -93,7 +94,7 @@ async fn hold(
         tokio::select! {
             reason = tenure.must_stop() => tracing::info!(?reason, "no longer holding the lease"),
             () = stop.cancelled() => {}
-            () = publish(&tenure, responder) => {}
+            () = publish_lease_deadlines(&tenure, responder) => {}
             () = monitor_clients(candidate, responder, args.client_timeout) => {}
         }
         responder.withdraw().await;
@@ -101,10 +102,12 @@ async fn hold(
     Ok(())
 }
 
-async fn publish(tenure: &Tenure, responder: &LeaseResponder) {
+async fn publish_lease_deadlines(tenure: &Tenure, responder: &LeaseResponder) {
     let mut deadline = tenure.deadline();
     loop {
-        responder.set(deadline.map(|until| Held { token: tenure.fencing_token(), until }));
+        responder.set_lease(
+            deadline.map(|until| HeldTokenAndDeadline { token: tenure.fencing_token(), until }),
+        );
         deadline = tenure.next_deadline(deadline).await;
     }
 }
@@ -113,7 +116,7 @@ async fn publish(tenure: &Tenure, responder: &LeaseResponder) {
 /// keep the scope from a region where the program runs.
 async fn monitor_clients(candidate: &Candidate, responder: &LeaseResponder, timeout: Duration) {
     loop {
-        match (responder.unused_for() > timeout, candidate.has_failure()) {
+        match (responder.time_since_last_request() > timeout, candidate.has_failure()) {
             (true, false) => {
                 let cause = format!("no program has asked the agent for {}", Millis::from(timeout));
                 tracing::warn!(cause, "reporting this holder as degraded");
@@ -153,9 +156,9 @@ async fn follow(
     let publish = async {
         while holders.changed().await.is_ok() {
             let own = holders.borrow_and_update().clone().filter(|holder| holder.region == *region);
-            responder.set(
-                own.and_then(|it| Some(Held { token: it.fencing_token?, until: it.valid_until })),
-            );
+            responder.set_lease(own.and_then(|it| {
+                Some(HeldTokenAndDeadline { token: it.fencing_token?, until: it.valid_until })
+            }));
         }
     };
     tokio::select! {
@@ -164,7 +167,7 @@ async fn follow(
     }
 }
 
-fn validity(text: &str) -> Result<Duration, Failure> {
-    let valid = Some(span(text)?).filter(|it| VALIDITY_RANGE.contains(it));
+fn parse_max_validity(text: &str) -> Result<Duration, Failure> {
+    let valid = Some(parse_span(text)?).filter(|it| VALIDITY_RANGE.contains(it));
     valid.ok_or_else(|| Failure::usage("must be from 100ms to 25s"))
 }

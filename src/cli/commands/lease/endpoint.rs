@@ -41,7 +41,7 @@ pub enum Listener {
 
 /// The fencing token and deadline of the lease that this region holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldTokenAndDeadline {
     pub token: i64,
     pub until: BootTime,
 }
@@ -55,8 +55,8 @@ pub struct LeaseResponder {
 }
 
 struct ResponderState {
-    held: Option<Held>,
-    promised_until: BootTime,
+    held_lease: Option<HeldTokenAndDeadline>,
+    responses_valid_until: BootTime,
     last_request_at: BootTime,
 }
 
@@ -129,30 +129,30 @@ impl LeaseResponder {
     pub fn new(scope: ScopeId, max_validity: Duration, clock: Arc<dyn Clock>) -> Arc<Self> {
         let now = clock.boot();
         let state = watch::Sender::new(ResponderState {
-            held: None,
-            promised_until: now,
+            held_lease: None,
+            responses_valid_until: now,
             last_request_at: now,
         });
         Arc::new(Self { scope, max_validity, clock, state })
     }
 
     /// Sets the lease that responses are based on. Wakes `/watch` streams if the token changes.
-    pub fn set(&self, held: Option<Held>) {
+    pub fn set_lease(&self, held: Option<HeldTokenAndDeadline>) {
         self.state.send_if_modified(|state| {
-            let before = std::mem::replace(&mut state.held, held);
+            let before = std::mem::replace(&mut state.held_lease, held);
             before.map(|it| it.token) != held.map(|it| it.token)
         });
     }
 
     /// Responds "not held" from now on, and waits until all earlier responses have expired.
     pub async fn withdraw(&self) {
-        self.set(None);
-        let left = self.state.borrow().promised_until - self.clock.boot();
+        self.set_lease(None);
+        let left = self.state.borrow().responses_valid_until - self.clock.boot();
         tokio::time::sleep(left).await;
     }
 
     /// Returns the time since the last response to a client.
-    pub fn unused_for(&self) -> Duration {
+    pub fn time_since_last_request(&self) -> Duration {
         self.clock.boot() - self.state.borrow().last_request_at
     }
 
@@ -162,10 +162,11 @@ impl LeaseResponder {
         self.state.send_if_modified(|state| {
             let now = self.clock.boot();
             state.last_request_at = now;
-            let left = state.held.map_or(Duration::ZERO, |held| held.until - now);
+            let left = state.held_lease.map_or(Duration::ZERO, |held| held.until - now);
             let valid = Millis::from(left.min(self.max_validity));
-            if let Some(held) = state.held.filter(|_| valid > Millis::ZERO) {
-                state.promised_until = state.promised_until.max(now + valid.to_duration());
+            if let Some(held) = state.held_lease.filter(|_| valid > Millis::ZERO) {
+                state.responses_valid_until =
+                    state.responses_valid_until.max(now + valid.to_duration());
                 (answer.held, answer.token, answer.valid_for_ms) =
                     (true, Some(held.token), valid.0);
             }
@@ -201,7 +202,10 @@ mod tests {
         let responder =
             LeaseResponder::new("app/a".parse().unwrap(), Duration::from_secs(2), clock.clone());
         let begun = clock.boot();
-        responder.set(Some(Held { token: 7, until: begun + Duration::from_secs(3) }));
+        responder.set_lease(Some(HeldTokenAndDeadline {
+            token: 7,
+            until: begun + Duration::from_secs(3),
+        }));
         assert_eq!((responder.respond().token, responder.respond().valid_for_ms), (Some(7), 2_000));
         tokio::time::sleep(Duration::from_millis(1_500)).await;
         assert_eq!(responder.respond().valid_for_ms, 1_500, "validity must not outlast the lease");

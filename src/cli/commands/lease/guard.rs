@@ -5,7 +5,7 @@
 //!
 //! Invariant: the guard reports a [`ProgramExit`] only when no descendant of the program is left.
 
-use super::{cannot, processes};
+use super::{map_io_error, processes};
 use clap::Args;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
 use cryptorun_view::failure::Failure;
@@ -138,8 +138,8 @@ impl Channel {
 pub async fn serve(args: GuardArgs) -> Result<u8, Failure> {
     let socket = io::stdin().as_fd().try_clone_to_owned();
     let mut channel =
-        socket.and_then(|fd| Channel::new(fd.into())).map_err(cannot("reach the wrapper"))?;
-    let ending = supervise(&args, &mut channel).await.map_err(cannot("start the program"))?;
+        socket.and_then(|fd| Channel::new(fd.into())).map_err(map_io_error("reach the wrapper"))?;
+    let ending = supervise(&args, &mut channel).await.map_err(map_io_error("start the program"))?;
     // Ignore send errors: the `lease run` process may have exited.
     drop(channel.send(&ending).await);
     Ok(0)

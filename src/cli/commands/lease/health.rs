@@ -21,7 +21,7 @@ pub enum HealthError {
 }
 
 /// Returns a stream of health check results, which never yields if there is no command.
-pub fn checks(
+pub fn run_health_checks(
     command: Option<OsString>,
     interval: Duration,
     environment: Vec<(&'static str, String)>,

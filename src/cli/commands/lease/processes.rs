@@ -40,12 +40,12 @@ pub fn exec(ExecArgs { parent, program }: &ExecArgs) -> u8 {
     if !is_watched || process::getppid() != Pid::from_raw(*parent) {
         return NOT_EXECUTABLE;
     }
-    cannot_start(name, &Command::new(name).args(arguments).exec())
+    report_start_failure(name, &Command::new(name).args(arguments).exec())
 }
 
 /// Checks that a program exists and is executable, so that a standby region reports a bad path at startup and not
 /// during a failover.
-pub fn find(name: &OsStr) -> io::Result<()> {
+pub fn check_executable(name: &OsStr) -> io::Result<()> {
     let candidates: Vec<PathBuf> = match std::env::var_os("PATH") {
         _ if name.as_encoded_bytes().contains(&b'/') => vec![name.into()],
         Some(path) => std::env::split_paths(&path).map(|folder| folder.join(name)).collect(),
@@ -62,7 +62,7 @@ pub fn find(name: &OsStr) -> io::Result<()> {
 }
 
 /// Prints why a program cannot start, and returns the exit code for that.
-pub fn cannot_start(name: &OsStr, error: &io::Error) -> u8 {
+pub fn report_start_failure(name: &OsStr, error: &io::Error) -> u8 {
     eprintln!("error: cannot start {}: {error}", name.display());
     if error.kind() != io::ErrorKind::NotFound {
         return NOT_EXECUTABLE;

@@ -1,7 +1,7 @@
 //! `lease run`: starts a program while this process holds a lease, and stops it before the lease ends.
 
 use super::guard::{Guard, GuardCommand, ProgramExit};
-use super::{cannot, health, processes};
+use super::{health, map_io_error, processes};
 use clap::Args;
 use cryptorun_client::lease::{Candidate, Tenure, Turn};
 use cryptorun_core::model::scope::ScopeId;
@@ -9,7 +9,7 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_platform::backoff::Backoff;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::random::OsRandom;
-use cryptorun_view::args::{ClientArgs, span};
+use cryptorun_view::args::{ClientArgs, parse_span};
 use cryptorun_view::client::credentials;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
@@ -33,7 +33,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const KILL_MARGIN_DIVISOR: u32 = 100;
 /// Signals that stop both the user's program and `lease run` itself.
 const STOP_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
-const OTHER_SIGNALS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
+const FORWARD_ONLY_SIGNALS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
 #[derive(Clone, Debug, Args)]
 pub struct Run {
@@ -46,19 +46,19 @@ pub struct Run {
     #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = grace)]
     grace: Duration,
     /// Restarts after consecutive failures, or `unlimited`; then exit with the program's code
-    #[arg(long, value_name = "N", default_value = "5", value_parser = restarts, conflicts_with = "once")]
+    #[arg(long, value_name = "N", default_value = "5", value_parser = parse_max_restarts, conflicts_with = "once")]
     max_restarts: u32,
     /// Shell command that checks the program; after three failures in a row the program is restarted
     #[arg(long, value_name = "CMD")]
     health: Option<OsString>,
     /// Pause between health checks, and the time limit of each
-    #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = positive, requires = "health")]
+    #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = parse_positive_duration, requires = "health")]
     health_interval: Duration,
     /// Run a scheduled job: at most one of the processes that start together runs the program, and all exit
     #[arg(long)]
     once: bool,
     /// How long a job waits for the lease, and how far apart its regions may start; at most half its period
-    #[arg(long, value_name = "SPAN", default_value = "20s", value_parser = positive, requires = "once")]
+    #[arg(long, value_name = "SPAN", default_value = "20s", value_parser = parse_positive_duration, requires = "once")]
     wait: Duration,
     /// Program and its arguments
     #[arg(last = true, required = true)]
@@ -85,12 +85,14 @@ struct Wrapper {
 }
 
 pub async fn run(args: Run, client: &ClientArgs) -> Result<u8, Failure> {
-    if let Some((name, Err(error))) = args.program.first().map(|it| (it, processes::find(it))) {
-        return Ok(processes::cannot_start(name, &error));
+    if let Some((name, Err(error))) =
+        args.program.first().map(|it| (it, processes::check_executable(it)))
+    {
+        return Ok(processes::report_start_failure(name, &error));
     }
     let (endpoints, tls) = credentials(client)?;
-    processes::adopt_orphans().map_err(cannot("supervise a program"))?;
-    let signals = signals().map_err(cannot("listen for signals"))?;
+    processes::adopt_orphans().map_err(map_io_error("supervise a program"))?;
+    let signals = signals().map_err(map_io_error("listen for signals"))?;
     let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;
     let mut wrapper = Wrapper { args, region: tls.id().region, candidate, signals };
     let code = if wrapper.args.once { wrapper.run_once().await } else { wrapper.run().await };
@@ -109,7 +111,7 @@ impl Wrapper {
                 () = stop_signal(&mut self.signals) => return Ok(0),
             };
             let (name, next) =
-                self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
+                self.start(&tenure).await.map_err(map_io_error("start the program's guard"))?;
             drop(tenure);
             let (cause, code) = match next {
                 RunOutcome::StandBy => continue,
@@ -168,7 +170,7 @@ impl Wrapper {
             }
         };
         let (name, next) =
-            self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
+            self.start(&tenure).await.map_err(map_io_error("start the program's guard"))?;
         let (cause, code) = next.describe(name);
         if code != 0 {
             tracing::error!(cause, "the job failed");
@@ -214,7 +216,8 @@ impl Wrapper {
         let mut stable = std::pin::pin!(tokio::time::sleep(STABLE_AFTER));
         let (mut is_stopping, mut forwarded) = (false, Vec::new());
         let (mut is_healthy, mut failed_checks, mut unhealthy) = (health.is_none(), 0, None);
-        let mut checks = health::checks(health, self.args.health_interval, environment.to_vec());
+        let mut checks =
+            health::run_health_checks(health, self.args.health_interval, environment.to_vec());
         let report = loop {
             tokio::select! {
                 biased;
@@ -289,7 +292,7 @@ fn signals() -> io::Result<SelectAll<BoxStream<'static, Signal>>> {
             .map(move |()| wanted)
             .boxed())
     };
-    STOP_SIGNALS.into_iter().chain(OTHER_SIGNALS).map(listen).collect()
+    STOP_SIGNALS.into_iter().chain(FORWARD_ONLY_SIGNALS).map(listen).collect()
 }
 
 /// Waits for a signal that stops `lease run`. Other signals are ignored, because there is no running program to forward
@@ -300,16 +303,18 @@ async fn stop_signal(signals: &mut SelectAll<BoxStream<'static, Signal>>) {
 
 fn grace(text: &str) -> Result<Duration, Failure> {
     let too_long = "must be at most 25s, because a switchover waits 30s for the program";
-    Some(span(text)?).filter(|grace| *grace <= GRACE_MAX).ok_or_else(|| Failure::usage(too_long))
+    Some(parse_span(text)?)
+        .filter(|grace| *grace <= GRACE_MAX)
+        .ok_or_else(|| Failure::usage(too_long))
 }
 
-fn positive(text: &str) -> Result<Duration, Failure> {
-    Some(span(text)?)
+fn parse_positive_duration(text: &str) -> Result<Duration, Failure> {
+    Some(parse_span(text)?)
         .filter(|it| !it.is_zero())
         .ok_or_else(|| Failure::usage("must be longer than 0s"))
 }
 
-fn restarts(text: &str) -> Result<u32, Failure> {
+fn parse_max_restarts(text: &str) -> Result<u32, Failure> {
     match text.eq_ignore_ascii_case("unlimited") {
         true => Ok(u32::MAX),
         false => text.parse().map_err(|_| Failure::usage("must be a number, or `unlimited`")),

@@ -1,6 +1,6 @@
 //! `region drain`: previews or requests a drain, and can wait until the region is empty.
 
-use super::{fetch, is_empty, path, poll_until, unmovable_scopes_note};
+use super::{drain_api_path, fetch, is_region_drained, poll_until, unmovable_scopes_note};
 use crate::commands::replication::rules;
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
@@ -8,17 +8,17 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DrainRequest, DrainStatus};
 use cryptorun_platform::settings::show_duration;
-use cryptorun_view::args::{WaitArgs, span};
+use cryptorun_view::args::{WaitArgs, parse_span};
 use cryptorun_view::render::text::format_time;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Drain {
     /// Region to drain
-    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: RegionName,
     /// Maximum duration, such as 30m or 2h
-    #[arg(long = "for", value_name = "SPAN", value_parser = span, default_value = "2h")]
+    #[arg(long = "for", value_name = "SPAN", value_parser = parse_span, default_value = "2h")]
     span: Duration,
     /// Submit the request; without it, this is a dry run
     #[arg(long)]
@@ -35,7 +35,7 @@ pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
     if !args.execute {
         context.show(&before, |status, _| format_plan(status, args.span))?;
         let stuck = before.moves.iter().any(|it| it.to.is_none() && !it.stays);
-        return Ok(match (&before.drain, is_empty(&before)) {
+        return Ok(match (&before.drain, is_region_drained(&before)) {
             (Some(_), true) => Exit::Done,
             (Some(_), false) => Exit::Pending,
             (None, _) if stuck => Exit::Refused,
@@ -44,7 +44,7 @@ pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
     }
     let reason = context.optional_reason(args.reason);
     let body = DrainRequest { for_ms: Millis::from(args.span).0, reason };
-    let accepted = context.post(&path(&before.region), &body).await?;
+    let accepted = context.post(&drain_api_path(&before.region), &body).await?;
     let (id, people_missing) = rules::id_and_missing_approvals(&accepted)?;
     let region = &before.region;
     if people_missing > 0 {
@@ -56,7 +56,7 @@ pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
         return Ok(if people_missing > 0 { Exit::Pending } else { Exit::Done });
     }
     let drained = |status: &DrainStatus| {
-        status.drain.as_ref().is_some_and(|drain| drain.rule == id) && is_empty(status)
+        status.drain.as_ref().is_some_and(|drain| drain.rule == id) && is_region_drained(status)
     };
     let Some(empty) = poll_until(region, args.wait.timeout, context, drained).await? else {
         context.screen.print_stderr(format_args!(

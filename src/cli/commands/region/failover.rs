@@ -6,7 +6,7 @@ use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::controller::region_failover::{FailoverTarget, ScopeFailover};
 use cryptorun_core::model::promotion::PromotionId;
-use cryptorun_core::model::users::more_people;
+use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{PromotionStatus, RegionFailover, RegionFailoverRequest};
@@ -17,7 +17,7 @@ use std::time::Instant;
 #[derive(Clone, Debug, Args)]
 pub struct Failover {
     /// The lost region
-    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: RegionName,
     /// Request or approve the moves; without it, only show them
     #[arg(long)]
@@ -39,7 +39,7 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     let command =
         format!("cryptorun region failover {region} --plan {hash} --execute --reason \"…\"");
     if movable_scopes(&plan).next().is_none() {
-        context.show(&plan, |plan, _| moves(plan))?;
+        context.show(&plan, |plan, _| format_moves(plan))?;
         if plan.scopes.iter().all(|it| it.target.is_none()) {
             return Ok(Exit::Done);
         }
@@ -50,35 +50,35 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     }
     if !args.execute {
         context.show(&plan, |plan, _| {
-            format!("dry run: nothing was changed\n{}to do it:  {command}\n", moves(plan))
+            format!("dry run: nothing was changed\n{}to do it:  {command}\n", format_moves(plan))
         })?;
         return Ok(Exit::Done);
     }
     if args.plan.as_ref().is_some_and(|given| !given.eq_ignore_ascii_case(&hash)) {
         context.screen.print_stderr(format_args!(
             "refused: the plan has changed\n{}to do it:  {command}",
-            moves(&plan)
+            format_moves(&plan)
         ));
         return Ok(Exit::Refused);
     }
-    context.screen.print_stderr(moves(&plan).trim_end());
+    context.screen.print_stderr(format_moves(&plan).trim_end());
     let reason = require_reason(args.reason, "a region's failover", context)?;
     let request = RegionFailoverRequest { scopes: plan.scopes.clone(), reason };
     let accepted = context.post(&path, &request).await?;
-    let promotions = promotions(&plan, accepted.index, context).await?;
+    let promotions = fetch_promotions(&plan, accepted.index, context).await?;
     let missing =
         promotions.iter().filter(|it| it.promotion.is_open()).map(|it| it.people_missing).max();
     if let Some(missing) = missing.filter(|missing| *missing > 0) {
         context.screen.print_stderr(format_args!(
             "the failover waits for {}\n   approve with:  {command}",
-            more_people(missing)
+            format_missing_approvers(missing)
         ));
     }
     let promotions = match args.wait.should_wait(context.screen.terminal.interactive) {
         true => wait(promotions, &args.wait, context).await?,
         false => promotions,
     };
-    context.show(&promotions, |all, _| all.iter().map(|it| outcome(it) + "\n").collect())?;
+    context.show(&promotions, |all, _| all.iter().map(|it| format_outcome(it) + "\n").collect())?;
     // As in the `approve` command, a fully approved promotion that is still running counts as success, unless
     // `--timeout` was given.
     let is_approved = |it: &PromotionStatus| {
@@ -105,7 +105,7 @@ fn plan_hash(plan: &RegionFailover) -> String {
         .short()
 }
 
-fn moves(RegionFailover { region, scopes }: &RegionFailover) -> String {
+fn format_moves(RegionFailover { region, scopes }: &RegionFailover) -> String {
     if scopes.is_empty() {
         return format!("no scope is assigned to {region}\n");
     }
@@ -127,7 +127,7 @@ fn moves(RegionFailover { region, scopes }: &RegionFailover) -> String {
 }
 
 /// Returns the newest promotion out of the region for each planned move.
-async fn promotions(
+async fn fetch_promotions(
     plan: &RegionFailover,
     index: u64,
     context: &Context,
@@ -165,6 +165,6 @@ async fn wait(
     Ok(all)
 }
 
-fn outcome(PromotionStatus { promotion, .. }: &PromotionStatus) -> String {
+fn format_outcome(PromotionStatus { promotion, .. }: &PromotionStatus) -> String {
     format!("{} → {}: {}", promotion.scope, promotion.to, state(promotion))
 }

@@ -1,6 +1,6 @@
 //! `region restore`: ends a drain and moves the region's scopes back.
 
-use super::{is_restored, path, poll_until};
+use super::{drain_api_path, is_restored, poll_until};
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -10,7 +10,7 @@ use cryptorun_view::args::WaitArgs;
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
     /// Drained region
-    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     region: RegionName,
     #[command(flatten)]
     wait: WaitArgs,
@@ -18,7 +18,7 @@ pub struct Restore {
 
 pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
     let region = super::fetch(&args.region, context).await?.region;
-    let accepted = context.client.change(Method::Delete, &path(&region), &()).await?;
+    let accepted = context.client.change(Method::Delete, &drain_api_path(&region), &()).await?;
     if !args.wait.should_wait(context.screen.terminal.interactive) {
         context.show(&accepted, |_, _| {
             format!(

@@ -87,7 +87,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Comma
         ));
     }
     let before = follow::fetch(id, None, context).await?;
-    context.screen.print_stderr(render::bound_facts(&before).trim_end());
+    context.screen.print_stderr(render::format_approval_terms(&before).trim_end());
     let mut reason = args.reason.filter(|r| !r.trim().is_empty());
     if reason.is_none() && before.promotion.reason.is_none() {
         reason =
@@ -100,11 +100,11 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Comma
     let verb = if args.break_glass { "break-glass" } else { "approve" };
     let path = format!("/v1/promotions/{id}/{verb}");
     let accepted = context.post(&path, &ReasonRequest { reason }).await?;
-    let Some(status) = follow::read_back(id, accepted.index, context).await? else {
+    let Some(status) = follow::fetch_after_commit(id, accepted.index, context).await? else {
         return Ok(Exit::Pending);
     };
     if args.wait.should_wait(interactive) {
-        return follow::until_ended(id, status, args.wait.timeout, context).await;
+        return follow::follow_until_ended(id, status, args.wait.timeout, context).await;
     }
     context.show(&status, |status, _| match status.promotion.state {
         State::Running => format!("{id} is approved and running\n"),

@@ -34,7 +34,7 @@ pub(super) async fn end_request(
         ProposalId::Promotion(id) => {
             let path = format!("/v1/promotions/{id}/{verb}");
             let accepted = context.post(&path, &ReasonRequest { reason }).await?;
-            if let Some(status) = follow::read_back(id, accepted.index, context).await? {
+            if let Some(status) = follow::fetch_after_commit(id, accepted.index, context).await? {
                 context.show(&status, |status, _| render::state(&status.promotion) + "\n")?;
             }
         }

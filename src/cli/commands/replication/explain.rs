@@ -13,7 +13,7 @@ pub struct Explain {
     #[command(flatten)]
     scope: ScopeArgs,
     /// Target region
-    #[arg(long, visible_alias = "to", value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, visible_alias = "to", value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     target: RegionName,
 }
 

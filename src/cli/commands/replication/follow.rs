@@ -24,7 +24,7 @@ pub async fn fetch(
 
 /// Reads a promotion after a committed change. If no node is reachable, reports that the change was committed and
 /// returns `None`.
-pub async fn read_back(
+pub async fn fetch_after_commit(
     id: PromotionId,
     index: u64,
     context: &mut Context,
@@ -56,7 +56,7 @@ pub fn headline(status: &PromotionStatus) -> String {
 }
 
 /// Prints the promotion's current state, then follows it until it ends.
-pub async fn until_ended(
+pub async fn follow_until_ended(
     id: PromotionId,
     first: PromotionStatus,
     timeout: Option<Duration>,

@@ -37,7 +37,7 @@ pub async fn run(args: Incident, context: &mut Context) -> CommandResult {
     write(&recorded, &out)
         .map_err(|error| Failure::usage(format!("cannot write {}: {error}", out.display())))?;
     let lines: usize = recorded.days.values().map(Vec::len).sum();
-    context.screen.result(&format!(
+    context.screen.write_result(&format!(
         "{lines} lines of {window} in {}\nreplay them anywhere: cryptorun replication simulate --incident {} --window {window} …\n",
         out.display(),
         out.display()

@@ -4,7 +4,7 @@ use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PauseRequest;
-use cryptorun_view::args::{ScopeArgs, span};
+use cryptorun_view::args::{ScopeArgs, parse_span};
 use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
@@ -12,7 +12,7 @@ pub struct Pause {
     #[command(flatten)]
     scope: ScopeArgs,
     /// Duration, such as 90s, 10m or 2h
-    #[arg(long = "for", value_name = "SPAN", value_parser = span)]
+    #[arg(long = "for", value_name = "SPAN", value_parser = parse_span)]
     span: Duration,
     /// Reason, for the audit log; prompted for on a terminal
     #[arg(long, value_name = "TEXT")]

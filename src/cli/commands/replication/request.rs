@@ -20,10 +20,10 @@ pub struct PromotionArgs {
     #[command(flatten)]
     scope: ScopeArgs,
     /// Region that becomes the holder
-    #[arg(long = "to", visible_alias = "promote", value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long = "to", visible_alias = "promote", value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     to: RegionName,
     /// Expected current holder; refused if another region holds the scope
-    #[arg(long = "from", visible_alias = "demote", value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long = "from", visible_alias = "demote", value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     from: Option<RegionName>,
     /// Show the plan and change nothing; this is the default
     #[arg(
@@ -143,14 +143,14 @@ async fn report_opened(
     args: &PromotionArgs,
     context: &mut Context,
 ) -> CommandResult {
-    let Some(status) = follow::read_back(id, index, context).await? else {
+    let Some(status) = follow::fetch_after_commit(id, index, context).await? else {
         return Ok(Exit::Pending);
     };
     if kind.is_none() {
         context.screen.print_stderr(render::kind_explanation(status.promotion.kind));
     }
     if args.wait.should_wait(context.screen.terminal.interactive) {
-        return follow::until_ended(id, status, args.wait.timeout, context).await;
+        return follow::follow_until_ended(id, status, args.wait.timeout, context).await;
     }
     context.show(&status, |status, _| follow::headline(status) + "\n")?;
     Ok(Exit::of(&status.promotion.state))

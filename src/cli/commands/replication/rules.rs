@@ -2,7 +2,7 @@
 
 use crate::{CommandResult, Context, Exit, Failure};
 use cryptorun_core::model::rules::{Outcome, RuleId, State};
-use cryptorun_core::model::users::more_people;
+use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::wire::{Accepted, ReasonRequest, RuleRequest, RuleStatus};
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{format_time, one_line, or_none};
@@ -38,7 +38,7 @@ pub fn requested_message(id: RuleId, missing: u32, what: &str) -> String {
         0 => format!("{what}\n"),
         _ => format!(
             "{id} waits for {}: {what}\n   approve with:  cryptorun replication approve {id}\n",
-            more_people(missing)
+            format_missing_approvers(missing)
         ),
     }
 }
@@ -95,7 +95,7 @@ pub async fn post_action(
     let path = format!("/v1/rules/{id}/{verb}");
     let accepted = context.post(&path, &ReasonRequest { reason }).await?;
     let status = fetch(id, Some(accepted.index), context).await?;
-    context.show(&status, |status, _| format!("{}\n", state(status)))?;
+    context.show(&status, |status, _| format!("{}\n", format_state(status)))?;
     Ok(match &status.rule.state {
         State::Waiting => Exit::Pending,
         State::Ended(Outcome::Applied) => Exit::Done,
@@ -134,14 +134,16 @@ fn format_details(status: &RuleStatus) -> String {
     let approvers =
         if approvers.is_empty() { "nobody yet".to_owned() } else { approvers.join(", ") };
     field("people", format!("{} of {}: {approvers}", rule.approvals.len(), rule.people_needed));
-    field("state", state(status));
+    field("state", format_state(status));
     text
 }
 
-fn state(status: &RuleStatus) -> String {
+fn format_state(status: &RuleStatus) -> String {
     let id = status.rule.id;
     match &status.rule.state {
-        State::Waiting => format!("{id} waits for {}", more_people(status.people_missing)),
+        State::Waiting => {
+            format!("{id} waits for {}", format_missing_approvers(status.people_missing))
+        }
         // For a scheduled change, `Applied` only means that it was approved. The change itself runs later.
         State::Ended(Outcome::Applied) if status.rule.change.is_scheduled() => {
             format!("{id} agreed to: {}", status.what)

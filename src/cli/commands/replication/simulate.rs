@@ -19,10 +19,10 @@ pub struct Simulate {
     #[command(flatten)]
     scope: ScopeArgs,
     /// Region that would lose the scope
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     from: RegionName,
     /// Region that would become the holder
-    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::parse_region)]
     to: RegionName,
     /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z
     #[arg(long, value_name = "START/END", value_parser = TimeWindow::from_str)]
@@ -77,7 +77,12 @@ pub async fn run(args: Simulate, host: &Host, context: &mut Context) -> CommandR
 }
 
 /// Replays a folder exported by `replication incident`.
-pub fn offline(args: &Simulate, host: &Host, format: Format, screen: &mut Screen) -> CommandResult {
+pub fn run_offline(
+    args: &Simulate,
+    host: &Host,
+    format: Format,
+    screen: &mut Screen,
+) -> CommandResult {
     let request = args.request(host)?;
     let folder = args.incident.as_deref().unwrap_or(Path::new("."));
     let found = host.checker.simulate(folder, &request)?;

@@ -18,7 +18,7 @@ pub struct Status {
     #[command(flatten)]
     scopes: ScopeFilter,
     /// Show only this region's copies, in detail
-    #[arg(long, value_parser = cryptorun_view::args::region)]
+    #[arg(long, value_parser = cryptorun_view::args::parse_region)]
     region: Option<RegionName>,
     /// Refresh every two seconds
     #[arg(long, short)]

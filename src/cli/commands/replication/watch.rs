@@ -81,7 +81,7 @@ fn show(
     match context.format {
         Format::Table => {
             for lease in &read.leases {
-                context.screen.line(line(read.index, &event.name, lease))?;
+                context.screen.line(format_lease_change(read.index, &event.name, lease))?;
             }
         }
         // Emit one JSON line or YAML document per event, so that consumers can read incrementally.
@@ -91,13 +91,13 @@ fn show(
         Format::Csv => context.show(&read, |_, _| String::new())?,
         Format::Yaml => {
             let text = crate::output::formats::serialize_result(Format::Yaml, &read)?;
-            context.screen.result(&format!("---\n{text}"))?;
+            context.screen.write_result(&format!("---\n{text}"))?;
         }
     }
     Ok(if event.name == "change" { 1 } else { 0 })
 }
 
-fn line(index: u64, name: &str, lease: &LeaseState) -> String {
+fn format_lease_change(index: u64, name: &str, lease: &LeaseState) -> String {
     format!(
         "{index:<8}  {name:<6}  {:<12}  {:<8}  {:<10}  token {:<6}  assigned {}",
         lease.scope,

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, Args)]
 pub struct Digest {
     /// Scope group, such as global in warm/global
-    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
+    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::parse_warm_group)]
     group: String,
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 const MIN_POSITION_TIMEOUT: Duration = Duration::from_secs(8);
 const DEFAULT_LIMIT: u32 = 20;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
-const TITLES: [&str; 10] =
+const COLUMN_TITLES: [&str; 10] =
     ["OPENED", "VENUE", "SYMBOL", "OPEN", "HIGH", "LOW", "CLOSE", "VOLUME", "TRADES", "STATE"];
 
 #[derive(Clone, Debug, Args)]
@@ -36,15 +36,15 @@ pub struct Get {
     #[arg(long, conflicts_with = "min_position")]
     interval: Option<Interval>,
     /// Group of the symbol's scope
-    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
+    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::parse_warm_group)]
     group: String,
     #[command(flatten)]
     copy: CopyArgs,
     /// Start: a time, a date, or a span such as 1h
-    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::parse_time_or_age)]
     since: Option<WallTime>,
     /// End time
-    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::parse_time_or_age)]
     until: Option<WallTime>,
     /// Maximum number of rows per symbol: the latest, or with --interval and --since the first [default: 20, or all with --interval and --since]
     #[arg(long)]
@@ -53,7 +53,7 @@ pub struct Get {
     #[arg(long, value_name = "N")]
     min_position: Option<u64>,
     /// Refuse data older than this
-    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::span)]
+    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::parse_span)]
     max_staleness: Option<Duration>,
 }
 
@@ -71,7 +71,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
         let limit = if is_unlimited { String::new() } else { format!("&limit={limit}") };
         let interval = args.interval.unwrap_or(Interval::Minute).as_str();
         let path = format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
-        let candles = read_whole(&worker, &path).await?;
+        let candles = fetch_all_candles(&worker, &path).await?;
         let age = candles.origin.staleness;
         if let Some(max) = args.max_staleness.map(Millis::from).filter(|max| age > *max) {
             let detail = format!("the data is {age} old, and the request allows at most {max}");
@@ -96,7 +96,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
-async fn read_whole(worker: &Client, path: &str) -> Result<DataCandles, Failure> {
+async fn fetch_all_candles(worker: &Client, path: &str) -> Result<DataCandles, Failure> {
     let (mut parts, mut body) = (worker.download(path).await?, Vec::new());
     let incomplete = |cause| Failure::check(format!("the response is incomplete: {cause}"));
     while let Some(part) = parts.try_next().await.map_err(incomplete)? {
@@ -120,7 +120,7 @@ fn interval_table(candles: &DataCandles, terminal: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return origin_line(&candles.origin) + "no rows\n";
     }
-    let mut table = Table::new(&TITLES);
+    let mut table = Table::new(&COLUMN_TITLES);
     for it in &candles.rows {
         let state = match (it.closed, it.complete) {
             (false, _) => "open".to_owned(),
@@ -163,7 +163,7 @@ fn table(candles: &Candles, terminal: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return text + "no rows\n";
     }
-    let mut table = Table::new(&TITLES);
+    let mut table = Table::new(&COLUMN_TITLES);
     for row in &candles.rows {
         let mut state = match row.revision {
             0 => row.state.clone(),

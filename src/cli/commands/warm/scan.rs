@@ -7,7 +7,7 @@ use cryptorun_archive::responses::{DataFactors, FactorRow};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_view::client::query;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{change, price};
+use cryptorun_view::render::text::{format_change, format_price};
 use cryptorun_view::terminal::TerminalInfo;
 
 #[derive(Clone, Debug, Args)]
@@ -15,7 +15,7 @@ pub struct Scan {
     #[command(flatten)]
     sources: SourceArgs,
     /// Factor to rank by: 1h, 4h, 12h, 24h, 7d, rsi, atr, vwap, relative_volume or price
-    #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = factor)]
+    #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = parse_factor_name)]
     sort: String,
     /// Highest first, lowest first, or largest absolute value first
     #[arg(long, default_value = "desc", value_parser = ["desc", "asc", "abs"])]
@@ -24,14 +24,14 @@ pub struct Scan {
     #[arg(long, default_value_t = 20)]
     limit: u32,
     /// Scope group, such as global in warm/global
-    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
+    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::parse_warm_group)]
     group: String,
     #[command(flatten)]
     copy: CopyArgs,
 }
 
 /// Converts a `--sort` value, such as `24h` or `rvol`, to the name of a factor. The worker validates that name.
-fn factor(text: &str) -> Result<String, std::convert::Infallible> {
+fn parse_factor_name(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(match text.trim().to_lowercase().replace('-', "_") {
         name if name == "rvol" => "relative_volume".to_owned(),
         name if name.starts_with(|c: char| c.is_ascii_digit()) => format!("return_{name}"),
@@ -71,13 +71,14 @@ fn table(factors: &DataFactors, terminal: &TerminalInfo) -> String {
         Cell::from(value.map_or("–".to_owned(), text))
     };
     for it in &factors.rows {
-        let mut cells = vec![(&it.venue).into(), (&it.symbol).into(), price(it.price).into()];
+        let mut cells =
+            vec![(&it.venue).into(), (&it.symbol).into(), format_price(it.price).into()];
         let returns = [it.return_1h, it.return_4h, it.return_12h, it.return_24h, it.return_7d];
-        cells.extend(returns.map(|value| shown(value, change)));
+        cells.extend(returns.map(|value| shown(value, format_change)));
         cells.extend([
             shown(it.rsi, |it| format!("{it:.0}")),
-            shown(it.atr, price),
-            shown(it.vwap, price),
+            shown(it.atr, format_price),
+            shown(it.vwap, format_price),
             shown(it.relative_volume, |it| format!("{it:.2}")),
             input_cell(it),
         ]);

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 const TOKEN: Token = Token { incarnation: 0, epoch: 4 };
 
-fn warm() -> ScopeId {
+fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
@@ -100,7 +100,7 @@ impl Control for ScriptedCluster {
         }
         let session = call.path.split('/').nth(3).unwrap().parse().unwrap();
         let request: RenewRequest = serde_json::from_slice(&call.body).unwrap();
-        let lease = Extended { scope: warm(), token: TOKEN, start: Position::START };
+        let lease = Extended { scope: warm_scope(), token: TOKEN, start: Position::START };
         let (after, seq) = match reaction {
             Reaction::DelayedGrant(span) => {
                 tokio::time::sleep(Duration::from_millis(span)).await;
@@ -193,7 +193,7 @@ impl Fixture {
 
     /// Returns the time left on the lease, in milliseconds.
     fn lease_left_ms(&self) -> Option<u64> {
-        let held = self.state.holds(&warm())?;
+        let held = self.state.holds(&warm_scope())?;
         Some((held.deadline - self.script.clock.boot().0) / 1_000_000)
     }
 }
@@ -267,7 +267,8 @@ async fn refused_renewal_drops_all_leases() {
 async fn refused_handover_does_not_restore_the_lease_before_a_renewal() {
     let fixture = run_script([Reaction::Grant(0)]).await;
     fixture.script.reactions.lock().unwrap().push_back(Reaction::Refuse);
-    let given = fixture.client.hand_over(&warm(), PromotionId(1), TOKEN, Position::START).await;
+    let given =
+        fixture.client.hand_over(&warm_scope(), PromotionId(1), TOKEN, Position::START).await;
     assert_eq!(given, ReleaseOutcome::Refused("no".into()));
     assert_eq!(fixture.lease_left_ms(), None, "only a renewal lists it again");
 }

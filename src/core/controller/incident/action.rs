@@ -1,9 +1,9 @@
 //! The next action for an incident or a diagnosis.
 
-use super::{Cause, Group, LocalView};
+use super::{Cause, DiagnosisGroup, LocalView};
 use crate::machine::Machine;
 use crate::machine::diagnose::Class;
-use crate::machine::notify::incidents::{Action, approval, failovers};
+use crate::machine::notify::incidents::{Action, approval_action, failovers};
 use crate::model::node_condition::NodeCondition;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
 use crate::types::time::Millis;
@@ -66,7 +66,7 @@ pub fn remedy(class: &Class) -> Option<String> {
 
 pub(super) fn next_action(
     machine: &Machine,
-    group: &Group<'_>,
+    group: &DiagnosisGroup<'_>,
     scopes: &[&Scope],
     local: &LocalView,
 ) -> Action {
@@ -83,7 +83,7 @@ pub(super) fn next_action(
         };
     }
     let ids: Vec<ScopeId> = scopes.iter().map(|it| it.id.clone()).collect();
-    if let Some(action) = approval(machine, &ids) {
+    if let Some(action) = approval_action(machine, &ids) {
         return action;
     }
     if failovers(machine, &ids).any(|it| it.scope.tier != Tier::Hot && !it.is_past_grant()) {
@@ -124,11 +124,12 @@ fn lost_region_action(machine: &Machine, scopes: &[&Scope], lasting: Millis) -> 
             && !it.history.is_empty()
             && !it.is_idle()
     };
-    let Some(first) = scopes.iter().filter(can_move).min_by_key(|it| machine.detection(&it.id))
+    let Some(first) =
+        scopes.iter().filter(can_move).min_by_key(|it| machine.detection_time(&it.id))
     else {
         return ("restart its node and worker".to_owned(), None);
     };
-    let left = Millis(machine.detection(&first.id).0.saturating_sub(lasting.0));
+    let left = Millis(machine.detection_time(&first.id).0.saturating_sub(lasting.0));
     if left == Millis::ZERO {
         let command = format!("cryptorun region failover {}", first.assigned);
         return ("restart its node and worker, or move its scopes".to_owned(), Some(command));

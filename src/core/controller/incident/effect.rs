@@ -1,17 +1,17 @@
 //! Describes an incident: its cause in a few words, the scopes that it affects, and what users notice.
 
-use super::{Cause, Group, LocalView, failed_writer};
+use super::{Cause, DiagnosisGroup, LocalView, scope_with_failed_writer};
 use crate::machine::Machine;
-use crate::machine::decide::behind;
+use crate::machine::decide::missing_data;
 use crate::machine::diagnose::{self, Class};
 use crate::model::report::DiskState;
 use crate::model::scope::{Scope, Tier};
 use crate::types::time::WallTime;
 
 /// A description names at most this many scopes, and otherwise gives their count.
-const NAMED_MAX: usize = 2;
+const NAMED_SCOPES_MAX: usize = 2;
 
-pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) -> String {
+pub(super) fn headline(machine: &Machine, group: &DiagnosisGroup<'_>, local: &LocalView) -> String {
     let subject = &group.subject;
     let found = match group.cause {
         Cause::Diagnosed(found) => found,
@@ -66,12 +66,15 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
     }
 }
 
-pub(super) fn scopes<'m>(machine: &'m Machine, group: &Group<'_>) -> Vec<&'m Scope> {
+pub(super) fn affected_scopes<'m>(
+    machine: &'m Machine,
+    group: &DiagnosisGroup<'_>,
+) -> Vec<&'m Scope> {
     let root = group.root_class();
     let is_affected = |scope: &&Scope| {
         let is_here = group.region.as_ref() == Some(&scope.assigned);
         let is_data = !scope.id.is_application();
-        group.symptoms.iter().any(|it| failed_writer(&it.class) == Some(&scope.id))
+        group.symptoms.iter().any(|it| scope_with_failed_writer(&it.class) == Some(&scope.id))
             || match root {
                 None => is_here && matches!(group.cause, Cause::RegionSilent(_)),
                 Some(Class::IsolatedSelf) => true,
@@ -91,9 +94,9 @@ pub(super) fn scopes<'m>(machine: &'m Machine, group: &Group<'_>) -> Vec<&'m Sco
     machine.scopes().values().filter(is_affected).collect()
 }
 
-pub(super) fn effect(
+pub(super) fn describe_effect(
     machine: &Machine,
-    group: &Group<'_>,
+    group: &DiagnosisGroup<'_>,
     scopes: &[&Scope],
     now: WallTime,
 ) -> String {
@@ -111,9 +114,9 @@ pub(super) fn effect(
                 "no new trades or candles from {venue}; missed trades are fetched when it returns"
             );
         }
-        _ if !stopped.is_empty() => return outage(machine, group, &stopped, now),
+        _ if !stopped.is_empty() => return describe_outage(machine, group, &stopped, now),
         Some(Class::ClockBad { .. }) if !scopes.is_empty() => {
-            return format!("readers of {} get no new candles", names(scopes));
+            return format!("readers of {} get no new candles", format_scope_names(scopes));
         }
         Some(Class::CheckFailed { .. }) => {
             "readers of that copy may miss rows until it is repaired"
@@ -138,7 +141,12 @@ fn has_stopped(machine: &Machine, scope: &Scope) -> bool {
             || diagnose::stalled_holder(machine, scope).is_some())
 }
 
-fn outage(machine: &Machine, group: &Group<'_>, stopped: &[&Scope], now: WallTime) -> String {
+fn describe_outage(
+    machine: &Machine,
+    group: &DiagnosisGroup<'_>,
+    stopped: &[&Scope],
+    now: WallTime,
+) -> String {
     let of = |tier| stopped.iter().copied().filter(|it| it.id.tier == tier).collect::<Vec<_>>();
     let (warm, cold, programs) = (of(Tier::Warm), of(Tier::Cold), of(Tier::App));
     let mut parts = Vec::new();
@@ -146,10 +154,18 @@ fn outage(machine: &Machine, group: &Group<'_>, stopped: &[&Scope], now: WallTim
         let newest =
             warm.iter().filter_map(|it| it.last_known.as_ref()).map(|it| it.sealed_at).max();
         let span = newest.filter(|at| at.0 > 0).map(|at| format!(" for {}", now.since(at)));
-        parts.push(format!("no new candles in {}{}", names(&warm), span.unwrap_or_default()));
+        parts.push(format!(
+            "no new candles in {}{}",
+            format_scope_names(&warm),
+            span.unwrap_or_default()
+        ));
     }
-    parts.extend((!cold.is_empty()).then(|| format!("no new history in {}", names(&cold))));
-    parts.extend((!programs.is_empty()).then(|| format!("{} not running", names(&programs))));
+    parts.extend(
+        (!cold.is_empty()).then(|| format!("no new history in {}", format_scope_names(&cold))),
+    );
+    parts.extend(
+        (!programs.is_empty()).then(|| format!("{} not running", format_scope_names(&programs))),
+    );
     let (resident, movable): (Vec<&Scope>, Vec<&Scope>) =
         warm.iter().chain(&cold).partition(|it| it.policy.members.len() == 1);
     if !movable.is_empty() {
@@ -160,7 +176,9 @@ fn outage(machine: &Machine, group: &Group<'_>, stopped: &[&Scope], now: WallTim
         }
         let is_copied = |scope: &&Scope| {
             let others = scope.policy.members.iter().filter(|it| **it != scope.assigned);
-            others.map(|to| behind(machine, scope, to)).any(|loss| loss.known && loss.rows == 0)
+            others
+                .map(|to| missing_data(machine, scope, to))
+                .any(|loss| loss.known && loss.rows == 0)
         };
         let loss = if movable.iter().all(is_copied) {
             "no known loss"
@@ -172,9 +190,11 @@ fn outage(machine: &Machine, group: &Group<'_>, stopped: &[&Scope], now: WallTim
     parts.join("; ")
 }
 
-fn names(scopes: &[&Scope]) -> String {
+fn format_scope_names(scopes: &[&Scope]) -> String {
     match scopes.len() {
-        ..=NAMED_MAX => scopes.iter().map(|it| it.id.to_string()).collect::<Vec<_>>().join(" and "),
+        ..=NAMED_SCOPES_MAX => {
+            scopes.iter().map(|it| it.id.to_string()).collect::<Vec<_>>().join(" and ")
+        }
         count => format!("{count} scopes"),
     }
 }

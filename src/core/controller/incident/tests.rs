@@ -1,5 +1,5 @@
 use crate::machine::diagnose::diagnose;
-use crate::machine::notify::due::calls;
+use crate::machine::notify::due::due_deliveries;
 use crate::machine::tests::world::{EAST, World, webhook_driver};
 use crate::model::checks::{Check, CheckResult};
 use crate::model::command::{Command, SetLink};
@@ -13,7 +13,7 @@ use crate::types::region::Link;
 use super::*;
 
 fn world() -> World {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let driver = webhook_driver("http://p");
     let ladder = vec![EscalationLevel { after: Millis::ZERO, ring: vec!["pager".into()] }];
     let notify = Notify { drivers: [("pager".into(), driver)].into(), ladder };
@@ -52,7 +52,7 @@ fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, 
         for command in commands {
             world.propose(Actor::Controller, command).answer.unwrap();
         }
-        for call in calls(&world.machine) {
+        for call in due_deliveries(&world.machine) {
             world.record_delivery(call.key(), None);
             sent.push(call.notice);
         }
@@ -73,7 +73,7 @@ fn assert_one_page_and_one_resolve(sent: &[Notice]) {
 #[test]
 fn lost_region_is_one_incident_with_one_page_and_one_resolve() {
     let mut world = world();
-    world.lost.insert(EAST.into(), world.now);
+    world.lost_regions.insert(EAST.into(), world.now);
     let (all, mut sent) = run_as_leader(&mut world, 90);
     for found in &all[5..] {
         let [only] = found.as_slice() else { panic!("{found:#?}") };
@@ -85,7 +85,7 @@ fn lost_region_is_one_incident_with_one_page_and_one_resolve() {
     assert!(early.headline.contains("has not responded for 8") && !early.confirmed, "{early:#?}");
     assert_eq!(late.headline, "us-east-1 is lost");
     assert!(late.effect.starts_with("no new candles in warm/global for "), "{late:#?}");
-    world.lost.clear();
+    world.lost_regions.clear();
     sent.extend(run_as_leader(&mut world, 30).1);
     assert_one_page_and_one_resolve(&sent);
 }
@@ -122,7 +122,7 @@ fn full_disk_explains_failed_checks_before_the_node_reports_it() {
 #[test]
 fn unrelated_faults_stay_separate_incidents() {
     let mut world = world();
-    world.cut.insert(("us-west-2".into(), "eu-west-1".into()), world.now);
+    world.cut_links.insert(("us-west-2".into(), "eu-west-1".into()), world.now);
     world.report_overrides.insert(EAST.into(), |report| report.disk = DiskState::Slow);
     world.advance(Millis::secs(20));
     let mut causes: Vec<String> =

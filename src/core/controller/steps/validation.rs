@@ -21,8 +21,8 @@ impl StepRun<'_> {
     /// Returns a summary of the target region's data checks for the step's history note, or `None` while the step must
     /// keep waiting for them.
     pub(super) fn target_validation(&self) -> Option<String> {
-        let report = self.sink(&self.promotion.to).map(|(_, report)| report);
-        let Some(report) = report.filter(|report| report.validated().is_some()) else {
+        let report = self.sink_session_and_report(&self.promotion.to).map(|(_, report)| report);
+        let Some(report) = report.filter(|report| report.validation_progress().is_some()) else {
             return Some(String::new());
         };
         let to = &self.promotion.to;
@@ -45,7 +45,9 @@ impl StepRun<'_> {
             return Some(self.skip("this tier has no cache"));
         }
         let token = self.promotion.token?;
-        let cached = |region: &RegionName| self.sink(region).and_then(|(_, it)| it.cache_token());
+        let cached = |region: &RegionName| {
+            self.sink_session_and_report(region).and_then(|(_, it)| it.cache_token())
+        };
         let members = || self.scope.policy.members.iter();
         if members().all(|region| cached(region).is_none()) {
             return Some(self.skip("no worker reports its cache"));
@@ -55,9 +57,9 @@ impl StepRun<'_> {
         if others.iter().any(|region| cached(region).is_some()) && self.elapsed() <= REPLICA_WAIT {
             return None;
         }
-        let mut note = format!("dropped in {}", names(&dropped));
+        let mut note = format!("dropped in {}", format_region_names(&dropped));
         if !others.is_empty() {
-            note.push_str(&format!("; not confirmed by {}", names(&others)));
+            note.push_str(&format!("; not confirmed by {}", format_region_names(&others)));
         }
         Some(self.done(note))
     }
@@ -71,7 +73,7 @@ impl StepRun<'_> {
         let (mut notes, mut behind, mut is_pending, mut has_failed) =
             (vec![], vec![], false, false);
         for region in &self.scope.policy.members {
-            let Some((_, report)) = self.sink(region) else {
+            let Some((_, report)) = self.sink_session_and_report(region) else {
                 behind.extend(Some(region).filter(|region| **region != self.promotion.to));
                 continue;
             };
@@ -83,7 +85,7 @@ impl StepRun<'_> {
             } else if self.has_validated(report) {
                 has_failed |= report.failures().any(|(check, _)| check.blocks(Kind::Switchover));
                 notes.push(format!("{region}: {}", report.summary()));
-            } else if report.validated().is_some() {
+            } else if report.validation_progress().is_some() {
                 is_pending = true;
                 notes.push(format!("{region}: inconclusive (no result in time)"));
             }
@@ -94,7 +96,7 @@ impl StepRun<'_> {
         }
         let following = match behind.is_empty() {
             true => "every sink follows".to_owned(),
-            false => format!("not following yet: {}", names(&behind)),
+            false => format!("not following yet: {}", format_region_names(&behind)),
         };
         notes.insert(0, following);
         let note = notes.join(" · ");
@@ -103,15 +105,16 @@ impl StepRun<'_> {
 
     /// Returns whether a worker's report contains the results of the round of data checks that this step requested.
     fn has_validated(&self, report: &ScopeReport) -> bool {
-        let requested = checks::round(self.promotion.id, self.record.step);
-        let finished = report.validated().map(|validated| validated.round);
+        let requested = checks::validation_round_number(self.promotion.id, self.record.step);
+        let finished =
+            report.validation_progress().map(|validated| validated.validation_round_number);
         self.machine.has_cluster_version(CHECKS_SINCE)
             && requested.is_some()
             && finished >= requested
     }
 }
 
-fn names(regions: &[&RegionName]) -> String {
+fn format_region_names(regions: &[&RegionName]) -> String {
     match regions {
         [] => "no region".to_owned(),
         _ => regions.iter().map(|region| region.as_str()).collect::<Vec<_>>().join(", "),

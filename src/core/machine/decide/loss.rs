@@ -12,7 +12,7 @@ use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 
 /// Returns how much of the old primary's known data a region lacks.
-pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
+pub fn missing_data(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     if scope.id.is_application() {
         return Loss::unknown();
     }
@@ -44,7 +44,7 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
 /// Returns the possible loss of a move away from an unresponsive holder: the known data that the target lacks, plus any
 /// writes between the holder's last report and its lease deadline.
 pub(super) fn possible_loss(machine: &Machine, scope: &Scope, to: &RegionName) -> Loss {
-    let loss = behind(machine, scope, to);
+    let loss = missing_data(machine, scope, to);
     let ttl = machine.timing().map(|timing| timing.ttl).unwrap_or_default();
     let unreported = if scope.history.is_empty() { Millis::ZERO } else { ttl };
     Loss { unreported, ..loss }
@@ -52,7 +52,7 @@ pub(super) fn possible_loss(machine: &Machine, scope: &Scope, to: &RegionName) -
 
 /// Returns the age of a sink's newest data. The writer's clock stamped that data, so the age is corrected by the
 /// writer's measured clock offset. If that clock is quarantined, the venue's time is used instead.
-pub fn age(
+pub fn newest_data_age(
     machine: &Machine,
     scope: &Scope,
     report: &ScopeReport,

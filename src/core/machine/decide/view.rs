@@ -1,14 +1,14 @@
 //! The predicates of a move decision, each with its evidence and the changes that would make it hold.
 
-use super::loss::{age, behind};
-use super::{MoveRequest, Requester, is_holder_responsive, is_in_place};
+use super::loss::{missing_data, newest_data_age};
+use super::{MoveRequest, Requester, is_grant_in_assigned_region, is_holder_responsive};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::model::application::NOT_TRACKED;
 use crate::model::change::{Change, ChangeAlternatives};
 use crate::model::config::Limits;
 use crate::model::decision::{Predicate, PredicateName, Verdict};
-use crate::model::loss::{Loss, rows_of};
+use crate::model::loss::{Loss, format_row_count};
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::refusal::Refusal;
 use crate::model::report::{COVERS_PREFIX, ScopeReport};
@@ -25,7 +25,7 @@ use crate::types::time::Millis;
 const TICK_INTERVAL: Millis = Millis::secs(1);
 
 /// The inputs from which the predicates are computed.
-pub(super) struct View<'a> {
+pub(super) struct DecisionInputs<'a> {
     machine: &'a Machine,
     scope: &'a Scope,
     request: &'a MoveRequest,
@@ -53,7 +53,7 @@ impl LimitUsage {
     }
 }
 
-impl<'a> View<'a> {
+impl<'a> DecisionInputs<'a> {
     pub(super) fn new(machine: &'a Machine, scope: &'a Scope, request: &'a MoveRequest) -> Self {
         let holder_lost = diagnose::region_or_holder_lost(machine, scope);
         let holder_unhealthy = match (&holder_lost, request.kind) {
@@ -62,8 +62,10 @@ impl<'a> View<'a> {
             (None, Kind::Failover) => diagnose::degraded_holder(machine, scope),
             _ => None,
         };
-        let (target, in_place) =
-            (machine.sink_of(&request.to, &scope.id), is_in_place(machine, scope, request));
+        let (target, in_place) = (
+            machine.sink_of(&request.to, &scope.id),
+            is_grant_in_assigned_region(machine, scope, request),
+        );
         Self { machine, scope, request, target, holder_lost, holder_unhealthy, in_place }
     }
 
@@ -118,7 +120,7 @@ impl<'a> View<'a> {
         self.target.map(|(session, _)| self.machine.now().log.since(session.renewed_at))
     }
 
-    pub(super) fn holder(&self) -> Predicate {
+    pub(super) fn holder_predicate(&self) -> Predicate {
         let ok = self.scope.assigned != self.request.to || self.in_place;
         Predicate {
             value: self.scope.assigned.to_string(),
@@ -130,8 +132,8 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn primary(&self) -> Predicate {
-        let detection = self.machine.detection(&self.scope.id);
+    pub(super) fn primary_predicate(&self) -> Predicate {
+        let detection = self.machine.detection_time(&self.scope.id);
         if self.request.kind == Kind::Switchover {
             let is_responsive = is_holder_responsive(self.machine, self.scope);
             let value = match diagnose::degraded_holder(self.machine, self.scope) {
@@ -202,7 +204,7 @@ impl<'a> View<'a> {
 
     /// Checks that the regions that observed the holder's loss are themselves reliable. A failed check only keeps the
     /// controller from opening a new request: it blocks neither a user's request nor a request that is already open.
-    pub(super) fn witnesses(&self) -> Option<Predicate> {
+    pub(super) fn observers_predicate(&self) -> Option<Predicate> {
         let found = self.holder_lost.as_ref()?;
         let doubt = found.doubt.clone();
         Some(Predicate {
@@ -216,7 +218,7 @@ impl<'a> View<'a> {
         .filter(|_| self.request.kind != Kind::Switchover)
     }
 
-    pub(super) fn token(&self) -> Predicate {
+    pub(super) fn token_predicate(&self) -> Predicate {
         let tokens = self.machine.reporting_sinks(self.scope).map(|(_, report)| report.highest);
         let seen = tokens.max().unwrap_or_default();
         let ok = seen <= self.scope.highest;
@@ -229,7 +231,7 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn lease(&self) -> Predicate {
+    pub(super) fn lease_predicate(&self) -> Predicate {
         let live = self.machine.live_lease(&self.scope.id);
         let left = self.lease_left();
         let ok = match self.request.kind {
@@ -254,7 +256,7 @@ impl<'a> View<'a> {
 
     /// Checks that a job is not running. In the switchover of a job, this check replaces the checks of the holder and
     /// the target process.
-    pub(super) fn between_runs(&self) -> Predicate {
+    pub(super) fn job_idle_predicate(&self) -> Predicate {
         Predicate {
             value: if self.scope.is_idle() { "none" } else { "the job is running" }.to_owned(),
             threshold: "none: a job moves between two runs".to_owned(),
@@ -262,7 +264,7 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn candidate(&self) -> Predicate {
+    pub(super) fn candidate_predicate(&self) -> Predicate {
         let fresh = self.machine.limits().report_fresh;
         let process = if self.scope.id.is_application() { "standby" } else { "worker" };
         Predicate {
@@ -278,7 +280,7 @@ impl<'a> View<'a> {
     }
 
     /// Checks that a restored cluster may grant leases. Returns `None` if the cluster was not restored.
-    pub(super) fn restore(&self) -> Option<Predicate> {
+    pub(super) fn restore_predicate(&self) -> Option<Predicate> {
         self.machine.restored()?;
         let refused = self.machine.may_grant().err();
         let turned_by = match &refused {
@@ -300,7 +302,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns a failing predicate if the target is drained, because a drained region accepts no scopes.
-    pub(super) fn drain(&self) -> Option<Predicate> {
+    pub(super) fn drain_predicate(&self) -> Option<Predicate> {
         let drain = self.machine.drains().get(&self.request.to)?;
         self.machine.is_cordoned(&self.request.to).then(|| Predicate {
             value: format!("drained until {} ({})", drain.until_wall, drain.rule),
@@ -312,7 +314,7 @@ impl<'a> View<'a> {
 
     /// Checks that enough sinks are reachable to fence off the old holder. A failover does not count the old holder's
     /// region.
-    pub(super) fn sinks(&self) -> Predicate {
+    pub(super) fn sinks_predicate(&self) -> Predicate {
         let counts = |region: &&RegionName| !self.is_failed_region(region);
         let members = || self.scope.policy.members.iter().filter(counts);
         let (reachable, lacking): (Vec<&RegionName>, Vec<&RegionName>) =
@@ -342,7 +344,7 @@ impl<'a> View<'a> {
 
     /// Returns an always-passing placeholder for a condition about data, because the cluster tracks no data for an
     /// application scope.
-    fn untracked(&self, name: PredicateName) -> Predicate {
+    fn untracked_data_predicate(&self, name: PredicateName) -> Predicate {
         Predicate {
             value: NOT_TRACKED.to_owned(),
             threshold: "nothing: shown only".to_owned(),
@@ -352,12 +354,12 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn behind(&self, loss: &Loss) -> Predicate {
+    pub(super) fn behind_predicate(&self, loss: &Loss) -> Predicate {
         if self.scope.id.is_application() {
-            return self.untracked(PredicateName::Behind);
+            return self.untracked_data_predicate(PredicateName::Behind);
         }
         let max = self.machine.limits().behind_max;
-        let shown = behind(self.machine, self.scope, &self.request.to);
+        let shown = missing_data(self.machine, self.scope, &self.request.to);
         let hard = self.request.kind == Kind::Failover;
         let verdict = match (hard, loss.known) {
             (true, false) => Verdict::Inconclusive,
@@ -367,7 +369,7 @@ impl<'a> View<'a> {
         Predicate {
             value: match shown.known {
                 true if self.machine.has_cluster_version(LOSS_UNITS_SINCE) => {
-                    format!("{}, {}", shown.span, rows_of(self.scope.id.tier, shown.rows))
+                    format!("{}, {}", shown.span, format_row_count(self.scope.id.tier, shown.rows))
                 }
                 true => format!("{}, {} rows", shown.span, shown.rows),
                 false => "unknown".to_owned(),
@@ -395,14 +397,14 @@ impl<'a> View<'a> {
 
     /// Checks the age of the target's data. This blocks only an emergency, which requires that the data is old or of
     /// unknown age, or that the loss is unknown or too large for a failover.
-    pub(super) fn age(&self, loss: &Loss) -> Predicate {
+    pub(super) fn age_predicate(&self, loss: &Loss) -> Predicate {
         if self.scope.id.is_application() {
-            return self.untracked(PredicateName::Age);
+            return self.untracked_data_predicate(PredicateName::Age);
         }
         let limits = self.machine.limits();
-        let age = self
-            .target
-            .and_then(|(_, report)| age(self.machine, self.scope, report, self.machine.now().wall));
+        let age = self.target.and_then(|(_, report)| {
+            newest_data_age(self.machine, self.scope, report, self.machine.now().wall)
+        });
         let emergency = self.request.kind == Kind::Emergency;
         let is_emergency_justified = age.is_none_or(|age| age > limits.emergency_age)
             || !loss.known
@@ -427,7 +429,7 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn checks(&self) -> Predicate {
+    pub(super) fn checks_predicate(&self) -> Predicate {
         let (mut value, mut failing) = match self.target {
             Some((_, report)) if self.machine.has_cluster_version(CHECKS_SINCE) => {
                 let blocking =
@@ -500,7 +502,7 @@ impl<'a> View<'a> {
         lacks.filter(|symbol| !lacking_anyway.contains(symbol)).collect()
     }
 
-    pub(super) fn link(&self) -> Predicate {
+    pub(super) fn link_predicate(&self) -> Predicate {
         let link = self.machine.regions().get(&self.request.to).map(|r| r.link).unwrap_or_default();
         let (value, ok) = match link {
             Link::Connected => ("connected".to_owned(), true),
@@ -515,7 +517,7 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn clock(&self) -> Predicate {
+    pub(super) fn clock_predicate(&self) -> Predicate {
         let offset = self.target.map_or(0, |(session, _)| session.report.clock_offset_ms);
         let off = offset.unsigned_abs();
         let quarantined = self.machine.is_quarantined(&self.request.to);
@@ -537,7 +539,7 @@ impl<'a> View<'a> {
     }
 
     /// Checks that the scope is not paused. A pause blocks the controller; a user only gets a warning.
-    pub(super) fn pause(&self) -> Predicate {
+    pub(super) fn pause_predicate(&self) -> Predicate {
         let pause = self.scope.pause.as_ref().filter(|p| !p.is_over(self.machine.now()));
         Predicate {
             value: pause.map_or("none".to_owned(), |p| {
@@ -552,7 +554,7 @@ impl<'a> View<'a> {
         }
     }
 
-    pub(super) fn mode(&self) -> Predicate {
+    pub(super) fn mode_predicate(&self) -> Predicate {
         let by_controller = !self.is_user_request();
         let ok = !by_controller || self.scope.mode != Mode::Observe;
         Predicate {
@@ -569,8 +571,8 @@ impl<'a> View<'a> {
     }
 
     /// Checks the limits on the controller's own promotions: the cooldown after the last one, and the daily budget.
-    pub(super) fn cooldown(&self) -> Predicate {
-        let (limits, usage) = (self.machine.limits(), self.usage());
+    pub(super) fn cooldown_predicate(&self) -> Predicate {
+        let (limits, usage) = (self.machine.limits(), self.limit_usage());
         let (ok, hard) = match self.needs_approval_when_limited() {
             // Only a user's denial or cancellation keeps the controller from requesting approval.
             true => {
@@ -618,10 +620,10 @@ impl<'a> View<'a> {
     fn is_limited(&self) -> bool {
         self.scope.mode == Mode::Auto
             && self.needs_approval_when_limited()
-            && !self.usage().is_within(&self.machine.limits())
+            && !self.limit_usage().is_within(&self.machine.limits())
     }
 
-    fn usage(&self) -> LimitUsage {
+    fn limit_usage(&self) -> LimitUsage {
         const A_DAY: Millis = Millis::mins(24 * 60);
         let (cooldown, now) = (self.machine.limits().cooldown, self.machine.now().log);
         let recent = self.machine.open_and_controller_promotions(A_DAY.max(cooldown));
@@ -658,7 +660,7 @@ impl<'a> View<'a> {
         (needed, needed.saturating_sub(u32::from(self.is_user_request())))
     }
 
-    pub(super) fn approvals(&self) -> Predicate {
+    pub(super) fn approvals_predicate(&self) -> Predicate {
         let (needed, missing) = self.approval_counts();
         let names: Vec<String> =
             match self.request.promotion.and_then(|id| self.machine.promotions().get(&id)) {
@@ -681,7 +683,7 @@ impl<'a> View<'a> {
 
 impl Predicate {
     /// Makes the predicate inconclusive if the target has no worker, which is the only source of its value.
-    fn inconclusive_without_target(self, view: &View<'_>) -> Self {
+    fn inconclusive_without_target(self, view: &DecisionInputs<'_>) -> Self {
         if view.target.is_some() {
             return self;
         }

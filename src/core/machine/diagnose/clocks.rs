@@ -36,7 +36,7 @@ pub fn last_clock_fault(machine: &Machine, region: &RegionName) -> Option<LogTim
 }
 
 /// Returns the clock offset of a region's node, or `None` if too few other regions have measured it.
-pub fn offset(machine: &Machine, region: &RegionName) -> Option<Offset> {
+pub fn node_clock_offset(machine: &Machine, region: &RegionName) -> Option<Offset> {
     let measured: Vec<Offset> = other_regions(machine, region)
         .filter_map(|witness| {
             // Ignore the offset of a node that no longer responds: its clock may have been corrected since.
@@ -57,7 +57,7 @@ pub fn offset(machine: &Machine, region: &RegionName) -> Option<Offset> {
 
 /// Returns the largest clock offset among a region's node and workers, and the name of that process.
 pub fn worst_offset(machine: &Machine, region: &RegionName) -> Option<(Offset, String)> {
-    let node = offset(machine, region);
+    let node = node_clock_offset(machine, region);
     let node_ms = node.map_or(0, |offset| offset.ms);
     let workers = machine.live_workers().filter(|session| session.region == *region);
     let workers = workers.map(|session| {

@@ -89,10 +89,10 @@ fn is_gap_caused_by_holder(machine: &Machine, scope: &ScopeId, holder: &Session)
 
 /// Returns whether a region's copies have been checked again since the region was cut off, and none differs from
 /// another region's copy.
-pub fn is_verified(machine: &Machine, region: &RegionName) -> bool {
+pub fn are_copies_verified(machine: &Machine, region: &RegionName) -> bool {
     let sessions = machine.live_workers().filter(|session| session.region == *region);
     sessions.flat_map(|session| session.report.scopes.values()).all(|report| {
-        report.validated().is_none_or(|validated| validated.is_current)
+        report.validation_progress().is_none_or(|validated| validated.is_current)
             && report.failures().all(|(check, _)| check != Check::Digest)
     })
 }

@@ -237,7 +237,7 @@ pub(super) fn stalled_workers(machine: &Machine) -> Vec<Diagnosis> {
 pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
     let mut found = diagnose_stall(machine, session, &scope.id)?;
-    found.confirmed = found.lasting > machine.detection(&scope.id);
+    found.confirmed = found.lasting > machine.detection_time(&scope.id);
     match session.report.disk {
         DiskState::Ok => {}
         DiskState::Slow => found.evidence.push("its disk is slow".to_owned()),

@@ -4,7 +4,7 @@ use super::{Class, Diagnosis, fresh_regions, other_regions, region_report_age};
 use crate::machine::Machine;
 use crate::model::report::RegionRecord;
 use crate::model::severity::Severity;
-use crate::types::link_stats::{INBOUND_PROBE_AGE_MAX, Path, WINDOW};
+use crate::types::link_stats::{INBOUND_PROBE_AGE_MAX, Path, STATS_WINDOW};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::borrow::Cow;
@@ -57,7 +57,7 @@ pub(super) fn link_faults(
     for (i, a) in records.iter().enumerate() {
         for b in &records[i + 1..] {
             let steady = || diagnose_reporting_link(&records, a, b);
-            found.extend(flapping(a, &b.name, Some(b)).or_else(steady));
+            found.extend(diagnose_flapping(a, &b.name, Some(b)).or_else(steady));
         }
         let silent = machine
             .regions()
@@ -65,7 +65,7 @@ pub(super) fn link_faults(
             .filter(|b| !is_gone(&b.name) && !records.iter().any(|heard| heard.name == b.name));
         for b in silent {
             let steady = || diagnose_link_to_silent(&records, a, b);
-            found.extend(flapping(a, &b.name, None).or_else(steady));
+            found.extend(diagnose_flapping(a, &b.name, None).or_else(steady));
         }
     }
     found
@@ -84,7 +84,7 @@ fn outage_duration(from: &RegionRecord, to: &RegionName) -> Option<Millis> {
 
 /// Diagnoses a link that changes state too often for its current state to be meaningful. If both ends report, both must
 /// have seen the changes: a restarted process has not seen them, and a restart is not a link fault.
-fn flapping(
+fn diagnose_flapping(
     a: &RegionRecord,
     b: &RegionName,
     b_record: Option<&RegionRecord>,
@@ -96,12 +96,13 @@ fn flapping(
     if most <= FLAP_THRESHOLD {
         return None;
     }
-    let mut evidence = vec![format!("{most} changes within {WINDOW}"), reach_text(a, b)];
-    evidence.extend(b_record.map(|b| reach_text(b, &a.name)));
+    let mut evidence =
+        vec![format!("{most} changes within {STATS_WINDOW}"), describe_reachability(a, b)];
+    evidence.extend(b_record.map(|b| describe_reachability(b, &a.name)));
     Some(Diagnosis {
         class: Class::Flapping { a: a.name.clone(), b: b.clone() },
         severity: Severity::Ticket,
-        lasting: WINDOW,
+        lasting: STATS_WINDOW,
         confirmed: true,
         doubt: None,
         evidence,
@@ -116,8 +117,8 @@ fn diagnose_reporting_link(
 ) -> Option<Diagnosis> {
     let (class, lasting) = match (outage_duration(a, &b.name), outage_duration(b, &a.name)) {
         (None, None) => return None,
-        (Some(ab), None) if !has_outlived(b, a, ab) => return None,
-        (None, Some(ba)) if !has_outlived(a, b, ba) => return None,
+        (Some(ab), None) if !has_reported_since_failure(b, a, ab) => return None,
+        (None, Some(ba)) if !has_reported_since_failure(a, b, ba) => return None,
         // Neither end gets responses. The end that still receives the other's probes shows which direction works.
         (Some(ab), Some(ba)) => match (receives_probes(a, &b.name), receives_probes(b, &a.name)) {
             (true, false) => (one_way(a, b), ab),
@@ -128,8 +129,8 @@ fn diagnose_reporting_link(
         (None, Some(ba)) => (one_way(b, a), ba),
     };
     let evidence = vec![
-        reach_text(a, &b.name),
-        reach_text(b, &a.name),
+        describe_reachability(a, &b.name),
+        describe_reachability(b, &a.name),
         format!("both {} and {} report through the log", a.name, b.name),
     ];
     Some(link_diagnosis(class, lasting, evidence))
@@ -137,7 +138,11 @@ fn diagnose_reporting_link(
 
 /// Returns whether `region` was still reporting well after the start of a failure that the region `witness` has
 /// observed for the duration `lasting`.
-fn has_outlived(region: &RegionRecord, witness: &RegionRecord, lasting: Millis) -> bool {
+fn has_reported_since_failure(
+    region: &RegionRecord,
+    witness: &RegionRecord,
+    lasting: Millis,
+) -> bool {
     let times = region.reported_at.zip(witness.reported_at);
     times.is_some_and(|(reported, witnessed)| {
         reported + lasting >= witnessed + ONE_SIDED_FAILURE_GRACE
@@ -154,8 +159,8 @@ fn diagnose_link_to_silent(
     let third =
         records.iter().find(|c| c.name != a.name && outage_duration(c, &b.name).is_none())?;
     let mut evidence = vec![
-        reach_text(a, &b.name),
-        reach_text(third, &b.name),
+        describe_reachability(a, &b.name),
+        describe_reachability(third, &b.name),
         format!("no report of {} comes through", b.name),
     ];
     let b_hears_a = third.report.hears.get(&b.name).is_some_and(|hears| hears.contains(&a.name));
@@ -195,7 +200,7 @@ fn link_diagnosis(class: Class, lasting: Millis, evidence: Vec<String>) -> Diagn
     Diagnosis { class, severity: Severity::Ticket, lasting, confirmed, doubt: None, evidence }
 }
 
-fn reach_text(from: &RegionRecord, to: &RegionName) -> String {
+fn describe_reachability(from: &RegionRecord, to: &RegionName) -> String {
     let describe =
         |path: Option<&Path>| path.map_or("not probed".to_owned(), |path| path.reach.to_string());
     let (control, data) = (from.report.control.get(to), from.report.data.get(to));

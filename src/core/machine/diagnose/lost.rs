@@ -11,7 +11,7 @@ use crate::types::time::Millis;
 
 /// A region whose node was suspended for longer than this has missed events, so its observations of other regions are
 /// unreliable.
-const MAX_WITNESS_SUSPENSION: Millis = Millis::secs(2);
+const MAX_OBSERVER_SUSPENSION: Millis = Millis::secs(2);
 /// The longest time that a due job waits for its own region to start it. The limit is short because the job's processes
 /// do not wait long for the lease.
 const JOB_DETECTION_MAX: Millis = Millis::secs(10);
@@ -36,7 +36,7 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
     let renewed = last_renewal_age(machine, region);
     let mut lasting = report_age.min(renewed.unwrap_or(report_age));
     let mut evidence = vec![format!("no report of {region} for {report_age}")];
-    let doubt = witnesses.iter().find_map(|witness| witness_doubt(machine, witness));
+    let doubt = witnesses.iter().find_map(|witness| unreliable_observer_reason(machine, witness));
     for witness in witnesses {
         let seen = &witness.report;
         // A report describes the moment when it was written, so add the report's age to the duration of the outage that
@@ -72,15 +72,15 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
 
 /// Returns why a region's observations are unreliable: its clock offset is critical, or its node was suspended and
 /// missed events. Users may still act on its reports, but the controller does not.
-fn witness_doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
+fn unreliable_observer_reason(machine: &Machine, witness: &RegionRecord) -> Option<String> {
     let name = &witness.name;
-    let off =
-        clocks::offset(machine, name).filter(|o| o.lower_bound_ms() > clocks::CLOCK_CRITICAL_MS);
+    let off = clocks::node_clock_offset(machine, name)
+        .filter(|o| o.lower_bound_ms() > clocks::CLOCK_CRITICAL_MS);
     if let Some(off) = off {
         return Some(format!("the clock of {name} is {} ms off", off.ms));
     }
     let suspended = witness.report.stood_still;
-    (suspended > MAX_WITNESS_SUSPENSION)
+    (suspended > MAX_OBSERVER_SUSPENSION)
         .then(|| format!("{name} stood still for {suspended} within the last minute"))
 }
 
@@ -89,7 +89,7 @@ fn witness_doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
 /// restarted node must observe the lost region for the whole detection time again.
 pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let region = region_lost(machine, &scope.assigned)
-        .map(|it| Diagnosis { confirmed: it.lasting > machine.detection(&scope.id), ..it });
+        .map(|it| Diagnosis { confirmed: it.lasting > machine.detection_time(&scope.id), ..it });
     match (region, holder_lost(machine, scope)) {
         (Some(region), Some(holder))
             if holder.lasting > region.lasting || (holder.confirmed && !region.confirmed) =>
@@ -106,7 +106,7 @@ pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnos
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let now = machine.now().log;
     let is_vacated = scope.phase == Phase::Vacant && !scope.history.is_empty();
-    let detection = machine.detection(&scope.id);
+    let detection = machine.detection_time(&scope.id);
     let (since, detection) = match scope.kept_until {
         _ if !is_vacated => return None,
         _ if scope.is_idle() => (machine.awaited_since(scope)?, detection.min(JOB_DETECTION_MAX)),

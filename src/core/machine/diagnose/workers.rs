@@ -49,9 +49,9 @@ fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {
     })
 }
 
-pub(super) fn duplicates(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
+pub(super) fn diagnose_duplicate_workers(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
     machine.sessions().values().filter_map(|refused| {
-        let original = machine.original_of(refused)?;
+        let original = machine.session_blocking(refused)?;
         let (worker, now) = (refused.key.worker.to_string(), machine.now().log);
         Some(Diagnosis {
             class: Class::DuplicateWorker { worker, region: refused.region.clone() },

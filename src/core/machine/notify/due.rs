@@ -1,7 +1,7 @@
 //! Derives the current notifications, the drivers that each one goes to, and the deliveries that are still due.
 
 use super::incidents::{as_follow_up, current_page, incident_notice};
-use crate::machine::{Machine, shares_page, traffic};
+use crate::machine::{Machine, shares_lost_region_page, traffic};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::notify::{
     Audience, CallKey, Event, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeKey, Notify,
@@ -10,7 +10,7 @@ use crate::model::notify::{
 use crate::model::promotion::{Outcome, Promotion, State};
 use crate::model::rules::RuleChange;
 use crate::model::schedule::Scheduled;
-use crate::model::users::more_people;
+use crate::model::users::format_missing_approvers;
 use crate::types::feature::{OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
 use crate::types::name::Name;
 use crate::types::region::{Link, RegionName};
@@ -40,7 +40,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     for promotion in promotions {
         let last = promotion.ended.unwrap_or(now);
         if now.log.since(last.log) < NOTICE_AGE_MAX {
-            let shares_page = shares_page(machine, promotion);
+            let shares_page = shares_lost_region_page(machine, promotion);
             let own = promotion_notices(machine, promotion).into_iter();
             found.extend(own.filter(|it| !(shares_page && it.key.event == Event::Asked)));
         }
@@ -71,7 +71,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
             }
             None => notice,
         };
-        let message = with_requests(machine, name, message);
+        let message = add_waiting_failovers(machine, name, message);
         found.push(message.urgent(Audience::Escalating));
         if now.log.since(since) >= ISOLATION_CRITICAL_AFTER {
             let text = format!("{name} has been cut off for {}", now.log.since(since));
@@ -97,9 +97,9 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
 }
 
 /// Adds the waiting failovers of a lost region to the notice about it.
-fn with_requests(machine: &Machine, region: &RegionName, notice: Notice) -> Notice {
+fn add_waiting_failovers(machine: &Machine, region: &RegionName, notice: Notice) -> Notice {
     let open = machine.open_promotions().filter(|it| it.from == *region);
-    let waiting: Vec<&Promotion> = open.filter(|it| shares_page(machine, it)).collect();
+    let waiting: Vec<&Promotion> = open.filter(|it| shares_lost_region_page(machine, it)).collect();
     if waiting.is_empty() {
         return notice;
     }
@@ -159,7 +159,7 @@ fn rule_change_notice(now: Stamp, rule: &RuleChange) -> Option<Notice> {
         let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
         return Some(Notice { resolves: true, audience: Audience::NoLevel, ..notice });
     }
-    let (id, people) = (rule.id, more_people(rule.approvals_missing()));
+    let (id, people) = (rule.id, format_missing_approvers(rule.approvals_missing()));
     let reason = rule.reason.as_deref().unwrap_or("no reason given");
     let key = NoticeKey::new(id, Event::Asked, rule.opened.log);
     let text = format!("{id} waits for {people}: {}: {reason}", rule.change);
@@ -189,7 +189,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
         State::Waiting => {
             let missing = p.approvals_missing();
             let reason = p.reason.as_deref().unwrap_or("no reason given");
-            let people = more_people(missing);
+            let people = format_missing_approvers(missing);
             let waits = Notice {
                 loss: Some(p.loss.describe(p.scope.tier)),
                 command: Some(format!("cryptorun replication approve {}", p.id)),
@@ -233,12 +233,12 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
 }
 
 /// Returns the deliveries of notices to drivers that are still due, in the order of their events.
-pub fn calls(machine: &Machine) -> Vec<PendingDelivery> {
-    calls_for_promotions(machine, machine.promotions_to_notify())
+pub fn due_deliveries(machine: &Machine) -> Vec<PendingDelivery> {
+    due_deliveries_for_promotions(machine, machine.promotions_to_notify())
 }
 
 /// Returns the same due deliveries as [`due_deliveries`], but considers only the given promotions.
-pub(crate) fn calls_for_promotions(
+pub(crate) fn due_deliveries_for_promotions(
     machine: &Machine,
     promotions: Vec<&Promotion>,
 ) -> Vec<PendingDelivery> {
@@ -248,7 +248,7 @@ pub(crate) fn calls_for_promotions(
     if cluster.version < RECEIPTS_SINCE {
         return Vec::new();
     }
-    let mut due: Vec<PendingDelivery> = traffic::calls(machine).collect();
+    let mut due: Vec<PendingDelivery> = traffic::due_traffic_deliveries(machine).collect();
     let notices =
         if notify.drivers.is_empty() { Vec::new() } else { recent_notices(machine, promotions) };
     for notice in notices {

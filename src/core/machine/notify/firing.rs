@@ -10,7 +10,7 @@ use crate::model::notify::{Event, NOTICE_AGE_MAX, Notice, PendingDelivery};
 
 /// Returns a delivery for each alert that is still firing, however old, and each driver that has received or should
 /// receive the alert.
-pub fn firing(machine: &Machine) -> Vec<PendingDelivery> {
+pub fn firing_alerts(machine: &Machine) -> Vec<PendingDelivery> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
     let now = machine.now().log;

@@ -5,12 +5,12 @@ use crate::model::incident::{IncidentRecord, OpenIncident, is_automatic_failover
 use crate::model::notify::{Audience, Event, Notice, NoticeKey};
 use crate::model::promotion::{Kind, Outcome, Promotion, State};
 use crate::model::scope::ScopeId;
-use crate::model::users::more_people;
+use crate::model::users::format_missing_approvers;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::time::Stamp;
 
 /// Returns the page for an incident, which escalates until the incident ends.
-pub fn page(incident: &OpenIncident, at: Stamp) -> Notice {
+pub fn incident_page(incident: &OpenIncident, at: Stamp) -> Notice {
     let key = NoticeKey { subject: incident.subject.clone(), event: Event::Incident, at: at.log };
     let OpenIncident { headline, effect, action, command, scopes, .. } = incident;
     let scope = scopes.first().filter(|_| scopes.len() == 1).cloned();
@@ -19,7 +19,7 @@ pub fn page(incident: &OpenIncident, at: Stamp) -> Notice {
 }
 
 /// Returns the notice that resolves an incident's page.
-pub fn resolve(record: &IncidentRecord, ended: Stamp) -> Notice {
+pub fn resolution_notice(record: &IncidentRecord, ended: Stamp) -> Notice {
     let IncidentRecord { opening, began, opened, .. } = record;
     let key =
         NoticeKey { subject: opening.subject.clone(), event: Event::Resolved, at: opened.log };
@@ -32,7 +32,7 @@ pub fn resolve(record: &IncidentRecord, ended: Stamp) -> Notice {
 /// step, because those are announced by separate notices.
 pub(super) fn incident_notice(machine: &Machine, record: &IncidentRecord) -> Option<Notice> {
     match record.ended {
-        Some(ended) => Some(resolve(record, ended)),
+        Some(ended) => Some(resolution_notice(record, ended)),
         None if matches!(record.opening.cause.as_str(), "region_lost" | "promotion_overdue") => {
             None
         }
@@ -43,10 +43,10 @@ pub(super) fn incident_notice(machine: &Machine, record: &IncidentRecord) -> Opt
 /// Returns an incident's page with the action that is due now.
 pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice {
     let mut incident = record.opening.clone();
-    if let Some(action) = approval(machine, &incident.scopes) {
+    if let Some(action) = approval_action(machine, &incident.scopes) {
         (incident.action, incident.command) = action;
     }
-    page(&incident, record.opened)
+    incident_page(&incident, record.opened)
 }
 
 /// Makes a notice about a failover part of the incident that caused it, so that it does not page again.
@@ -58,7 +58,7 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
         && is_automatic_failover(promotion)
         && machine.has_cluster_version(INCIDENTS_SINCE);
     let notice = if is_void { Notice { urgent: false, resolves: true, ..notice } } else { notice };
-    let Some(record) = machine.incidents().values().find(|it| it.explains(promotion)) else {
+    let Some(record) = machine.incidents().values().find(|it| it.caused(promotion)) else {
         return notice;
     };
     if notice.resolves {
@@ -75,10 +75,10 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
 }
 
 /// Returns the action that approves the waiting failovers of some scopes, if there are any.
-pub(crate) fn approval(machine: &Machine, scopes: &[ScopeId]) -> Option<Action> {
+pub(crate) fn approval_action(machine: &Machine, scopes: &[ScopeId]) -> Option<Action> {
     let waiting: Vec<&Promotion> =
         failovers(machine, scopes).filter(|it| it.state == State::Waiting).collect();
-    let needs = more_people(waiting.iter().map(|it| it.approvals_missing()).max()?);
+    let needs = format_missing_approvers(waiting.iter().map(|it| it.approvals_missing()).max()?);
     let command = match waiting.as_slice() {
         [only] => format!("cryptorun replication approve {}", only.id),
         all => format!("cryptorun region failover {}", all.first()?.from),

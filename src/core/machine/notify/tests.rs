@@ -1,7 +1,7 @@
 //! Tests of notification timing, escalation and the `on_silence` policy. Each test supplies the drivers' responses.
 
-use super::due::calls;
-use super::firing::firing;
+use super::due::due_deliveries;
+use super::firing::firing_alerts;
 use crate::machine::tests::world::{EAST, EU, World, approve_command, command_driver, warm};
 use crate::model::command::{Command, CommandResult, NotificationResult, PauseScope};
 use crate::model::config::CLUSTER_VERSION;
@@ -47,15 +47,15 @@ fn world_with_failover_request(on_silence: Option<OnSilence>) -> World {
     world
 }
 
-fn due(world: &World) -> Vec<(Event, String)> {
+fn due_events_and_drivers(world: &World) -> Vec<(Event, String)> {
     let of_scope = |call: &PendingDelivery| call.notice.scope.is_some();
-    let calls = calls(&world.machine).into_iter().filter(of_scope);
+    let calls = due_deliveries(&world.machine).into_iter().filter(of_scope);
     calls.map(|call| (call.notice.key.event, call.driver.to_string())).collect()
 }
 
 /// Records a result for every notification delivery that is due.
 fn respond_to_calls(world: &mut World, failed: Option<&str>) {
-    for call in calls(&world.machine) {
+    for call in due_deliveries(&world.machine) {
         world.record_delivery(call.key(), failed);
     }
 }
@@ -79,25 +79,25 @@ fn unapproved_request_escalates_and_notifies_each_level_once() {
     let mut world = world_with_failover_request(None);
     let pager = |event| (event, "pager".to_owned());
     let phone = |event| (event, "phone".to_owned());
-    assert_eq!(due(&world), [pager(Event::Asked)]);
-    assert_eq!(due(&world), [pager(Event::Asked)], "due until it is delivered");
+    assert_eq!(due_events_and_drivers(&world), [pager(Event::Asked)]);
+    assert_eq!(due_events_and_drivers(&world), [pager(Event::Asked)], "due until it is delivered");
     respond_to_calls(&mut world, None);
-    assert_eq!(due(&world), []);
+    assert_eq!(due_events_and_drivers(&world), []);
     world.advance(Millis::mins(4));
-    assert_eq!(due(&world), []);
+    assert_eq!(due_events_and_drivers(&world), []);
     approve(&mut world, "ana", P1).unwrap();
-    assert_eq!(due(&world), [pager(Event::Approved)]);
+    assert_eq!(due_events_and_drivers(&world), [pager(Event::Approved)]);
     world.advance(Millis::mins(1));
     // Only one of two approvers has responded, so the request escalates.
-    assert_eq!(due(&world), [phone(Event::Asked), pager(Event::Approved)]);
+    assert_eq!(due_events_and_drivers(&world), [phone(Event::Asked), pager(Event::Approved)]);
     respond_to_calls(&mut world, None);
     world.advance(Millis::mins(21));
-    assert_eq!(due(&world), [pager(Event::Expiring), phone(Event::Expiring)]);
+    assert_eq!(due_events_and_drivers(&world), [pager(Event::Expiring), phone(Event::Expiring)]);
     respond_to_calls(&mut world, None);
     world.advance(Millis::mins(4));
     let ended = world.machine.promotions()[&P1].state.clone();
     assert_eq!(ended, State::Ended(Outcome::Expired));
-    let first: Vec<_> = due(&world).into_iter().take(2).collect();
+    let first: Vec<_> = due_events_and_drivers(&world).into_iter().take(2).collect();
     assert_eq!(first, [pager(Event::Ended), pager(Event::Asked)], "a new request notifies again");
     let observed = notifications(&world);
     assert!(
@@ -110,17 +110,17 @@ fn unapproved_request_escalates_and_notifies_each_level_once() {
 fn failed_call_escalates_at_once_and_is_retried() {
     let mut world = world_with_failover_request(None);
     for _ in 0..3 {
-        let call = calls(&world.machine).remove(0);
+        let call = due_deliveries(&world.machine).remove(0);
         world.record_delivery(call.key(), Some("connection refused"));
     }
     let both = [(Event::Asked, "pager".to_owned()), (Event::Asked, "phone".to_owned())];
-    assert_eq!(due(&world), both);
+    assert_eq!(due_events_and_drivers(&world), both);
     assert_eq!(world.machine.promotions()[&P1].rung, None);
     let failed: Vec<_> =
         notifications(&world).into_iter().filter(|line| line.starts_with("P-1 asked")).collect();
     assert_eq!(failed, ["P-1 asked: pager (command) did not take it: connection refused"]);
     respond_to_calls(&mut world, None);
-    assert_eq!(due(&world), []);
+    assert_eq!(due_events_and_drivers(&world), []);
     assert!(world.machine.promotions()[&P1].rung.is_some());
 }
 
@@ -129,7 +129,7 @@ fn isolation_notifies_at_once_and_all_levels_after_30_minutes() {
     let mut world = world(None);
     world.set_link(EU, Link::Isolated { since: world.now });
     let due = |world: &World| {
-        let calls = calls(&world.machine).into_iter();
+        let calls = due_deliveries(&world.machine).into_iter();
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<Vec<_>>()
     };
     assert_eq!(due(&world), [(Event::Isolated, "pager".to_owned())]);
@@ -150,7 +150,7 @@ fn isolation_notifies_at_once_and_all_levels_after_30_minutes() {
 fn alert_keeps_firing_until_its_condition_ends() {
     let mut world = world(None);
     let firing_alerts = |world: &World| {
-        let calls = firing(&world.machine).into_iter();
+        let calls = firing_alerts(&world.machine).into_iter();
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<BTreeSet<_>>()
     };
     world.set_link(EU, Link::Isolated { since: world.now });
@@ -158,7 +158,7 @@ fn alert_keeps_firing_until_its_condition_ends() {
     respond_to_calls(&mut world, None);
     world.now = world.now + Millis::mins(300);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
-    assert_eq!(calls(&world.machine), [], "old events cause no new call");
+    assert_eq!(due_deliveries(&world.machine), [], "old events cause no new call");
     let both = [Event::Isolated, Event::StillIsolated];
     let all_levels =
         both.iter().flat_map(|event| ["pager", "phone"].map(|driver| (*event, driver.to_owned())));
@@ -172,12 +172,12 @@ fn long_pause_is_notified_once() {
     let mut world = world(None);
     let pause = PauseScope { scope: warm(), reason: "works".to_owned(), span: Millis::mins(180) };
     world.run_as_user("ana", Command::Pause(pause)).unwrap();
-    assert_eq!(due(&world), []);
+    assert_eq!(due_events_and_drivers(&world), []);
     world.advance(Millis::mins(60));
-    assert_eq!(due(&world), [(Event::LongPause, "pager".to_owned())]);
+    assert_eq!(due_events_and_drivers(&world), [(Event::LongPause, "pager".to_owned())]);
     respond_to_calls(&mut world, None);
     world.advance(Millis::mins(30));
-    assert_eq!(due(&world), []);
+    assert_eq!(due_events_and_drivers(&world), []);
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn on_silence_needs_an_approval_small_loss_and_matching_kind() {
 #[test]
 fn controller_records_receipts_and_users_record_test_calls() {
     let mut world = world_with_failover_request(None);
-    let call = calls(&world.machine).remove(0).key();
+    let call = due_deliveries(&world.machine).remove(0).key();
     let result = |call: &CallKey| {
         Command::NotificationResult(NotificationResult::new(call.clone(), 1, None))
     };
@@ -270,7 +270,7 @@ proptest! {
         let mut done: BTreeSet<CallKey> = BTreeSet::new();
         let mut tries = taken.iter().cycle();
         for _ in 0..30 {
-            for call in calls(&world.machine) {
+            for call in due_deliveries(&world.machine) {
                 prop_assert!(!done.contains(&call.key()), "{:?} again", call.key());
                 let failed = if *tries.next().unwrap() { None } else { Some("no") };
                 if failed.is_none() {
@@ -280,7 +280,7 @@ proptest! {
             }
             world.advance(Millis::secs(20));
         }
-        let open: Vec<_> = calls(&world.machine).iter().map(PendingDelivery::key).collect();
+        let open: Vec<_> = due_deliveries(&world.machine).iter().map(PendingDelivery::key).collect();
         let asked = |key: &&CallKey| key.notice.event == Event::Asked;
         let rung: BTreeSet<_> = done.iter().chain(&open).filter(asked).map(|key| &key.driver).collect();
         prop_assert_eq!(rung.len(), 2);

@@ -32,7 +32,7 @@ fn upgrade(from: u32, to: u32) -> Command {
     Command::ProposeRules(ProposeRules { change, reason: Some("both are out".to_owned()) })
 }
 
-fn prefer(regions: &[&str]) -> Command {
+fn prefer_leader_command(regions: &[&str]) -> Command {
     let regions = regions.iter().map(|region| (*region).into()).collect();
     Command::PreferLeader(PreferLeader { regions })
 }
@@ -40,7 +40,7 @@ fn prefer(regions: &[&str]) -> Command {
 #[test]
 fn upgrade_needs_two_users_before_new_commands_are_accepted() {
     let mut world = World::new(Mode::Approve);
-    let early = world.propose_as("root", prefer(&["eu-west-1"]));
+    let early = world.propose_as("root", prefer_leader_command(&["eu-west-1"]));
     assert_eq!(early, Err(Refusal::Version { needs: 2, has: 1 }));
     let response = world.propose_as("ana", upgrade(1, 2));
     assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
@@ -53,7 +53,7 @@ fn upgrade_needs_two_users_before_new_commands_are_accepted() {
     assert_eq!(agreed, Ok(Outcome::Rule { id: R1, people_missing: 0 }));
     assert_eq!(world.machine.cluster().unwrap().version, 2);
     assert_eq!(world.machine.rules()[&R1].state, State::Ended(rules::Outcome::Applied));
-    assert_eq!(world.propose_as("root", prefer(&["eu-west-1"])), Ok(Outcome::Done));
+    assert_eq!(world.propose_as("root", prefer_leader_command(&["eu-west-1"])), Ok(Outcome::Done));
     assert_eq!(world.machine.leader_preference(), ["eu-west-1".into()]);
     let late = world.propose_as("eve", approval(R1));
     assert!(matches!(late, Err(Refusal::RuleEnded { .. })));
@@ -110,27 +110,27 @@ fn take_backup(world: &World) -> (Begin, Vec<Record>) {
     (begin, records)
 }
 
-fn act(act: Act) -> Command {
+fn restore_command(act: Act) -> Command {
     Command::Restore(Restore { backup: Hash([7; 32]), act })
 }
 
-fn finish(parts: u32) -> Command {
+fn finish_restore_command(parts: u32) -> Command {
     let (id, incarnation) = (RESTORED_CLUSTER_ID, RESTORED_INCARNATION);
-    act(Act::Finish(Finish { parts, id, incarnation, seats: Vec::new() }))
+    restore_command(Act::Finish(Finish { parts, id, incarnation, seats: Vec::new() }))
 }
 
 /// Discards the world's cluster, and restores the backup into a new one.
 fn restore(world: &mut World, (begin, records): &(Begin, Vec<Record>)) -> CommandResult {
     world.lose_the_cluster();
-    world.propose_as("root", act(Act::Begin(Box::new(begin.clone())))).unwrap();
+    world.propose_as("root", restore_command(Act::Begin(Box::new(begin.clone())))).unwrap();
     for (part, records) in records.chunks(7).enumerate() {
         let part = u32::try_from(part).unwrap();
-        let again = act(Act::Part { part, records: records.to_vec() });
+        let again = restore_command(Act::Part { part, records: records.to_vec() });
         world.propose_as("root", again.clone()).unwrap();
         world.propose_as("root", again).unwrap(); // A retry after a lost response.
     }
     let parts = u32::try_from(records.len().div_ceil(7)).unwrap();
-    world.propose_as("root", finish(parts))
+    world.propose_as("root", finish_restore_command(parts))
 }
 
 /// Requests a promotion of the given kind to the west, has two users approve it, and lets it run.
@@ -146,25 +146,25 @@ fn promote(world: &mut World, kind: Kind) {
     world.advance(Millis::secs(60));
 }
 
-fn holder(machine: &Machine) -> Option<Token> {
+fn lease_token(machine: &Machine) -> Option<Token> {
     machine.scopes()[&warm()].lease.as_ref().map(|lease| lease.token)
 }
 
 #[test]
 fn restored_cluster_grants_nothing_until_approved() {
     let mut world = World::running(Mode::Approve);
-    let old = holder(&world.machine).expect("the scope has a holder");
+    let old = lease_token(&world.machine).expect("the scope has a holder");
     let saved = take_backup(&world);
     let answer = restore(&mut world, &saved);
     assert_eq!(answer, Ok(Outcome::Rule { id: R1, people_missing: 1 }));
     assert!(world.machine.scopes()[&warm()].lease.is_none());
     world.advance(Millis::secs(120));
-    assert_eq!(holder(&world.machine), None, "root alone restored it");
+    assert_eq!(lease_token(&world.machine), None, "root alone restored it");
     assert!(matches!(world.machine.may_grant(), Err(Refusal::Restoring { missing: 1, .. })));
 
     world.propose_as("ben", approval(R1)).unwrap();
     world.advance(Millis::secs(60));
-    let new = holder(&world.machine).expect("granted again");
+    let new = lease_token(&world.machine).expect("granted again");
     assert!(new > old && new.incarnation >= RESTORED_INCARNATION, "{new} after {old}");
     let history = &world.machine.scopes()[&warm()].history;
     assert!(history.iter().any(|epoch| epoch.token == old), "the epoch history is restored");
@@ -179,12 +179,12 @@ fn approved_restore_still_waits_for_old_leases_to_expire() {
     let lease_duration = Timing::of(Profile::Wan).expiry();
     let until = world.now + lease_duration;
     while world.now < until {
-        assert_eq!(holder(&world.machine), None, "at {}", world.now);
+        assert_eq!(lease_token(&world.machine), None, "at {}", world.now);
         world.run_round();
         world.now = world.now + Millis(250);
     }
     world.advance(Millis::secs(30));
-    assert!(holder(&world.machine).is_some());
+    assert!(lease_token(&world.machine).is_some());
 }
 
 #[test]
@@ -198,9 +198,9 @@ fn restore_raises_the_incarnation_above_any_that_sinks_saw() {
         world.advance(Millis::secs(5));
         world.propose_as("ben", approval(R1)).unwrap();
         world.advance(Millis::secs(60));
-        assert!(holder(&world.machine).is_some());
+        assert!(lease_token(&world.machine).is_some());
     }
-    let token = holder(&world.machine).unwrap();
+    let token = lease_token(&world.machine).unwrap();
     assert_eq!(token.incarnation, RESTORED_INCARNATION + 1);
 }
 
@@ -218,11 +218,11 @@ fn first_grant_after_a_restore_needs_the_longest_copy() {
     world.propose_as("ben", approval(R1)).unwrap();
     world.advance(Millis::secs(60));
     assert_eq!(world.machine.scopes()[&warm()].assigned, EAST.into());
-    assert_eq!(holder(&world.machine), None, "the west has records that the east lacks");
+    assert_eq!(lease_token(&world.machine), None, "the west has records that the east lacks");
 
     promote(&mut world, Kind::Failover);
     assert_eq!(world.machine.scopes()[&warm()].assigned, "us-west-2".into());
-    assert!(holder(&world.machine).is_some());
+    assert!(lease_token(&world.machine).is_some());
 }
 
 #[test]
@@ -260,11 +260,12 @@ fn invalid_part_changes_nothing_and_a_restore_can_restart() {
     let mut world = World::running(Mode::Approve);
     let (begin, records) = take_backup(&world);
     world.lose_the_cluster();
-    let start = act(Act::Begin(Box::new(begin.clone())));
+    let start = restore_command(Act::Begin(Box::new(begin.clone())));
     let response = world.propose_as("ben", start.clone());
     assert!(response.is_err(), "ben is not an admin in the backup");
     world.propose_as("root", start.clone()).unwrap();
-    let part = |part, records: &[Record]| act(Act::Part { part, records: records.to_vec() });
+    let part =
+        |part, records: &[Record]| restore_command(Act::Part { part, records: records.to_vec() });
     let ben = world.propose_as("ben", part(0, &records[..5]));
     assert!(ben.is_err(), "another user began this restore");
     let response = world.propose_as("root", part(1, &records[..5]));
@@ -275,7 +276,10 @@ fn invalid_part_changes_nothing_and_a_restore_can_restart() {
     let before = world.machine.clone();
     assert!(world.propose_as("root", part(0, &edited)).is_err(), "an edited audit");
     assert_eq!(world.machine.audit(), before.audit());
-    assert!(world.propose_as("root", finish(0)).is_err(), "the audit log is incomplete");
+    assert!(
+        world.propose_as("root", finish_restore_command(0)).is_err(),
+        "the audit log is incomplete"
+    );
 
     world.propose_as("root", part(0, &records[..5])).unwrap();
     world.propose_as("root", start).unwrap();

@@ -25,7 +25,7 @@ fn review(world: &mut World, who: &str, promotion: PromotionId) -> CommandResult
 
 #[test]
 fn break_glass_moves_a_lost_scope_and_needs_a_review() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let id = world.lose_holder_region();
     assert!(break_glass(&mut world, "guest", id, "me").is_err());
     assert!(break_glass(&mut world, "ana", id, " ").unwrap_err().to_string().contains("reason"));
@@ -37,7 +37,7 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     assert!(alert.unwrap().summary.contains("promotion by ana: nobody answers"));
 
     // The same user cannot use break-glass again until another approver has reviewed the first use.
-    world.lost.clear();
+    world.lost_regions.clear();
     world.workers.get_mut(EAST).unwrap().restart();
     world.advance(Millis::mins(12));
     let second = world.lose_holder_region();
@@ -55,7 +55,7 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
 
 #[test]
 fn break_glass_is_refused_for_a_switchover() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let id = world.switchover("us-west-2");
     assert_refused(break_glass(&mut world, "ana", id, "now"), "a switchover can wait");
 }

@@ -58,13 +58,13 @@ fn build_world(scenario: &Scenario) -> World {
     if let Some(secs) = scenario.target_lag_secs.filter(|_| !scenario.target_worker_down) {
         let now = world.now;
         for other in [HOLDER.into(), third.clone()] {
-            world.cut.insert((other, target.clone()), now);
+            world.cut_links.insert((other, target.clone()), now);
         }
         world.advance(Millis::secs(secs));
     }
     // The faults of a worker that is down cannot be observed.
     if scenario.clock_skewed && !scenario.target_worker_down {
-        world.offsets.insert(target.clone(), 1500);
+        world.clock_offsets_ms.insert(target.clone(), 1500);
     }
     if scenario.check_fails && !scenario.target_worker_down {
         world.worker_report_overrides.insert(target.clone(), |report| {
@@ -85,7 +85,7 @@ fn build_world(scenario: &Scenario) -> World {
     }
     if let Some((region, secs)) = scenario.holder_lost {
         match region {
-            true => drop(world.lost.insert(HOLDER.into(), world.now)),
+            true => drop(world.lost_regions.insert(HOLDER.into(), world.now)),
             false => world.workers.get_mut(HOLDER).unwrap().up = false,
         }
         world.advance(Millis::secs(secs));
@@ -110,14 +110,14 @@ fn apply_change(world: &mut World, request: &mut MoveRequest, change: &Change) {
         Change::MorePeople { .. } => {} // The caller compares this count with the decision instead.
         Change::Silence { region, span } => {
             let renews = world.workers[region].up;
-            if renews && !world.lost.contains_key(region) {
-                world.lost.insert(region.clone(), world.now);
+            if renews && !world.lost_regions.contains_key(region) {
+                world.lost_regions.insert(region.clone(), world.now);
             }
             world.advance(*span);
         }
         Change::Wait { span } => world.advance(*span),
         Change::HolderBack { region } | Change::WorkerUp { region } => {
-            world.lost.remove(region);
+            world.lost_regions.remove(region);
             let worker = world.workers.get_mut(region).unwrap();
             if !worker.up {
                 worker.restart();
@@ -127,7 +127,7 @@ fn apply_change(world: &mut World, request: &mut MoveRequest, change: &Change) {
             }
         }
         Change::CatchUp { region, .. } => {
-            world.cut.retain(|(a, b), _| a != region && b != region);
+            world.cut_links.retain(|(a, b), _| a != region && b != region);
             world.catch_up(region);
         }
         Change::ChecksPass { region, .. } => {
@@ -136,7 +136,7 @@ fn apply_change(world: &mut World, request: &mut MoveRequest, change: &Change) {
         }
         Change::Level { region } => world.set_link(region.as_str(), Link::Connected),
         Change::ClockRight { region } => {
-            world.offsets.remove(region);
+            world.clock_offsets_ms.remove(region);
             world.run_round();
         }
         Change::PauseEnds { .. } => {

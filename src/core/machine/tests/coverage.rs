@@ -21,7 +21,7 @@ fn checks_value(decision: &Decision) -> &str {
 
 #[test]
 fn switchover_is_refused_if_the_target_lacks_a_symbol() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
     world.advance(Millis::secs(5));
     let refused = world.decide(Kind::Switchover, WEST, Some("ana"));
@@ -38,9 +38,9 @@ fn switchover_is_refused_if_the_target_lacks_a_symbol() {
 
 #[test]
 fn failover_is_allowed_if_the_target_lacks_a_symbol() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
-    world.lost.insert(EAST.into(), world.now);
+    world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
     let decision = world.decide(Kind::Failover, WEST, Some("ana"));
     assert_ne!(decision.choice, Choice::Refuse, "{:?}", decision.blocking().collect::<Vec<_>>());

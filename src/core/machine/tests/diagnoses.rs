@@ -2,7 +2,7 @@
 
 use super::world::{EAST, EU, WEST, World, approve_command, promotion_request, warm};
 use crate::machine::decide::{self, MoveRequest};
-use crate::machine::diagnose::{Class, Diagnosis, diagnose, health, offset};
+use crate::machine::diagnose::{Class, Diagnosis, diagnose, health, node_clock_offset};
 use crate::model::change::Change;
 use crate::model::decision::{Choice, PredicateName, Verdict};
 use crate::model::promotion::{Kind, Outcome, State};
@@ -17,7 +17,7 @@ use crate::types::time::{Millis, WallTime};
 const NONE: [&str; 0] = [];
 
 /// Returns the classes of the confirmed diagnoses.
-fn confirmed(world: &World) -> Vec<String> {
+fn confirmed_classes(world: &World) -> Vec<String> {
     let confirmed = diagnose(&world.machine).into_iter().filter(|found| found.confirmed);
     confirmed.map(|found| found.class.to_string()).collect()
 }
@@ -49,9 +49,9 @@ fn venue_failure_is_local_in_one_region_and_outage_in_two() {
     let mut world = World::running(Mode::Approve);
     override_reports(&mut world, [feed_down, feed_up, feed_up]);
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed(&world), NONE, "a brief feed failure is not an outage");
+    assert_eq!(confirmed_classes(&world), NONE, "a brief feed failure is not an outage");
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed(&world), ["provider_degraded_local kraken in us-east-1"]);
+    assert_eq!(confirmed_classes(&world), ["provider_degraded_local kraken in us-east-1"]);
     assert!(only_diagnosis(&world).evidence.contains(&"us-west-2 hears it".to_owned()));
     override_report(&mut world, WEST, feed_down);
     world.advance(Millis::secs(40));
@@ -81,7 +81,7 @@ fn venue_outage_lasts_as_long_as_workers_report() {
     assert!(outage.confirmed && outage.lasting >= Millis::secs(40), "{outage:?}");
     override_reports(&mut world, [no_worker; 3]);
     world.advance(Millis::secs(6));
-    assert_eq!(confirmed(&world), NONE, "no region reports a feed");
+    assert_eq!(confirmed_classes(&world), NONE, "no region reports a feed");
     override_reports(&mut world, [no_worker, silent_for_40_s, silent_for_40_s]);
     world.advance(Millis::secs(6));
     assert!(only_diagnosis(&world).confirmed, "the outage's duration does not restart");
@@ -93,17 +93,21 @@ fn disk_faults_and_errors_degrade_a_region_without_failover() {
     override_report(&mut world, WEST, |report| report.disk = DiskState::Slow);
     override_report(&mut world, EU, |report| report.answers = Answers { all: 19, errors: 19 });
     world.advance(Millis::secs(15));
-    assert_eq!(confirmed(&world), ["slow_disk us-west-2"], "19 responses are too few for a rate");
+    assert_eq!(
+        confirmed_classes(&world),
+        ["slow_disk us-west-2"],
+        "19 responses are too few for a rate"
+    );
     override_report(&mut world, WEST, |report| report.disk = DiskState::Full);
     override_report(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 51 });
     world.advance(Millis::secs(15));
-    assert_eq!(confirmed(&world), ["slow_disk us-west-2", "errors_high eu-west-1"]);
+    assert_eq!(confirmed_classes(&world), ["slow_disk us-west-2", "errors_high eu-west-1"]);
     assert_eq!(diagnose(&world.machine)[0].severity, Severity::Page);
     assert_eq!(health(&world.machine, &WEST.into()).0, 0);
     override_report(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 50 });
     world.advance(Millis::secs(6));
     assert_eq!(
-        confirmed(&world),
+        confirmed_classes(&world),
         ["slow_disk us-west-2"],
         "the error rate is exactly at the limit"
     );
@@ -112,7 +116,11 @@ fn disk_faults_and_errors_degrade_a_region_without_failover() {
         report.answers = Answers { all: 1000, errors: 300 };
     });
     world.advance(Millis::secs(15));
-    assert_eq!(confirmed(&world), ["slow_disk us-west-2"], "the slow disk explains the errors");
+    assert_eq!(
+        confirmed_classes(&world),
+        ["slow_disk us-west-2"],
+        "the slow disk explains the errors"
+    );
     let evidence = diagnose(&world.machine)[0].evidence.concat();
     assert!(evidence.contains("300 of 1000 answers"), "{evidence}");
     assert_eq!(world.holder(), Some(EAST.into()));
@@ -149,20 +157,20 @@ fn third_clock_identifies_the_wrong_one() {
         (found.class.to_string().as_str(), found.severity),
         ("clock_bad us-west-2", Severity::Page)
     );
-    let off = |world: &World, region: &str| offset(&world.machine, &region.into());
+    let off = |world: &World, region: &str| node_clock_offset(&world.machine, &region.into());
     let west = off(&world, WEST).unwrap();
     assert_eq!((west.ms, west.lower_bound_ms()), (1500, 1465));
     assert_eq!([off(&world, EAST), off(&world, EU)], [Some(Offset::default()); 2]);
     // Once the clock is known to be wrong, one other region is enough to confirm it, and that region's own clock is not
     // blamed.
-    world.lost.insert(EU.into(), world.now);
+    world.lost_regions.insert(EU.into(), world.now);
     world.advance(Millis::secs(20));
     assert_eq!(off(&world, WEST).map(|o| o.ms), Some(1500));
     assert_eq!(off(&world, EAST), None);
 }
 
 /// Dates a sink's last batch as if its writer's clock were 15 minutes behind.
-fn misdated(report: &mut WorkerReport) {
+fn backdate_last_batch(report: &mut WorkerReport) {
     let Some(sink) = report.scopes.get_mut(&warm()) else { return };
     sink.sealed_at = WallTime(sink.watermark.0 - 900_000);
 }
@@ -171,28 +179,30 @@ fn misdated(report: &mut WorkerReport) {
 fn quarantined_clock_is_ignored_until_correct_for_a_minute() {
     let mut world = World::running(Mode::Approve);
     for region in [EAST, WEST, EU] {
-        world.worker_report_overrides.insert(region.into(), misdated);
+        world.worker_report_overrides.insert(region.into(), backdate_last_batch);
     }
     world.advance(Millis::secs(10));
     let age = |world: &World| {
         let (_, report) = world.machine.sink_of(&WEST.into(), &warm()).unwrap();
-        decide::age(&world.machine, world.scope(), report, world.machine.now().wall).unwrap()
+        decide::newest_data_age(&world.machine, world.scope(), report, world.machine.now().wall)
+            .unwrap()
     };
     let quarantined_regions = |world: &World| {
         let (session, _) = world.machine.sink_of(&WEST.into(), &warm()).unwrap();
-        let all = crate::controller::directive::for_session(&world.machine, &session.key);
+        let all =
+            crate::controller::directive::directives_for_session(&world.machine, &session.key);
         all.into_iter().find(|it| it.scope == warm()).unwrap().quarantined
     };
     assert!(age(&world) > Millis::mins(14) && quarantined_regions(&world).is_empty());
-    world.offsets.insert(EAST.into(), -9_900);
+    world.clock_offsets_ms.insert(EAST.into(), -9_900);
     world.advance(Millis::secs(10));
     assert!(quarantined_regions(&world).is_empty(), "not yet");
-    world.offsets.insert(EAST.into(), -900_000);
+    world.clock_offsets_ms.insert(EAST.into(), -900_000);
     world.advance(Millis::secs(10));
     assert_eq!(quarantined_regions(&world), [EAST.into()]);
     assert!(age(&world) < Millis::secs(10), "by the venue's time");
 
-    world.offsets.clear();
+    world.clock_offsets_ms.clear();
     world.advance(Millis::secs(50));
     assert_eq!(quarantined_regions(&world), [EAST.into()]);
     let evidence = only_diagnosis(&world).evidence.concat();
@@ -205,19 +215,22 @@ fn quarantined_clock_is_ignored_until_correct_for_a_minute() {
 #[test]
 fn two_disagreeing_clocks_blame_neither() {
     let mut world = World::running(Mode::Approve);
-    world.lost.insert(EU.into(), world.now);
+    world.lost_regions.insert(EU.into(), world.now);
     world.advance(Millis::secs(20));
     override_reports(&mut world, WEST_IS_AHEAD);
     world.advance(Millis::secs(20));
-    assert_eq!([EAST, WEST].map(|region| offset(&world.machine, &region.into())), [None; 2]);
+    assert_eq!(
+        [EAST, WEST].map(|region| node_clock_offset(&world.machine, &region.into())),
+        [None; 2]
+    );
 }
 
 #[test]
-fn unreliable_witness_blocks_the_controller_but_not_users() {
+fn unreliable_observer_blocks_the_controller_but_not_users() {
     let mut world = World::running(Mode::Approve);
     override_reports(&mut world, WEST_IS_AHEAD);
     world.advance(Millis::secs(15));
-    world.lost.insert(EAST.into(), world.now);
+    world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
     let doubt = |world: &World| {
         let lost = diagnose(&world.machine).into_iter().find(|found| found.confirmed).unwrap();
@@ -256,7 +269,7 @@ fn unreliable_witness_blocks_the_controller_but_not_users() {
     let promotion = &world.machine.promotions()[&id];
     assert!(promotion.is_open());
     let decision = decide::decide(&world.machine, &MoveRequest::of(promotion)).unwrap();
-    assert_eq!(promotion.bound.differences(&world.machine.bound_facts(&decision)), []);
+    assert_eq!(promotion.bound.differences(&world.machine.approval_terms(&decision)), []);
 }
 
 /// Reports slow round trips to the given regions, and normal ones to the others.
@@ -272,22 +285,22 @@ fn region_is_overloaded_only_if_slow_to_all_others() {
     let mut world = World::running(Mode::Approve);
     override_reports(&mut world, [|r| set_slow_paths(r, &[WEST]), |_| {}, |_| {}]);
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed(&world), NONE, "one link is slow");
+    assert_eq!(confirmed_classes(&world), NONE, "one link is slow");
     override_reports(
         &mut world,
         [|r| set_slow_paths(r, &[WEST]), |_| {}, |r| set_slow_paths(r, &[WEST])],
     );
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed(&world), ["overloaded us-west-2"]);
+    assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
     override_reports(
         &mut world,
         [|r| set_slow_paths(r, &[WEST, EU]), |_| {}, |r| set_slow_paths(r, &[WEST, EAST])],
     );
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed(&world), NONE, "everything is slow");
+    assert_eq!(confirmed_classes(&world), NONE, "everything is slow");
     override_reports(&mut world, [|_| {}, |r| r.stood_still = Millis(1500), |_| {}]);
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed(&world), ["overloaded us-west-2"]);
+    assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
     assert!(
         only_diagnosis(&world)
             .evidence
@@ -303,11 +316,11 @@ fn unstable_link_is_flapping_regardless_of_its_current_state() {
     }
     override_report(&mut world, EAST, |report| set_flapping(report, WEST));
     world.advance(Millis::secs(6));
-    assert_eq!(confirmed(&world), NONE, "the other end was restarted");
+    assert_eq!(confirmed_classes(&world), NONE, "the other end was restarted");
     override_report(&mut world, WEST, |report| set_flapping(report, EAST));
     world.advance(Millis::secs(6));
     assert_eq!(only_diagnosis(&world).class, Class::Flapping { a: EAST.into(), b: WEST.into() });
-    world.cut.insert((EAST.into(), WEST.into()), world.now);
+    world.cut_links.insert((EAST.into(), WEST.into()), world.now);
     world.advance(Millis::secs(6));
     assert_eq!(only_diagnosis(&world).class.as_str(), "flapping");
     override_report(&mut world, EAST, |_| {});
@@ -320,14 +333,14 @@ fn one_sided_failure_counts_only_if_the_other_end_reports() {
     let seen_after = |is_east_silent: bool| {
         let mut world = World::running(Mode::Approve);
         if is_east_silent {
-            world.muted.insert(EAST.into());
+            world.unreporting_regions.insert(EAST.into());
         }
         world.advance(Millis::secs(3));
         override_report(&mut world, WEST, |report| {
             report.control.insert(EAST.into(), Path::down(Millis::secs(6)));
         });
         world.advance(Millis::secs(1));
-        confirmed(&world)
+        confirmed_classes(&world)
     };
     assert_eq!(seen_after(false), ["one_way_link us-west-2 ↛ us-east-1"]);
     assert_eq!(seen_after(true), NONE);
@@ -336,7 +349,7 @@ fn one_sided_failure_counts_only_if_the_other_end_reports() {
 #[test]
 fn received_probes_show_the_direction_of_a_link_failure() {
     let mut world = World::running(Mode::Approve);
-    world.cut.insert((EAST.into(), WEST.into()), world.now);
+    world.cut_links.insert((EAST.into(), WEST.into()), world.now);
     let receives_west = |report: &mut RegionReport| {
         if let Some(path) = report.control.get_mut(WEST) {
             path.heard_ago = Some(Millis(900));
@@ -344,20 +357,26 @@ fn received_probes_show_the_direction_of_a_link_failure() {
     };
     override_report(&mut world, EAST, receives_west);
     world.advance(Millis::secs(15));
-    assert_eq!(confirmed(&world), ["one_way_link us-east-1 ↛ us-west-2"]);
+    assert_eq!(confirmed_classes(&world), ["one_way_link us-east-1 ↛ us-west-2"]);
     override_report(&mut world, EAST, |_| {});
     world.advance(Millis::secs(6));
-    assert_eq!(confirmed(&world), ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]);
+    assert_eq!(
+        confirmed_classes(&world),
+        ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]
+    );
     // us-west-2 can no longer report, but tells eu-west-1 that it receives us-east-1's probes.
-    world.muted.insert(WEST.into());
+    world.unreporting_regions.insert(WEST.into());
     override_report(&mut world, EU, |report| {
         report.hears.insert(WEST.into(), [EAST.into(), EU.into()].into());
     });
     world.advance(Millis::secs(20));
-    assert_eq!(confirmed(&world), ["one_way_link us-west-2 ↛ us-east-1"]);
+    assert_eq!(confirmed_classes(&world), ["one_way_link us-west-2 ↛ us-east-1"]);
     override_report(&mut world, EAST, receives_west);
     world.advance(Millis::secs(6));
-    assert_eq!(confirmed(&world), ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]);
+    assert_eq!(
+        confirmed_classes(&world),
+        ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]
+    );
 }
 
 fn freeze_watermarks(report: &mut WorkerReport) {
@@ -396,12 +415,12 @@ fn degraded_regions_do_not_count_as_lost() {
 }
 
 #[test]
-fn restarted_witness_does_not_block_a_failover() {
+fn restarted_observer_does_not_block_a_failover() {
     let mut world = World::running(Mode::Approve);
-    world.lost.insert(EAST.into(), world.now);
+    world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::mins(2));
     // Simulate a restart of an observing node, which counts the outage only from now.
-    world.cut.insert((WEST.into(), EAST.into()), world.now);
+    world.cut_links.insert((WEST.into(), EAST.into()), world.now);
     world.advance(Millis::secs(15));
     let unsure = diagnose(&world.machine)
         .into_iter()
@@ -415,7 +434,7 @@ fn restarted_witness_does_not_block_a_failover() {
 #[test]
 fn stalled_holder_causes_an_emergency_request_once_data_is_old() {
     let mut world = World::running(Mode::Approve);
-    world.hung.insert(EAST.into());
+    world.hung_regions.insert(EAST.into());
     world.worker_report_overrides.insert(EAST.into(), freeze_watermarks);
     world.advance(Millis::mins(4));
     assert_eq!(world.machine.promotions().len(), 0, "its data is not old enough");

@@ -46,7 +46,7 @@ fn alerts(world: &World) -> (Vec<Class>, usize) {
 
 #[test]
 fn one_approved_drain_covers_emptying_rebooting_and_refilling_a_region() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     for round in 0..20 {
         let (rule, before) = (round + 1, promotions(&world).len());
         let requested = request_drain(&mut world, "ana", EAST, HOUR);
@@ -62,10 +62,10 @@ fn one_approved_drain_covers_emptying_rebooting_and_refilling_a_region() {
         assert!(away.reason.as_deref().unwrap_or_default().contains("disks"), "{:?}", away.reason);
         assert_eq!(alerts(&world), (vec![], 0));
         // Switch the region's hosts off for longer than the detection time.
-        world.lost.insert(EAST.into(), world.now);
+        world.lost_regions.insert(EAST.into(), world.now);
         world.advance(Millis::mins(3));
         assert_eq!(alerts(&world), (vec![], 0), "round {round}");
-        world.lost.remove(EAST);
+        world.lost_regions.remove(EAST);
         world.workers.get_mut(EAST).unwrap().restart();
         world.advance(Millis::secs(30));
         restore(&mut world, EAST).unwrap();
@@ -83,7 +83,7 @@ fn one_approved_drain_covers_emptying_rebooting_and_refilling_a_region() {
 
 #[test]
 fn drained_region_is_refused_as_a_target_until_restored() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     drain_region(&mut world, WEST, 1);
     assert_eq!(world.holder(), Some(EAST.into()), "it held nothing");
     let explanation = explain(&world.machine, &warm(), &WEST.into(), Some("eve".into())).unwrap();
@@ -92,7 +92,7 @@ fn drained_region_is_refused_as_a_target_until_restored() {
     let back = crate::model::change::Change::RegionRestored { region: WEST.into() };
     assert!(explanation.decision.changes.contains(&back), "{:?}", explanation.decision.changes);
     // If the holder is lost meanwhile, the requested failover avoids the drained region.
-    world.lost.insert(EAST.into(), world.now);
+    world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::mins(2));
     let requested = promotions(&world).pop().unwrap();
     assert_eq!((requested.to, requested.state), (EU.into(), State::Waiting));
@@ -102,7 +102,7 @@ fn drained_region_is_refused_as_a_target_until_restored() {
 
 #[test]
 fn drain_is_refused_without_quorum_or_a_target() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let response = request_drain(&mut world, "guest", EAST, HOUR);
     assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
     assert_refused(request_drain(&mut world, "ana", "mars", HOUR), "not configured");
@@ -123,14 +123,14 @@ fn drain_is_refused_without_quorum_or_a_target() {
     for region in [WEST, EU] {
         world.workers.get_mut(region).unwrap().restart();
     }
-    world.lost.insert(EU.into(), world.now);
+    world.lost_regions.insert(EU.into(), world.now);
     world.advance(Millis::mins(2));
     assert_refused(request_drain(&mut world, "ana", EAST, HOUR), "eu-west-1 is lost");
 }
 
 #[test]
 fn manually_moved_scope_stays_and_an_expired_drain_alerts_again() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     drain_region(&mut world, EAST, 1);
     let first = world.holder().unwrap();
     let third: RegionName = if first.as_str() == WEST { EU.into() } else { WEST.into() };
@@ -149,10 +149,10 @@ fn manually_moved_scope_stays_and_an_expired_drain_alerts_again() {
     world.advance(HOUR);
     assert!(!world.machine.is_cordoned(&third));
     assert_eq!(world.holder(), Some(second), "scopes return only after the region is restored");
-    world.lost.insert(third.clone(), world.now);
+    world.lost_regions.insert(third.clone(), world.now);
     world.advance(Millis::mins(2));
     assert_ne!(alerts(&world).0, vec![], "an expired drain silences no alerts");
-    world.lost.clear();
+    world.lost_regions.clear();
     world.workers.get_mut(&third).unwrap().restart();
     world.advance(Millis::secs(30));
     restore(&mut world, third.as_str()).unwrap();

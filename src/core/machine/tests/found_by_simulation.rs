@@ -22,7 +22,7 @@ fn world_with_approved_switchover() -> World {
 /// Advances the promotion entry by entry, until the step is in the wanted state.
 fn run_until_step(world: &mut World, step: Step, wanted: &StepState) {
     for _ in 0..600 {
-        for command in steps::advance(&world.machine) {
+        for command in steps::due_commands(&world.machine) {
             let promotion = &world.machine.promotions()[&P1];
             if promotion.current_step().is_some_and(|r| r.step == step && r.state == *wanted) {
                 return;
@@ -44,7 +44,7 @@ fn rolled_back(world: &World) -> bool {
 fn denial_before_an_in_flight_reserve_prevents_the_reservation() {
     let mut world = world_with_approved_switchover();
     run_until_step(&mut world, Step::Reserve, &StepState::Started);
-    let mut commands = steps::advance(&world.machine).into_iter();
+    let mut commands = steps::due_commands(&world.machine).into_iter();
     let reserve = commands.find(|c| matches!(c, Command::Reserve(_))).expect("comes next");
     let deny = Deny { promotion: P1, reason: "not now".to_owned() };
     world.propose_as("eve", Command::Deny(deny)).unwrap();

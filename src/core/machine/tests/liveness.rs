@@ -1,7 +1,7 @@
 //! Tests that a scope never gets stuck after outages, limits on the controller, clean releases or ended grants.
 
 use super::world::{EAST, WEST, World, promotion_request, warm};
-use crate::model::application::IDLE;
+use crate::model::application::KEPT_UNTIL_NEXT_RUN;
 use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, Outcome, PromotionId, State, StepState};
@@ -14,8 +14,8 @@ fn set_worker_up(world: &mut World, region: &str, is_up: bool) {
 }
 
 /// Lets the holder's lease expire six times, and returns how often its region gets the lease back without approval.
-fn regrants(report: fn(&mut WorkerReport)) -> usize {
-    let mut world = World::current(Mode::Approve);
+fn count_regrants(report: fn(&mut WorkerReport)) -> usize {
+    let mut world = World::at_latest_version(Mode::Approve);
     world.worker_report_overrides.insert(EAST.into(), report);
     let recovers = |_: &u32| {
         set_worker_up(&mut world, EAST, false);
@@ -29,13 +29,16 @@ fn regrants(report: fn(&mut WorkerReport)) -> usize {
 
 #[test]
 fn outages_do_not_count_as_crashes() {
-    assert_eq!(regrants(|_| ()), 3);
-    assert_eq!(regrants(|report| report.scopes.values_mut().for_each(|it| it.set_resumed())), 6);
+    assert_eq!(count_regrants(|_| ()), 3);
+    assert_eq!(
+        count_regrants(|report| report.scopes.values_mut().for_each(|it| it.set_resumed())),
+        6
+    );
 }
 
 /// Returns a world in which the controller has failed over, and the new holder is lost as well.
-fn lost_twice() -> World {
-    let mut world = World::current(Mode::Auto);
+fn world_with_second_holder_lost() -> World {
+    let mut world = World::at_latest_version(Mode::Auto);
     set_worker_up(&mut world, EAST, false);
     world.advance(Millis::secs(100));
     let second = world.holder().unwrap();
@@ -48,7 +51,7 @@ fn lost_twice() -> World {
 
 #[test]
 fn cooldown_asks_for_approval_and_ends_by_itself() {
-    let mut world = lost_twice();
+    let mut world = world_with_second_holder_lost();
     let request = world.last_promotion().clone();
     assert_eq!((&request.state, request.people_needed), (&State::Waiting, 2));
     assert!(request.reason.unwrap().contains("may not fail over by itself now (cooldown"));
@@ -58,7 +61,7 @@ fn cooldown_asks_for_approval_and_ends_by_itself() {
 
 #[test]
 fn request_in_the_cooldown_can_be_approved() {
-    let mut world = lost_twice();
+    let mut world = world_with_second_holder_lost();
     for who in ["ana", "ben"] {
         world.approve(who, PromotionId(2)).unwrap();
     }
@@ -68,7 +71,7 @@ fn request_in_the_cooldown_can_be_approved() {
 
 #[test]
 fn denied_request_is_not_repeated_during_the_cooldown() {
-    let mut world = lost_twice();
+    let mut world = world_with_second_holder_lost();
     let deny = Deny { promotion: PromotionId(2), reason: "wait".into() };
     world.run_as_user("ana", Command::Deny(deny)).unwrap();
     world.advance(Millis::mins(2));
@@ -77,9 +80,9 @@ fn denied_request_is_not_repeated_during_the_cooldown() {
 
 #[test]
 fn scope_has_its_own_detection_time() {
-    let mut world = World::current(Mode::Auto);
+    let mut world = World::at_latest_version(Mode::Auto);
     world.machine.cluster.as_mut().unwrap().config.detection.insert(warm(), Millis::secs(15));
-    world.lost.insert(EAST.into(), world.now);
+    world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::secs(14));
     assert!(world.machine.promotions().is_empty());
     world.advance(Millis::secs(6));
@@ -88,7 +91,7 @@ fn scope_has_its_own_detection_time() {
 
 #[test]
 fn clean_release_lets_users_promote_at_once() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     set_worker_up(&mut world, EAST, false);
     let session = world.release_lease(Millis::secs(60));
     world.end_session(session);
@@ -102,7 +105,7 @@ fn clean_release_lets_users_promote_at_once() {
 
 #[test]
 fn promotion_ends_when_its_grant_ends() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), |report| {
         report.scopes.values_mut().for_each(|it| it.first_visible = None);
     });
@@ -119,7 +122,7 @@ fn promotion_ends_when_its_grant_ends() {
 
 #[test]
 fn failover_records_the_length_of_the_outage() {
-    let mut world = World::current(Mode::Auto);
+    let mut world = World::at_latest_version(Mode::Auto);
     set_worker_up(&mut world, EAST, false);
     world.advance(Millis::secs(100));
     let outage = world.last_promotion().measured.write_pause_ms.unwrap();
@@ -132,7 +135,7 @@ fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
     let mut world = World::of(job.clone(), EAST, Mode::Approve);
     world.upgrade();
     world.advance(Millis::secs(2));
-    world.machine.scopes.get_mut(&job).unwrap().kept_until = Some(IDLE);
+    world.machine.scopes.get_mut(&job).unwrap().kept_until = Some(KEPT_UNTIL_NEXT_RUN);
     let id = world.switchover(WEST);
     world.advance(Millis::secs(5));
     assert_eq!(world.scope().assigned.as_str(), EAST);

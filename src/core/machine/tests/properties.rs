@@ -57,16 +57,16 @@ fn apply_event(world: &mut World, event: &Event) {
         Event::Advance(secs) => world.advance(Millis::secs(*secs)),
         Event::Lose(i) => {
             // Lose at most one region: without a quorum no entries commit, which this world does not model.
-            if world.lost.is_empty() {
-                world.lost.insert(region(*i), world.now);
+            if world.lost_regions.is_empty() {
+                world.lost_regions.insert(region(*i), world.now);
             }
         }
-        Event::Recover(i) => drop(world.lost.remove(&region(*i))),
+        Event::Recover(i) => drop(world.lost_regions.remove(&region(*i))),
         Event::Cut(a, b) if a != b => {
-            world.cut.clear();
-            world.cut.insert((region(*a), region(*b)), world.now);
+            world.cut_links.clear();
+            world.cut_links.insert((region(*a), region(*b)), world.now);
         }
-        Event::Cut(..) | Event::Heal => world.cut.clear(),
+        Event::Cut(..) | Event::Heal => world.cut_links.clear(),
         Event::Kill(i) => world.workers.get_mut(&region(*i)).unwrap().up = false,
         Event::Start(i) => world.workers.get_mut(&region(*i)).unwrap().restart(),
         Event::Request(kind, to, who) => {
@@ -90,8 +90,8 @@ fn healed_world_after(events: &[Event]) -> World {
     let mut world = World::running(Mode::Approve);
     world.is_random = true;
     events.iter().for_each(|event| apply_event(&mut world, event));
-    world.lost.clear();
-    world.cut.clear();
+    world.lost_regions.clear();
+    world.cut_links.clear();
     world.workers.values_mut().filter(|worker| !worker.up).for_each(|worker| worker.restart());
     world
 }
@@ -144,8 +144,8 @@ proptest! {
         for event in &events {
             apply_event(&mut world, event);
             let (mut at_once, mut by_steps) = (world.machine.clone(), world.machine.clone());
-            let first = steps::advance(&world.machine);
-            let chain = steps::plan_ahead(&world.machine, world.index(), &[], steps::advance);
+            let first = steps::due_commands(&world.machine);
+            let chain = steps::plan_ahead(&world.machine, world.index(), &[], steps::due_commands);
             prop_assert!(chain.starts_with(&first));
             for (n, command) in chain.into_iter().enumerate() {
                 let answer = steps::apply_as_controller(&mut at_once, world.index(), &command);
@@ -153,7 +153,7 @@ proptest! {
             }
             let mut done = Vec::new();
             loop {
-                let next = steps::advance(&by_steps).into_iter().find(|c| !done.contains(c));
+                let next = steps::due_commands(&by_steps).into_iter().find(|c| !done.contains(c));
                 let Some(command) = next else { break };
                 let _ = steps::apply_as_controller(&mut by_steps, world.index(), &command);
                 done.push(command);
@@ -168,7 +168,7 @@ proptest! {
         let mut world = World::running(Mode::Auto);
         world.is_random = true;
         let before = world.scope().history.clone();
-        world.cut.insert((region(a), region((a + step) % 3)), world.now);
+        world.cut_links.insert((region(a), region((a + step) % 3)), world.now);
         world.advance(Millis::secs(secs));
         prop_assert_eq!(&before, &world.scope().history);
         prop_assert!(world.holder().is_some());
@@ -185,7 +185,7 @@ proptest! {
         world.advance(Millis::secs(healthy));
         let now = world.now;
         let lost = world.scope().assigned.clone();
-        world.lost.insert(lost.clone(), now);
+        world.lost_regions.insert(lost.clone(), now);
         world.advance(Millis::secs(after));
         let to = SHIPPED_ALIASES.iter().map(|(n, _)| RegionName::from(*n)).filter(|n| *n != lost)
             .nth(i % 2).unwrap();
@@ -199,14 +199,14 @@ proptest! {
 fn steps_that_need_no_worker_are_proposed_together() {
     let mut world = World::running(Mode::Approve);
     let (from, now) = (world.scope().assigned.clone(), world.now);
-    world.lost.insert(from, now);
+    world.lost_regions.insert(from, now);
     world.advance(Millis::secs(100));
     let requested =
         world.machine.promotions().keys().next().copied().expect("the controller asked");
     for person in ["ben", "eve"] {
         world.propose_as(person, approve_command(requested, None)).unwrap();
     }
-    let chain = steps::plan_ahead(&world.machine, world.index(), &[], steps::advance);
+    let chain = steps::plan_ahead(&world.machine, world.index(), &[], steps::due_commands);
     let words: Vec<String> = chain
         .iter()
         .map(|command| match command {
@@ -228,8 +228,8 @@ fn steps_that_need_no_worker_are_proposed_together() {
 fn cut_from_the_leader_is_diagnosed_through_the_third_region() {
     let mut world = World::running(Mode::Approve);
     let (a, b) = (region(0), region(2));
-    world.cut.insert((a.clone(), b.clone()), world.now);
-    world.muted.insert(b.clone());
+    world.cut_links.insert((a.clone(), b.clone()), world.now);
+    world.unreporting_regions.insert(b.clone());
     world.advance(Millis::secs(30));
     let found = diagnose(&world.machine);
     assert_eq!(found.len(), 1, "{found:?}");
@@ -242,9 +242,9 @@ fn a_region_whose_worker_renews_is_not_lost() {
     let mut world = World::running(Mode::Approve);
     let (hidden, now) = (region(0), world.now);
     for other in [region(1), region(2)] {
-        world.cut.insert((hidden.clone(), other), now);
+        world.cut_links.insert((hidden.clone(), other), now);
     }
-    world.muted.insert(hidden.clone());
+    world.unreporting_regions.insert(hidden.clone());
     let is_lost = |world: &World| {
         let lost = Class::RegionLost { region: hidden.clone() };
         diagnose(&world.machine).into_iter().any(|found| found.class == lost)
@@ -270,12 +270,12 @@ fn switchover_rolls_back_if_the_holder_is_lost_before_sealing() {
     while world.machine.promotions()[&id].token.is_none() {
         world.run_worker(&from);
         others.iter().for_each(|name| world.run_worker(name));
-        for command in steps::advance(&world.machine) {
+        for command in steps::due_commands(&world.machine) {
             let _ = world.propose(Actor::Controller, command);
         }
     }
     assert_eq!(world.machine.promotions()[&id].current_step().map(|s| s.step), Some(Step::Seal));
-    world.lost.insert(from, world.now);
+    world.lost_regions.insert(from, world.now);
     world.advance(Millis::secs(40));
     let ended = &world.machine.promotions()[&id].state;
     assert!(matches!(ended, State::Ended(Outcome::RolledBack { .. })), "{ended:?}");

@@ -49,13 +49,13 @@ fn run_environment_command(world: &mut World, words: &[&str]) -> bool {
     let region = |i: usize| RegionName::from(words[i]);
     match words[0] {
         "advance" => world.advance(Millis::secs(words[1].trim_end_matches('s').parse().unwrap())),
-        "lose" => drop(world.lost.insert(region(1), world.now)),
-        "find" => drop(world.lost.remove(&region(1))),
-        "cut" => drop(world.cut.insert((region(1), region(2)), world.now)),
-        "heal" => world.cut.clear(),
+        "lose" => drop(world.lost_regions.insert(region(1), world.now)),
+        "find" => drop(world.lost_regions.remove(&region(1))),
+        "cut" => drop(world.cut_links.insert((region(1), region(2)), world.now)),
+        "heal" => world.cut_links.clear(),
         "stop-worker" => world.workers.get_mut(&region(1)).unwrap().up = false,
         "start-worker" => world.workers.get_mut(&region(1)).unwrap().restart(),
-        "clock" => drop(world.offsets.insert(region(1), words[2].parse().unwrap())),
+        "clock" => drop(world.clock_offsets_ms.insert(region(1), words[2].parse().unwrap())),
         _ => return false,
     }
     true

@@ -29,7 +29,7 @@ fn assignment(world: &World, region: &str) -> Assignment {
 
 #[test]
 fn an_approved_symbol_reaches_every_region_and_moves_no_lease() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let token = world.scope().highest;
     for symbols in [&["BTC/USD"][..], &["BTC/USD", "SOL/USD"], &["SOL/USD"]] {
         apply(&mut world, |config| drop(config.market.scopes.insert(warm(), listing(symbols))));
@@ -43,7 +43,7 @@ fn an_approved_symbol_reaches_every_region_and_moves_no_lease() {
 
 #[test]
 fn configuring_symbols_requires_cluster_version_4() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     world.machine.cluster.as_mut().unwrap().version = 3;
     let edits =
         edits(&world, |config| drop(config.market.scopes.insert(warm(), listing(&["BTC/USD"]))));
@@ -65,7 +65,7 @@ fn a_configuration_with_symbols_survives_the_log_encoding() {
 
 #[test]
 fn retired_scope_writes_its_last_batch_and_keeps_its_tokens() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let (policy, token) = (config(&world).scopes[&warm()].clone(), world.scope().highest);
     let written = world.workers[WEST].end.seq;
     apply(&mut world, |config| drop(config.scopes.remove(&warm())));
@@ -86,7 +86,7 @@ fn retired_scope_writes_its_last_batch_and_keeps_its_tokens() {
 
 #[test]
 fn a_region_is_replaced_only_after_its_scopes_have_left() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let (old, new) = (RegionName::from("us-east-1"), RegionName::from("ap-south-1"));
     let replace = |config: &mut ClusterConfig| {
         let region = config.regions.remove(&old).unwrap();
@@ -106,7 +106,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
     let moved = world.switchover("us-west-2");
     world.approve("ben", moved).unwrap();
     world.advance(Millis::secs(60));
-    world.lost.insert(old.clone(), world.now);
+    world.lost_regions.insert(old.clone(), world.now);
     apply(&mut world, replace);
     world.advance(Millis::secs(20));
     assert!(
@@ -118,7 +118,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
 
 #[test]
 fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     assert_refused(
         world.propose_rule("root", Change::Adopt),
         "no worker reports data from another cluster",

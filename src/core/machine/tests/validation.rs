@@ -1,7 +1,7 @@
 //! Tests of how the workers' check results affect promotions, diagnoses and the audit log.
 
 use super::world::{EAST, WEST, World, warm};
-use crate::machine::diagnose::{Class, Diagnosis, diagnose, is_verified};
+use crate::machine::diagnose::{Class, Diagnosis, are_copies_verified, diagnose};
 use crate::model::checks::{Check, CheckResult, ValidationProgress};
 use crate::model::command::{AuditDataAct, Command, Outcome};
 use crate::model::data_act::DataAct;
@@ -18,48 +18,54 @@ fn scope_report(report: &mut WorkerReport) -> &mut ScopeReport {
     report.scopes.get_mut(&warm()).unwrap()
 }
 
-fn report(report: &mut WorkerReport, check: Check, result: CheckResult) {
+fn set_check_result(report: &mut WorkerReport, check: Check, result: CheckResult) {
     let scope = scope_report(report);
     scope.set_check(check, &result);
-    scope.set_validated(ValidationProgress { round: u64::MAX, is_current: true });
+    scope.set_validation_progress(ValidationProgress {
+        validation_round_number: u64::MAX,
+        is_current: true,
+    });
     scope.set_cache_token(scope.token);
 }
 
-fn passes(it: &mut WorkerReport) {
-    report(it, Check::Digest, CheckResult::Pass);
+fn report_passing_check(it: &mut WorkerReport) {
+    set_check_result(it, Check::Digest, CheckResult::Pass);
 }
 
-fn differs(it: &mut WorkerReport) {
-    report(it, Check::Digest, CheckResult::Fail("BTC/USD differs".into()));
+fn report_digest_mismatch(it: &mut WorkerReport) {
+    set_check_result(it, Check::Digest, CheckResult::Fail("BTC/USD differs".into()));
 }
 
 fn cannot_compare(it: &mut WorkerReport) {
-    report(it, Check::Digest, CheckResult::Inconclusive("no region answers".into()));
+    set_check_result(it, Check::Digest, CheckResult::Inconclusive("no region answers".into()));
 }
 
 fn sees_an_anomaly(it: &mut WorkerReport) {
-    report(it, Check::Anomaly, CheckResult::Fail("okx is 9 % away".into()));
+    set_check_result(it, Check::Anomaly, CheckResult::Fail("okx is 9 % away".into()));
 }
 
 fn cannot_write(it: &mut WorkerReport) {
-    report(it, Check::Writable, CheckResult::Fail("the disk is full".into()));
+    set_check_result(it, Check::Writable, CheckResult::Fail("the disk is full".into()));
 }
 
 fn never_finishes_a_round(it: &mut WorkerReport) {
-    passes(it);
-    scope_report(it).set_validated(ValidationProgress { round: 0, is_current: true });
+    report_passing_check(it);
+    scope_report(it).set_validation_progress(ValidationProgress {
+        validation_round_number: 0,
+        is_current: true,
+    });
 }
 
 fn keeps_its_cache(it: &mut WorkerReport) {
-    passes(it);
+    report_passing_check(it);
     scope_report(it).set_cache_token("0.0".parse().unwrap());
 }
 
 /// Returns a healthy world in which `edit` modifies the reports of the worker in `region`.
 fn world_with_report(mode: Mode, region: &str, edit: fn(&mut WorkerReport)) -> World {
-    let mut world = World::current(mode);
+    let mut world = World::at_latest_version(mode);
     for name in world.workers.keys() {
-        world.worker_report_overrides.insert(name.clone(), passes);
+        world.worker_report_overrides.insert(name.clone(), report_passing_check);
     }
     world.worker_report_overrides.insert(region.into(), edit);
     world.advance(Millis::secs(5));
@@ -70,7 +76,7 @@ fn choice(world: &World, kind: Kind) -> Choice {
     world.decide(kind, WEST, Some("ana")).choice
 }
 
-fn audited(world: &World, action: &str) -> Vec<String> {
+fn audit_details(world: &World, action: &str) -> Vec<String> {
     let entries = world.machine.audit().values().filter(|entry| entry.action == action);
     entries.map(|entry| entry.detail.clone()).collect()
 }
@@ -91,7 +97,7 @@ fn is_done(world: &World, id: PromotionId) -> bool {
 
 #[test]
 fn a_damaged_copy_cannot_become_the_holder() {
-    let world = world_with_report(Mode::Approve, WEST, differs);
+    let world = world_with_report(Mode::Approve, WEST, report_digest_mismatch);
     assert_eq!(choice(&world, Kind::Switchover), Choice::Refuse);
     let failed = Class::CheckFailed { scope: warm(), region: WEST.into() };
     assert!(diagnose(&world.machine).iter().any(|found| found.class == failed));
@@ -108,7 +114,7 @@ fn anomaly_or_inconclusive_check_neither_blocks_nor_passes() {
         let id = start_switchover(&mut world);
         world.advance(Millis::secs(10));
         assert!(is_done(&world, id));
-        let notes = audited(&world, "validated");
+        let notes = audit_details(&world, "validated");
         let expected = format!("{WEST}: {summary}");
         assert_eq!(notes.iter().filter(|note| note.contains(&expected)).count(), 2, "{notes:?}");
     }
@@ -119,7 +125,7 @@ fn damage_found_in_preflight_leaves_the_holder_in_place() {
     let mut world = world_with_report(Mode::Approve, WEST, never_finishes_a_round);
     let id = start_switchover(&mut world);
     world.advance(Millis::secs(2));
-    world.worker_report_overrides.insert(WEST.into(), differs);
+    world.worker_report_overrides.insert(WEST.into(), report_digest_mismatch);
     world.advance(Millis::secs(60));
     let promotion = &world.machine.promotions()[&id];
     assert!(!promotion.is_open() && promotion.barrier.is_none(), "{promotion:?}");
@@ -132,7 +138,7 @@ fn a_round_that_never_finishes_is_recorded_as_inconclusive() {
     let id = start_switchover(&mut world);
     world.advance(Millis::secs(60));
     assert!(is_done(&world, id));
-    let notes = audited(&world, "validated");
+    let notes = audit_details(&world, "validated");
     assert_eq!(notes.iter().filter(|note| note.contains("inconclusive")).count(), 2, "{notes:?}");
 }
 
@@ -144,24 +150,24 @@ fn a_promotion_waits_until_the_caches_are_dropped() {
     let step = world.machine.promotions()[&id].current_step().map(|record| record.step);
     assert_eq!(step, Some(Step::InvalidateCaches));
     assert_eq!(world.holder(), Some(WEST.into()), "writes do not wait");
-    world.worker_report_overrides.insert(EAST.into(), passes);
+    world.worker_report_overrides.insert(EAST.into(), report_passing_check);
     world.advance(Millis::secs(3));
     assert!(is_done(&world, id));
 }
 
 #[test]
 fn a_check_is_audited_when_it_fails_and_when_it_clears() {
-    let mut world = world_with_report(Mode::Approve, WEST, differs);
+    let mut world = world_with_report(Mode::Approve, WEST, report_digest_mismatch);
     world.advance(Millis::secs(20));
-    assert_eq!(audited(&world, "check_failed"), ["digest in us-west-2: BTC/USD differs"]);
-    world.worker_report_overrides.insert(WEST.into(), passes);
+    assert_eq!(audit_details(&world, "check_failed"), ["digest in us-west-2: BTC/USD differs"]);
+    world.worker_report_overrides.insert(WEST.into(), report_passing_check);
     world.advance(Millis::secs(20));
-    assert_eq!(audited(&world, "check_cleared"), ["digest in us-west-2 passes"]);
+    assert_eq!(audit_details(&world, "check_cleared"), ["digest in us-west-2 passes"]);
 }
 
 #[test]
 fn read_only_holder_is_diagnosed_and_allows_immediate_failover() {
-    let healthy = world_with_report(Mode::Approve, EAST, passes);
+    let healthy = world_with_report(Mode::Approve, EAST, report_passing_check);
     assert_eq!(choice(&healthy, Kind::Failover), Choice::Refuse);
 
     let world = world_with_report(Mode::Approve, EAST, cannot_write);
@@ -172,8 +178,8 @@ fn read_only_holder_is_diagnosed_and_allows_immediate_failover() {
 }
 
 #[test]
-fn only_the_worker_itself_can_audit_a_known_act() {
-    let mut world = world_with_report(Mode::Approve, EAST, passes);
+fn only_the_worker_itself_can_audit_a_known_data_change() {
+    let mut world = world_with_report(Mode::Approve, EAST, report_passing_check);
     let session = world.machine.live_lease(&warm()).unwrap().holder.clone();
     let act = |action: &str, detail: &str| {
         let (action, by, detail) = (action.to_owned(), "ana".to_owned(), detail.to_owned());
@@ -186,18 +192,25 @@ fn only_the_worker_itself_can_audit_a_known_act() {
     assert!(world.propose(worker.clone(), act("grant", "one file")).answer.is_err());
     assert!(world.propose(worker.clone(), act("mark_lost", "two\nlines")).answer.is_err());
     assert_eq!(world.propose(worker, act("mark_lost", "one file")).answer, Ok(Outcome::Done));
-    assert_eq!(audited(&world, "mark_lost"), ["by ana: one file"]);
+    assert_eq!(audit_details(&world, "mark_lost"), ["by ana: one file"]);
 }
 
 #[test]
 fn region_is_verified_only_by_a_current_matching_validation() {
     fn was_cut_off(it: &mut WorkerReport) {
-        passes(it);
-        scope_report(it).set_validated(ValidationProgress { round: 0, is_current: false });
+        report_passing_check(it);
+        scope_report(it).set_validation_progress(ValidationProgress {
+            validation_round_number: 0,
+            is_current: false,
+        });
     }
-    let verified =
-        |edit| is_verified(&world_with_report(Mode::Approve, WEST, edit).machine, &WEST.into());
-    assert_eq!([verified(passes), verified(was_cut_off), verified(differs)], [true, false, false]);
+    let verified = |edit| {
+        are_copies_verified(&world_with_report(Mode::Approve, WEST, edit).machine, &WEST.into())
+    };
+    assert_eq!(
+        [verified(report_passing_check), verified(was_cut_off), verified(report_digest_mismatch)],
+        [true, false, false]
+    );
 }
 
 fn failed_checks(world: &World) -> Vec<(String, Severity)> {
@@ -210,12 +223,12 @@ fn failed_checks(world: &World) -> Vec<(String, Severity)> {
 
 #[test]
 fn gap_in_both_replicas_is_blamed_on_the_holder() {
-    fn has_hole(it: &mut WorkerReport) {
-        report(it, Check::Coverage, CheckResult::Fail("202 trades missing".into()));
+    fn report_missing_trades(it: &mut WorkerReport) {
+        set_check_result(it, Check::Coverage, CheckResult::Fail("202 trades missing".into()));
     }
-    let mut world = world_with_report(Mode::Approve, WEST, has_hole);
+    let mut world = world_with_report(Mode::Approve, WEST, report_missing_trades);
     assert_eq!(failed_checks(&world), [(WEST.to_owned(), Severity::Ticket)]);
-    world.worker_report_overrides.insert("eu-west-1".into(), has_hole);
+    world.worker_report_overrides.insert("eu-west-1".into(), report_missing_trades);
     world.advance(Millis::secs(5));
     assert_eq!(failed_checks(&world), [(EAST.to_owned(), Severity::Ticket)]);
 }
@@ -223,7 +236,7 @@ fn gap_in_both_replicas_is_blamed_on_the_holder() {
 #[test]
 fn a_check_that_keeps_failing_after_a_split_brain_pages() {
     let world = world_with_report(Mode::Approve, WEST, |it| {
-        differs(it);
+        report_digest_mismatch(it);
         scope_report(it).set_escalated();
     });
     assert_eq!(failed_checks(&world), [(WEST.to_owned(), Severity::Page)]);

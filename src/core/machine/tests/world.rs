@@ -87,7 +87,7 @@ pub(crate) struct Worker {
     pub end: Position,
     pub rows: u64,
     sealed_at: WallTime,
-    highest: Token,
+    highest_token: Token,
     token: Token,
     role: Role,
     sealed: Option<Sealed>,
@@ -105,22 +105,22 @@ pub(crate) struct Worker {
 pub(crate) struct World {
     pub machine: Machine,
     /// The scope that the workers keep.
-    id: ScopeId,
+    scope_id: ScopeId,
     index: u64,
     pub now: LogTime,
     pub workers: BTreeMap<RegionName, Worker>,
     /// Regions whose processes are all down or unreachable, and since when.
-    pub lost: BTreeMap<RegionName, LogTime>,
+    pub lost_regions: BTreeMap<RegionName, LogTime>,
     /// Links that are cut in both directions, and since when.
-    pub cut: BTreeMap<(RegionName, RegionName), LogTime>,
+    pub cut_links: BTreeMap<(RegionName, RegionName), LogTime>,
     /// The position up to which the audit chain has been verified.
-    audited: Position,
+    audit_verified_to: Position,
     /// Regions whose node's reports do not reach the leader. Their workers renew through the third region.
-    pub muted: BTreeSet<RegionName>,
+    pub unreporting_regions: BTreeSet<RegionName>,
     /// Regions whose worker renews and does nothing else.
-    pub hung: BTreeSet<RegionName>,
+    pub hung_regions: BTreeSet<RegionName>,
     /// Clock offset of each worker, in milliseconds.
-    pub offsets: BTreeMap<RegionName, i64>,
+    pub clock_offsets_ms: BTreeMap<RegionName, i64>,
     /// Functions that modify each report of a region's node.
     pub report_overrides: BTreeMap<RegionName, fn(&mut RegionReport)>,
     /// Functions that modify each report of a worker.
@@ -194,22 +194,22 @@ impl World {
         Self::initialize(id, config)
     }
 
-    fn initialize(id: ScopeId, config: ClusterConfig) -> Self {
+    fn initialize(scope_id: ScopeId, config: ClusterConfig) -> Self {
         let mut world = Self {
             machine: Machine::default(),
-            id,
+            scope_id,
             index: 0,
             now: LogTime(0),
             workers: SHIPPED_ALIASES
                 .iter()
                 .map(|(name, _)| ((*name).into(), Worker::new((*name).into())))
                 .collect(),
-            lost: BTreeMap::new(),
-            cut: BTreeMap::new(),
-            audited: Position::START,
-            muted: Default::default(),
-            hung: Default::default(),
-            offsets: BTreeMap::new(),
+            lost_regions: BTreeMap::new(),
+            cut_links: BTreeMap::new(),
+            audit_verified_to: Position::START,
+            unreporting_regions: Default::default(),
+            hung_regions: Default::default(),
+            clock_offsets_ms: BTreeMap::new(),
             report_overrides: BTreeMap::new(),
             worker_report_overrides: BTreeMap::new(),
             is_random: false,
@@ -228,7 +228,7 @@ impl World {
     }
 
     /// Returns a running world at the latest cluster version.
-    pub fn current(mode: Mode) -> Self {
+    pub fn at_latest_version(mode: Mode) -> Self {
         let mut world = Self::running(mode);
         world.upgrade();
         world
@@ -261,7 +261,7 @@ impl World {
     pub fn switchover(&mut self, to: &str) -> PromotionId {
         let request = RequestPromotion {
             kind: Kind::Switchover,
-            scope: self.id.clone(),
+            scope: self.scope_id.clone(),
             from: None,
             to: to.into(),
             reason: Some("nearer".to_owned()),
@@ -284,7 +284,8 @@ impl World {
 
     /// Evaluates a move of the world's scope for a user, or for the controller if `by` is `None`.
     pub fn decide(&self, kind: Kind, to: &str, by: Option<&str>) -> Decision {
-        let request = MoveRequest::new(kind, &self.id, &to.into(), by.map(OperatorId::from).into());
+        let request =
+            MoveRequest::new(kind, &self.scope_id, &to.into(), by.map(OperatorId::from).into());
         decide::decide(&self.machine, &request).unwrap()
     }
 
@@ -319,7 +320,7 @@ impl World {
     /// Simulates the loss of the holder's region, and waits until the controller requests a failover.
     pub fn lose_holder_region(&mut self) -> PromotionId {
         let (holder, before) = (self.holder().unwrap(), self.machine.promotions().len());
-        self.lost.insert(holder, self.now);
+        self.lost_regions.insert(holder, self.now);
         for _ in 0..400 {
             self.advance(Millis::secs(1));
             if self.machine.promotions().len() > before {
@@ -360,9 +361,9 @@ impl World {
         });
         let before = (self.machine.last_change(), all_directives(&self.machine));
         let next = |machine: &Machine, in_flight: &[Arc<Entry>]| {
-            steps::plan_ahead(machine, self.index, in_flight, steps::advance)
+            steps::plan_ahead(machine, self.index, in_flight, steps::due_commands)
         };
-        let predicted = (steps::is_under_way(&self.machine)
+        let predicted = (steps::is_any_promotion_under_way(&self.machine)
             && self.machine.may_change_state(&entry.command))
         .then(|| next(&self.machine, &[Arc::new(entry.clone())]));
         let applied = self.machine.apply(self.index, &entry);
@@ -384,7 +385,7 @@ impl World {
             let again = twin.apply(self.index, &entry);
             assert_eq!(again, applied, "apply is a function of the records");
             assert_eq!(twin, self.machine);
-            for key in &applied.changed {
+            for key in &applied.changed_records {
                 match self.machine.record(key) {
                     Some(record) => shadow.load(record.to_record()),
                     None => shadow.forget_record(key),
@@ -393,11 +394,11 @@ impl World {
             assert_eq!(shadow, self.machine, "changed names exactly the records that differ");
         }
         if applied.answer.is_ok() && begins_restore(&entry.command) {
-            self.audited = self.machine.audit_start().end;
+            self.audit_verified_to = self.machine.audit_start().end;
         }
         let recent = self.machine.recent_promotions(notify::NOTICE_AGE_MAX);
-        let due = due::calls_for_promotions(&self.machine, recent);
-        assert_eq!(due::calls(&self.machine), due, "the index omits no due call");
+        let due = due::due_deliveries_for_promotions(&self.machine, recent);
+        assert_eq!(due::due_deliveries(&self.machine), due, "the index omits no due call");
         self.check_tokens();
         applied
     }
@@ -406,7 +407,7 @@ impl World {
     pub fn lose_the_cluster(&mut self) {
         self.machine = Machine::default();
         self.index = 0;
-        self.audited = Position::START;
+        self.audit_verified_to = Position::START;
     }
 
     fn check_tokens(&mut self) {
@@ -420,16 +421,20 @@ impl World {
                 assert!(lease.token <= scope.highest);
             }
         }
-        let new: Vec<_> =
-            self.machine.audit().range(self.audited.seq + 1..).map(|(_, e)| e.clone()).collect();
+        let new: Vec<_> = self
+            .machine
+            .audit()
+            .range(self.audit_verified_to.seq + 1..)
+            .map(|(_, e)| e.clone())
+            .collect();
         new.iter().filter(|_| !self.is_random).for_each(super::sentences::check);
-        let end = crate::model::audit::verify(self.audited, &new);
+        let end = crate::model::audit::verify(self.audit_verified_to, &new);
         assert_eq!(end, Ok(self.machine.audit_head().end), "the audit chain verifies");
-        self.audited = self.machine.audit_head().end;
+        self.audit_verified_to = self.machine.audit_head().end;
     }
 
     fn reachable(&self, region: &RegionName) -> bool {
-        !self.lost.contains_key(region)
+        !self.lost_regions.contains_key(region)
     }
 
     /// Advances the clock, running the workers, nodes and controller at each step.
@@ -453,7 +458,7 @@ impl World {
         }
         self.propose(Actor::Node(1), Command::Tick);
         for _ in 0..40 {
-            let commands = steps::advance(&self.machine);
+            let commands = steps::due_commands(&self.machine);
             if commands.is_empty() {
                 break;
             }
@@ -496,7 +501,7 @@ impl World {
                 worker.leases = Some(HeldLeases::new(Timing::of(Profile::Wan), &opened));
             }
         }
-        let hung = self.hung.contains(&worker.region);
+        let hung = self.hung_regions.contains(&worker.region);
         if !hung {
             worker.seal_if_due(self.now, self.wall());
         }
@@ -516,8 +521,8 @@ impl World {
                 return;
             }
         }
-        for directive in directive::for_session(&self.machine, &session) {
-            if !hung && directive.scope == self.id {
+        for directive in directive::directives_for_session(&self.machine, &session) {
+            if !hung && directive.scope == self.scope_id {
                 if let Some(order) = directive.reconcile {
                     worker.merge_result =
                         Some(ReconcileResult { order: order.id, end: self.merge_outcome.clone() });
@@ -532,7 +537,7 @@ impl World {
         match want {
             Want::Idle => {}
             Want::Primary { token, start } => {
-                if leases.may_act(&self.id, boot_ns) == Some(token) {
+                if leases.may_act(&self.scope_id, boot_ns) == Some(token) {
                     assert!(
                         worker.end.seq >= start.seq,
                         "a primary has every record before its epoch"
@@ -545,11 +550,11 @@ impl World {
                 worker.role = Role::Replica;
                 worker.barrier = None;
                 worker.first_visible = None;
-                worker.highest = worker.highest.max(token);
-                if let Some(token) = leases.relinquish(&self.id) {
+                worker.highest_token = worker.highest_token.max(token);
+                if let Some(token) = leases.relinquish(&self.scope_id) {
                     let release = Release {
                         session: leases.session().clone(),
-                        scope: self.id.clone(),
+                        scope: self.scope_id.clone(),
                         token,
                         end: worker.end,
                         keep_for: None,
@@ -557,7 +562,7 @@ impl World {
                     let actor = Actor::Worker(leases.session().worker.to_string());
                     let _ = self.propose(actor, Command::Release(release));
                 }
-                if let Some(source) = upstream.and_then(|up| self.source(worker, &up)) {
+                if let Some(source) = upstream.and_then(|up| self.replication_source(worker, &up)) {
                     worker.follow(source, token, &self.scope().history);
                 }
             }
@@ -576,7 +581,7 @@ impl World {
                     return;
                 }
                 let Some(leases) = &mut worker.leases else { return };
-                leases.relinquish(&self.id);
+                leases.relinquish(&self.scope_id);
                 let handover =
                     Handover { session: leases.session().clone(), promotion, token, end };
                 let actor = Actor::Worker(leases.session().worker.to_string());
@@ -594,12 +599,12 @@ impl World {
         }
     }
 
-    fn source(&self, worker: &Worker, upstream: &RegionName) -> Option<Worker> {
+    fn replication_source(&self, worker: &Worker, upstream: &RegionName) -> Option<Worker> {
         let there = self.workers.values().filter(|w| w.region == *upstream && w.up);
         let up = there.max_by_key(|w| w.end.seq).filter(|_| self.reachable(upstream))?;
         let link = |a: &RegionName, b: &RegionName| {
-            self.cut.contains_key(&(a.clone(), b.clone()))
-                || self.cut.contains_key(&(b.clone(), a.clone()))
+            self.cut_links.contains_key(&(a.clone(), b.clone()))
+                || self.cut_links.contains_key(&(b.clone(), a.clone()))
         };
         let direct = !link(&worker.region, upstream);
         let relayed = self.workers.keys().any(|via| {
@@ -615,7 +620,7 @@ impl World {
         let scope = ScopeReport {
             role: worker.role,
             token: worker.token,
-            highest: worker.highest,
+            highest: worker.highest_token,
             end: worker.end,
             rows: worker.rows,
             sealed_at: worker.sealed_at,
@@ -630,8 +635,8 @@ impl World {
             ..ScopeReport::default()
         };
         let mut report = WorkerReport {
-            scopes: BTreeMap::from([(self.id.clone(), scope)]),
-            clock_offset_ms: self.offsets.get(&worker.region).copied().unwrap_or(0),
+            scopes: BTreeMap::from([(self.scope_id.clone(), scope)]),
+            clock_offset_ms: self.clock_offsets_ms.get(&worker.region).copied().unwrap_or(0),
             ..WorkerReport::default()
         };
         if let Some(more) = self.worker_report_overrides.get(&worker.name) {
@@ -643,16 +648,19 @@ impl World {
     /// Proposes a node's report of which regions it reaches.
     fn propose_node_report(&mut self, name: &RegionName) {
         let regions = self.machine.regions();
-        if !self.reachable(name) || self.muted.contains(name) || !regions.contains_key(name) {
+        if !self.reachable(name)
+            || self.unreporting_regions.contains(name)
+            || !regions.contains_key(name)
+        {
             return;
         }
         let mut report = RegionReport { wall: self.wall(), ..RegionReport::default() };
         for other in regions.keys().filter(|other| *other != name) {
             let cut = self
-                .cut
+                .cut_links
                 .get(&(name.clone(), other.clone()))
-                .or_else(|| self.cut.get(&(other.clone(), name.clone())))
-                .or_else(|| self.lost.get(other));
+                .or_else(|| self.cut_links.get(&(other.clone(), name.clone())))
+                .or_else(|| self.lost_regions.get(other));
             let path = match cut {
                 Some(since) => Path::down(Millis(self.now.since(*since).0.max(1))),
                 None => Path::up(70_000),
@@ -682,12 +690,12 @@ impl World {
 
     /// Returns the scope that the workers keep.
     pub fn scope(&self) -> &Scope {
-        &self.machine.scopes()[&self.id]
+        &self.machine.scopes()[&self.scope_id]
     }
 
     /// Returns the region that has the scope's live lease.
     pub fn holder(&self) -> Option<RegionName> {
-        self.machine.live_lease(&self.id).map(|_| self.scope().assigned.clone())
+        self.machine.live_lease(&self.scope_id).map(|_| self.scope().assigned.clone())
     }
 
     pub fn run_as_user(&mut self, person: &str, command: Command) -> CommandResult {
@@ -707,7 +715,7 @@ impl Worker {
             end: Position::START,
             rows: 0,
             sealed_at: WallTime(0),
-            highest: Token::NONE,
+            highest_token: Token::NONE,
             token: Token::NONE,
             role: Role::CatchingUp,
             sealed: None,
@@ -723,7 +731,7 @@ impl Worker {
 
     fn seal(&mut self, token: Token) {
         self.role = Role::Replica;
-        self.highest = self.highest.max(token);
+        self.highest_token = self.highest_token.max(token);
         self.sealed = Some(Sealed { token, end: self.end });
     }
 
@@ -748,7 +756,7 @@ impl Worker {
             return;
         }
         (self.role, self.token, self.sealed) = (Role::Primary, token, None);
-        self.highest = self.highest.max(token);
+        self.highest_token = self.highest_token.max(token);
         self.append(0, wall); // Each epoch opens with an empty record.
         self.first_visible = Some(wall);
         self.batch_due = now + BATCH_INTERVAL;
@@ -786,7 +794,7 @@ impl Worker {
 
 /// Returns the directives of every known session.
 fn all_directives(machine: &Machine) -> Vec<Vec<Directive>> {
-    machine.sessions().keys().map(|key| directive::for_session(machine, key)).collect()
+    machine.sessions().keys().map(|key| directive::directives_for_session(machine, key)).collect()
 }
 
 impl Machine {
@@ -812,16 +820,16 @@ impl Machine {
             RecordKey::Review(id) => drop(self.reviews.remove(id)),
             RecordKey::Audit(seq) => drop(self.audit.remove(seq)),
             RecordKey::Rule(id) => drop(self.rules.remove(id)),
-            RecordKey::Retired(id) => drop(self.retired.remove(id)),
+            RecordKey::Retired(id) => drop(self.retired_scopes.remove(id)),
             RecordKey::Incident(subject) => drop(self.incidents.remove(subject)),
             RecordKey::Restored => self.restored = None,
-            RecordKey::Preference => self.preference.clear(),
+            RecordKey::Preference => self.preferred_leader_regions.clear(),
             RecordKey::Receipt(call) => drop(self.receipts.remove(call)),
             RecordKey::Drain(region) => drop(self.drains.remove(region)),
             RecordKey::Glass(id) => drop(self.unreviewed_break_glass.remove(id)),
             RecordKey::Scheduled(id) => drop(self.schedule.remove(id)),
             RecordKey::Reconciliation(id) => drop(self.reconciliations.remove(id)),
-            RecordKey::AuditMarks => self.audit_marks.clear(),
+            RecordKey::AuditMarks => self.audit_retention_marks.clear(),
         }
     }
 }

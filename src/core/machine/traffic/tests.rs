@@ -1,6 +1,6 @@
 //! Tests that clients are redirected to a new primary only once it writes, and never back to an old one.
 
-use super::calls;
+use super::due_traffic_deliveries;
 use crate::machine::tests::world::{EAST, WEST, World, command_driver, warm};
 use crate::model::command::{Command, NotificationResult};
 use crate::model::notify::{Event, Lead};
@@ -13,7 +13,7 @@ use crate::types::time::Millis;
 
 /// Returns a world with two traffic drivers, in which all replicas are caught up.
 fn world() -> World {
-    let mut world = World::current(Mode::Approve);
+    let mut world = World::at_latest_version(Mode::Approve);
     let cluster = world.machine.cluster.as_mut().unwrap();
     let driver = |name| (Name::new(name), command_driver("/bin/lead"));
     cluster.config.traffic = ["balancer", "dns"].map(driver).into();
@@ -22,12 +22,14 @@ fn world() -> World {
 
 /// Returns each driver with a due call for the warm scope, and the redirect target.
 fn due(world: &World) -> Vec<(String, Lead)> {
-    let warm = calls(&world.machine).filter(|call| call.notice.scope == Some(warm()));
-    warm.map(|call| (call.driver.to_string(), call.notice.leads.unwrap())).collect()
+    let warm =
+        due_traffic_deliveries(&world.machine).filter(|call| call.notice.scope == Some(warm()));
+    warm.map(|call| (call.driver.to_string(), call.notice.new_writer.unwrap())).collect()
 }
 
 fn respond_to_calls(world: &mut World, driver: &str, failed: Option<&str>) {
-    let all: Vec<_> = calls(&world.machine).filter(|call| *call.driver == *driver).collect();
+    let all: Vec<_> =
+        due_traffic_deliveries(&world.machine).filter(|call| *call.driver == *driver).collect();
     for call in all {
         world.record_delivery(call.key(), failed);
     }
@@ -122,7 +124,7 @@ fn world_with_veto() -> World {
 }
 
 fn respond_to_preflight(world: &mut World, failed: Option<&str>, refused: bool) {
-    let call = calls(&world.machine).next().unwrap();
+    let call = due_traffic_deliveries(&world.machine).next().unwrap();
     assert_eq!((call.driver.as_str(), call.notice.key.event), ("balancer", Event::Moving));
     let result = Command::NotificationResult(NotificationResult {
         refused,
@@ -139,7 +141,7 @@ fn driver_that_may_refuse_is_asked_before_the_move() {
     let before = world.machine.scopes()[&warm()].clone();
     assert_eq!((before.assigned.as_str(), before.moving), (EAST, None));
     respond_to_preflight(&mut world, Some("no route to host"), false);
-    assert_eq!(calls(&world.machine).count(), 1, "the call is retried");
+    assert_eq!(due_traffic_deliveries(&world.machine).count(), 1, "the call is retried");
     respond_to_preflight(&mut world, None, false);
     world.advance(Millis::secs(10));
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
@@ -152,7 +154,7 @@ fn driver_refusal_ends_the_promotion_and_is_audited() {
     let mut world = world_with_veto();
     let id = switchover(&mut world);
     respond_to_preflight(&mut world, Some("a sale is on"), true);
-    assert_eq!(calls(&world.machine).count(), 0, "a refusal is not retried");
+    assert_eq!(due_traffic_deliveries(&world.machine).count(), 0, "a refusal is not retried");
     world.advance(Millis::secs(2));
     let why = rollback_reason(&world, id);
     assert!(why.contains("balancer refuses: a sale is on"), "{why}");
@@ -168,7 +170,7 @@ fn unresponsive_driver_blocks_a_switchover_but_not_a_failover() {
     world.advance(Millis::secs(15));
     let why = rollback_reason(&world, id);
     assert!(why.contains("balancer did not say whether it may go"), "{why}");
-    world.lost.insert(EAST.into(), world.now);
+    world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
     let id = *world.machine.promotions().keys().last().unwrap();
     for person in ["ana", "ben"] {

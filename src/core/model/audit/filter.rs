@@ -11,7 +11,7 @@ pub struct AuditFilter {
     /// The actor of the entry.
     pub by: Option<Actor>,
     /// An object that the entry's subject or detail names, such as `P-7` or `warm/global`.
-    pub about: Option<String>,
+    pub mentioned_object: Option<String>,
     /// Words that must all occur in the actor, action, subject or detail, in any letter case.
     pub search: Option<String>,
     /// The earliest time, inclusive.
@@ -28,7 +28,7 @@ impl AuditFilter {
 
     pub fn matches(&self, entry: &AuditEntry) -> bool {
         self.by.as_ref().is_none_or(|by| actor_matches(by, &entry.actor))
-            && self.about.as_ref().is_none_or(|about| entry.mentions(about))
+            && self.mentioned_object.as_ref().is_none_or(|about| entry.mentions(about))
             && self.since.is_none_or(|since| entry.at.wall >= since)
             && self.until.is_none_or(|until| entry.at.wall <= until)
             && self.search.as_ref().is_none_or(|words| entry.contains_all(words))
@@ -125,7 +125,10 @@ mod tests {
             AuditFilter { by: Some("Ana".parse().unwrap()), ..AuditFilter::default() }
                 .matches(&entry)
         );
-        assert!(!AuditFilter { about: Some("P-8".to_owned()), ..ana.clone() }.matches(&entry));
+        assert!(
+            !AuditFilter { mentioned_object: Some("P-8".to_owned()), ..ana.clone() }
+                .matches(&entry)
+        );
         let at = |ms| Some(WallTime(ms));
         assert!(AuditFilter { since: at(1000), until: at(1000), ..ana.clone() }.matches(&entry));
         assert!(!AuditFilter { since: at(1001), ..ana.clone() }.matches(&entry));

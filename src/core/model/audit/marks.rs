@@ -24,7 +24,7 @@ pub struct Mark {
 
 /// Saves `head` as a truncation point (a mark) if one is due, and drops the marks whose entries are all older than
 /// `retention`. Call this before appending an entry. Returns whether `marks` changed.
-pub fn update_marks(
+pub fn update_retention_marks(
     marks: &mut Vec<Mark>,
     head: &AuditHead,
     now: LogTime,
@@ -76,7 +76,7 @@ mod tests {
             let mut now = LogTime(7);
             for gap in gaps {
                 now = now + Millis::days(gap);
-                update_marks(&mut marks, &head, now, kept);
+                update_retention_marks(&mut marks, &head, now, kept);
                 all.push(head.append(entry(now)));
             }
             let start = &marks[0].head;

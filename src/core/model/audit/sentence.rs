@@ -63,7 +63,7 @@ impl RequestSummary {
             to: p.to.clone(),
             reason: p.reason.clone().unwrap_or_else(|| "none given".to_owned()),
             plan: p.bound.plan.short(),
-            loss: p.loss.audited(&p.scope),
+            loss: p.loss.audit_text(&p.scope),
             evidence: p.evidence.short(),
             missing: p.approvals_missing(),
         }

@@ -71,16 +71,16 @@ pub struct ProofBuilder {
     /// The number of entries added so far.
     count: u64,
     /// The root of each complete subtree, and whether that subtree contains the entry to prove.
-    peaks: Vec<(Hash, bool)>,
-    beside: Vec<Beside>,
+    subtree_roots: Vec<(Hash, bool)>,
+    siblings: Vec<Beside>,
 }
 
 impl ProofBuilder {
     /// Starts a proof for sequence number `entry`, counted from 1. `tree` covers the first `count` entries, which must
     /// not include `entry`.
     pub fn of(entry: u64, count: u64, tree: &MerkleTree) -> Self {
-        let peaks = tree.peaks.iter().map(|peak| (*peak, false)).collect();
-        Self { entry, count, peaks, beside: Vec::new() }
+        let subtree_roots = tree.peaks.iter().map(|peak| (*peak, false)).collect();
+        Self { entry, count, subtree_roots, siblings: Vec::new() }
     }
 
     /// Adds the chain hash of the next entry.
@@ -88,25 +88,25 @@ impl ProofBuilder {
         self.count += 1;
         let mut node = (leaf(entry), self.count == self.entry);
         for _ in 0..self.count.trailing_zeros() {
-            let Some(left) = self.peaks.pop() else { break };
+            let Some(left) = self.subtree_roots.pop() else { break };
             node = self.join(left, node);
         }
-        self.peaks.push(node);
+        self.subtree_roots.push(node);
     }
 
     /// Returns the sibling hashes from the entry up to the root, or `None` if the entry was never added.
     pub fn finish(mut self) -> Option<Vec<Beside>> {
-        let mut node = self.peaks.pop()?;
-        while let Some(left) = self.peaks.pop() {
+        let mut node = self.subtree_roots.pop()?;
+        while let Some(left) = self.subtree_roots.pop() {
             node = self.join(left, node);
         }
-        node.1.then_some(self.beside)
+        node.1.then_some(self.siblings)
     }
 
     fn join(&mut self, left: (Hash, bool), right: (Hash, bool)) -> (Hash, bool) {
         match (left.1, right.1) {
-            (true, _) => self.beside.push(Beside::Right(right.0)),
-            (_, true) => self.beside.push(Beside::Left(left.0)),
+            (true, _) => self.siblings.push(Beside::Right(right.0)),
+            (_, true) => self.siblings.push(Beside::Left(left.0)),
             _ => {}
         }
         (parent(left.0, right.0), left.1 || right.1)

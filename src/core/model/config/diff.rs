@@ -129,8 +129,8 @@ impl ClusterConfig {
 
     /// Returns the number of distinct approvers that a rule change needs: the highest number that any scope requires.
     pub fn approvals_for_rule_change(&self) -> u32 {
-        const DEFAULT: u32 = 2;
-        self.scopes.values().map(|policy| policy.people).max().unwrap_or(DEFAULT)
+        const DEFAULT_APPROVALS: u32 = 2;
+        self.scopes.values().map(|policy| policy.people).max().unwrap_or(DEFAULT_APPROVALS)
     }
 
     /// Returns why no user could change this configuration again, if it has no global admin or too few global

@@ -302,7 +302,7 @@ impl Edit {
     }
 
     /// Returns one line for each changed value, such as `limits.detection: 1m → 30s`.
-    pub fn lines(&self) -> Vec<String> {
+    pub fn describe_changes(&self) -> Vec<String> {
         let (was, becomes) = match self {
             Self::Person { was, becomes, .. } => {
                 (person_values(was.as_ref()), person_values(becomes.as_ref()))
@@ -367,7 +367,7 @@ impl Edit {
 
 impl fmt::Display for Edit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.lines().join("; "))
+        f.write_str(&self.describe_changes().join("; "))
     }
 }
 

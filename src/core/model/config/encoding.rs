@@ -14,8 +14,8 @@ const HAS_MARKET: u64 = 1 << 63;
 const HAS_SERVICES: u64 = 1 << 62;
 const HAS_DETECTION: u64 = 1 << 61;
 const HAS_RETENTION: u64 = 1 << 60;
-const FLAGS: u64 = HAS_MARKET | HAS_SERVICES | HAS_DETECTION | HAS_RETENTION;
-const FIELDS: usize = 13;
+const OPTIONAL_FIELD_FLAGS: u64 = HAS_MARKET | HAS_SERVICES | HAS_DETECTION | HAS_RETENTION;
+const FIELD_COUNT: usize = 13;
 
 impl Serialize for ClusterConfig {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -42,8 +42,8 @@ impl Serialize for ClusterConfig {
             | flag(services.is_empty(), HAS_SERVICES)
             | flag(detection.is_empty(), HAS_DETECTION)
             | flag(retention.is_empty(), HAS_RETENTION);
-        let mut fields = to.serialize_tuple(FIELDS)?;
-        fields.serialize_element(&((version & !FLAGS) | flags))?;
+        let mut fields = to.serialize_tuple(FIELD_COUNT)?;
+        fields.serialize_element(&((version & !OPTIONAL_FIELD_FLAGS) | flags))?;
         fields
             .serialize_element(&(name, timing, regions, people, scopes, limits, notify, traffic))?;
         if !market.is_empty() {
@@ -66,7 +66,7 @@ impl<'de> Deserialize<'de> for ClusterConfig {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         match from.is_human_readable() {
             true => Self::deserialize(from),
-            false => from.deserialize_tuple(FIELDS, BinaryVisitor),
+            false => from.deserialize_tuple(FIELD_COUNT, BinaryVisitor),
         }
     }
 }
@@ -88,7 +88,7 @@ impl<'de> Visitor<'de> for BinaryVisitor {
         let services = optional(&mut fields, flagged & HAS_SERVICES)?;
         let detection = optional(&mut fields, flagged & HAS_DETECTION)?;
         let retention = optional(&mut fields, flagged & HAS_RETENTION)?;
-        let version = flagged & !FLAGS;
+        let version = flagged & !OPTIONAL_FIELD_FLAGS;
         Ok(ClusterConfig {
             version,
             name,

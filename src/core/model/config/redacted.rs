@@ -184,7 +184,8 @@ impl Secrets<'_> {
             for (name, driver) in was.iter_mut().chain(becomes) {
                 let Some(url) = driver.way.url_mut() else { continue };
                 let Some(tag) = redaction_tag(url) else { continue };
-                let known = self.find(name, tag).filter(|known| masked(known, tag) == *url);
+                let known =
+                    self.find_real_url(name, tag).filter(|known| masked(known, tag) == *url);
                 let unknown = || UnknownAddress { driver: name.clone(), url: url.clone() };
                 *url = known.cloned().ok_or_else(unknown)?;
             }
@@ -192,7 +193,7 @@ impl Secrets<'_> {
         Ok(edits)
     }
 
-    fn find(&self, name: &Name, tag: &str) -> Option<&String> {
+    fn find_real_url(&self, name: &Name, tag: &str) -> Option<&String> {
         if tag.is_empty() {
             return self.config.driver(name).and_then(|it| it.way.url());
         }

@@ -70,7 +70,7 @@ proptest! {
         prop_assert_eq!(edits.is_empty(), one == other);
         let mut config = one.clone();
         for edit in &edits {
-            prop_assert!(!edit.lines().is_empty(), "every edit has a description: {:?}", edit);
+            prop_assert!(!edit.describe_changes().is_empty(), "every edit has a description: {:?}", edit);
             prop_assert_eq!(edit.apply(&mut config), Ok(()));
         }
         prop_assert_eq!(&config, &other);

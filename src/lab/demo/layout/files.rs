@@ -69,13 +69,13 @@ impl Lab {
         let pages = self.pager_log().display().to_string();
         let pager = serde_json::json!(["/bin/sh", "-c", PAGER_SCRIPT, "page", pages]);
         let (warm_mode, cold_mode) = (options.mode(Tier::Warm), options.mode(Tier::Cold));
-        let cold = match options.tables {
+        let cold = match options.cold_tables {
             true => format!(
                 "  cold/global:\n    primary: us-east-1\n    mode: {cold_mode}\n    people: 2\n"
             ),
             false => String::new(),
         };
-        let mut feeds = options.feed_scopes();
+        let mut feeds = options.feed_scopes_yaml();
         if options.application {
             feeds.push_str(&format!(
                 "  app/{SERVICE}: {{ primary: us-east-1, services: [{SERVICE}] }}\n"
@@ -88,7 +88,7 @@ impl Lab {
              warm/eu:\n    primary: eu-west-1\n    members: [eu-west-1]\n    residency: eu-west-1\n    \
              mode: approve\n    people: 2\n{cold}{feeds}notify:\n  drivers:\n    pager: {{ command: {pager} }}\nlimits:\n  \
              report_fresh: {fresh}\n  detection: {}ms\n",
-            options.detection().0
+            options.detection_time().0
         )
     }
 
@@ -157,7 +157,7 @@ impl Lab {
             names => format!(", venues: [{}]", names.join(", ")),
         };
         let symbols = options.symbols().join(", ");
-        let venues = match options.live {
+        let venues = match options.use_live_venue {
             true => String::new(), // Without a `venues` section, the worker connects to the venue's public endpoint.
             false => format!("venues:\n{}", all.map(venue_yaml).collect::<String>()),
         };
@@ -166,8 +166,8 @@ impl Lab {
             "eu-west-1" => "  warm/eu: { symbols: [ETH/USD], residency: eu-west-1 }\n",
             _ => "",
         };
-        let every = options.seal_every().0;
-        let (cold, times) = match options.tables {
+        let every = options.batch_interval().0;
+        let (cold, times) = match options.cold_tables {
             true => (
                 format!("  cold/global: {{ symbols: [{symbols}]{from}, quotes: true }}\n"),
                 // Short intervals make compaction, checkpoints and cleanup happen within a minute instead of a day.
@@ -183,7 +183,7 @@ impl Lab {
             true => String::new(),
             false => format!("{times}seal_every: {every}ms\n"),
         };
-        let feeds = options.feed_scopes();
+        let feeds = options.feed_scopes_yaml();
         format!(
             "region: {}\ndata: {}\n{}listen:\n  api: {}\n  data: {}\n  health: {}\n\
              control:\n{control}peers:\n{peers}{venues}scopes:\n  \

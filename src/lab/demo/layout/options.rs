@@ -51,7 +51,7 @@ pub struct DemoOptions {
     pub rtt: Option<RegionLinks>,
     pub json: bool,
     /// Use Kraken's public endpoint instead of the simulator.
-    pub live: bool,
+    pub use_live_venue: bool,
     /// Recorded book frames for the simulator.
     pub frames: Option<PathBuf>,
     /// The first of a block of 64 ports.
@@ -61,11 +61,11 @@ pub struct DemoOptions {
     /// The request rate limit that a node applies to each identity.
     pub requests_per_second: u32,
     /// Enable the cold tier, which stores history as tables.
-    pub tables: bool,
+    pub cold_tables: bool,
     /// Also ingest the simulated Binance, Coinbase and OKX feeds, not only Kraken's.
     pub all_venues: bool,
     /// Add a hot scope for each region's venue feed, so that the feed can fail over to another region.
-    pub feeds: bool,
+    pub feed_failover: bool,
     /// Add an application scope, with a service certificate for each region.
     pub application: bool,
     /// Import simulated history when `hold` is set.
@@ -98,14 +98,14 @@ impl DemoOptions {
             data,
             rtt: Some(RegionLinks([Duration::ZERO; 3])),
             json: false,
-            live: false,
+            use_live_venue: false,
             frames: None,
             base_port,
             program,
             requests_per_second: REQUESTS_PER_SECOND,
-            tables: false,
+            cold_tables: false,
             all_venues: false,
-            feeds: false,
+            feed_failover: false,
             application: false,
             history: false,
             trade_rate_factor: 1,
@@ -158,19 +158,19 @@ impl DemoOptions {
     }
 
     /// Returns how long a region must be unreachable before it counts as lost.
-    pub fn detection(&self) -> Millis {
+    pub fn detection_time(&self) -> Millis {
         if self.fast { Millis::secs(5) } else { Millis::secs(60) }
     }
 
     /// Returns the YAML lines that define the hot scopes. They go under `scopes:` in the cluster's and each worker's
     /// configuration file.
-    pub(super) fn feed_scopes(&self) -> String {
-        let regions: &[&str] = if self.feeds { &REGIONS } else { &[] };
+    pub(super) fn feed_scopes_yaml(&self) -> String {
+        let regions: &[&str] = if self.feed_failover { &REGIONS } else { &[] };
         regions.iter().map(|region| format!("  hot/{region}: {{}}\n")).collect()
     }
 
     /// Returns the interval at which a primary closes (seals) its current batch of records.
-    pub fn seal_every(&self) -> Millis {
+    pub fn batch_interval(&self) -> Millis {
         if self.fast { Millis::secs(2) } else { Millis::secs(20) }
     }
 

@@ -49,7 +49,7 @@ pub fn trades(pair: &Pair, kind: &str, trades: &[SimulatedTrade]) -> String {
         let price = format_fixed(trade.price, trade.price_decimals);
         let qty = format_fixed(trade.qty, pair.qty_decimals);
         let side = if trade.buy { "buy" } else { "sell" };
-        let order = if trade.market { "market" } else { "limit" };
+        let order = if trade.is_market_order { "market" } else { "limit" };
         format!(
             r#"{{"symbol":"{symbol}","side":"{side}","price":{price},"qty":{qty},"ord_type":"{order}","trade_id":{id},"timestamp":"{time}"}}"#
         )
@@ -93,8 +93,8 @@ pub fn instruments(kind: &str, listing: &[(Pair, PairListingStatus)]) -> String 
 #[derive(Clone, Debug)]
 pub struct Envelope {
     pub req_id: Option<u64>,
-    pub in_us: u64,
-    pub out_us: u64,
+    pub received_at_us: u64,
+    pub sent_at_us: u64,
 }
 
 impl Envelope {
@@ -115,8 +115,8 @@ impl Envelope {
     }
 
     fn wrap(&self, mut response: Value) -> String {
-        response["time_in"] = rfc3339(self.in_us).into();
-        response["time_out"] = rfc3339(self.out_us).into();
+        response["time_in"] = rfc3339(self.received_at_us).into();
+        response["time_out"] = rfc3339(self.sent_at_us).into();
         if let Some(req_id) = self.req_id {
             response["req_id"] = req_id.into();
         }

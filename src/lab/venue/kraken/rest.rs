@@ -48,7 +48,7 @@ pub fn routes() -> Router<Arc<SimulatorState>> {
 }
 
 /// Returns a request's rate limit cost. Kraken documents one request a second as safe, and counts `Trades` per pair.
-pub fn cost<'a>(path: &str, params: &'a Params) -> Cost<'a> {
+pub fn request_cost<'a>(path: &str, params: &'a Params) -> Cost<'a> {
     let pair = params.get("pair").filter(|_| path.ends_with("/Trades"));
     (Limit::new("kraken requests", 12, 10), pair.map_or("", String::as_str), 1)
 }
@@ -98,7 +98,7 @@ async fn asset_pairs(State(shared): SharedState, Query(params): Query<Params>) -
 async fn depth(State(shared): SharedState, Query(params): Query<Params>) -> Reply {
     let index = pair_of(&params, shared.market(Kraken))?;
     let count = (count_of(&params, 100)? as usize).clamp(1, DEPTH_MAX);
-    let SimulatedBookSnapshot { pair, window, at_us, .. } =
+    let SimulatedBookSnapshot { pair, top_levels, at_us, .. } =
         shared.market(Kraken).snapshot(index, count);
     let side = |levels: &[PriceAndQuantity]| {
         let level = |&(price, qty): &PriceAndQuantity| {
@@ -108,7 +108,7 @@ async fn depth(State(shared): SharedState, Query(params): Query<Params>) -> Repl
         };
         levels.iter().map(level).collect::<Vec<_>>().join(",")
     };
-    let (key, asks, bids) = (pair.rest_key, side(&window.asks), side(&window.bids));
+    let (key, asks, bids) = (pair.rest_key, side(&top_levels.asks), side(&top_levels.bids));
     Ok(success_response(format!(r#"{{"{key}":{{"asks":[{asks}],"bids":[{bids}]}}}}"#)))
 }
 
@@ -121,7 +121,7 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Rep
         Some(Some(since)) => {
             // Fetch one extra row, because the first row may be in the same microsecond as `since` and be filtered out.
             // At most one trade can be in that microsecond.
-            let first = market.first_at(index, since / 1_000);
+            let first = market.first_trade_at(index, since / 1_000);
             let rows = market.oldest_rows(index, first..u64::MAX, count + 1).into_iter();
             rows.filter(|row| row.trade.at_ns() > since).take(count as usize).collect()
         }
@@ -133,12 +133,16 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Rep
 /// Formats a page of trades. Its cursor is the last trade's time in nanoseconds, and the next page has only later
 /// trades, so pages never overlap.
 fn trade_page(pair: &Pair, listed: &[TradeListRow], since: Option<&String>) -> String {
-    let row = |TradeListRow { trade, is_bad }: &TradeListRow| {
+    let row = |TradeListRow { trade, has_bad_quantity }: &TradeListRow| {
         let price = rest_price(trade.price, trade.price_decimals);
-        let qty = if *is_bad { BAD_QTY.into() } else { format_fixed(trade.qty, pair.qty_decimals) };
+        let qty = if *has_bad_quantity {
+            BAD_QTY.into()
+        } else {
+            format_fixed(trade.qty, pair.qty_decimals)
+        };
         let side = if trade.buy { 'b' } else { 's' };
-        let kind = if trade.market { 'm' } else { 'l' };
-        let (id, time) = (trade.id, as_double(trade.at_ns()));
+        let kind = if trade.is_market_order { 'm' } else { 'l' };
+        let (id, time) = (trade.id, format_seconds_f64(trade.at_ns()));
         format!(r#"["{price}","{qty}",{time},"{side}","{kind}","",{id}]"#)
     };
     let rows = listed.iter().map(row).collect::<Vec<_>>().join(",");
@@ -148,7 +152,7 @@ fn trade_page(pair: &Pair, listed: &[TradeListRow], since: Option<&String>) -> S
 }
 
 /// Formats a time as the nearest `f64` of seconds, which may round up to the next microsecond.
-fn as_double(ns: u64) -> String {
+fn format_seconds_f64(ns: u64) -> String {
     format!("{:?}", (ns / 1_000_000_000) as f64 + (ns % 1_000_000_000) as f64 / 1e9)
 }
 
@@ -198,8 +202,8 @@ mod tests {
 
     #[test]
     fn times_are_rounded_as_in_krakens_own_pages() {
-        assert_eq!(as_double(1_688_671_969_993_150_842), "1688671969.993151");
-        assert_eq!(as_double(1_761_000_035_982_277_754), "1761000035.9822779");
+        assert_eq!(format_seconds_f64(1_688_671_969_993_150_842), "1688671969.993151");
+        assert_eq!(format_seconds_f64(1_761_000_035_982_277_754), "1761000035.9822779");
     }
 
     #[test]

@@ -62,22 +62,25 @@ impl SimulatedMarket {
             }
             PairFault::Refuse => listed.faults.refused_until_us = until_us,
             PairFault::BadBook => listed.faults.bad_book_until_us = until_us,
-            PairFault::BadRow => drop(listed.faults.bad_rows.insert(listed.published + 1)),
-            PairFault::SilentTrades => listed.faults.silent = now_us + 1..until_us,
-            PairFault::RestartIds => listed.numbering.restart(listed.published + 1),
+            PairFault::BadRow => {
+                drop(listed.faults.bad_rows.insert(listed.last_published_trade + 1))
+            }
+            PairFault::SilentTrades => listed.faults.silent_period_us = now_us + 1..until_us,
+            PairFault::RestartIds => listed.numbering.restart(listed.last_published_trade + 1),
             PairFault::ForgetHistory => {
-                listed.faults.oldest_listed = listed.published;
-                if listed.faults.silent.contains(&now_us) {
-                    let first = listed.schedule.last_at(listed.faults.silent.start - 1) + 1;
-                    listed.faults.bad_rows.extend(first..listed.published);
+                listed.faults.oldest_listed = listed.last_published_trade;
+                if listed.faults.silent_period_us.contains(&now_us) {
+                    let first =
+                        listed.schedule.last_trade_at(listed.faults.silent_period_us.start - 1) + 1;
+                    listed.faults.bad_rows.extend(first..listed.last_published_trade);
                 }
             }
             PairFault::TickSize if matches!(listed.source, BookSource::Recorded(_)) => {
                 return Err(FaultError::RecordedBook(symbol.to_owned()));
             }
             PairFault::TickSize => {
-                listed.schedule.coarsen(now_us + 1..until_us);
-                listed.faults.coarse_until_us = listed.faults.coarse_until_us.max(until_us);
+                listed.schedule.enlarge_tick(now_us + 1..until_us);
+                listed.faults.large_tick_until_us = listed.faults.large_tick_until_us.max(until_us);
                 self.apply_tick_size(listed, now_us + 1);
             }
         }
@@ -89,7 +92,7 @@ impl SimulatedMarket {
         let mut state = self.lock();
         self.advance_locked(&mut state);
         let listed = find_trading_pair(&mut state, symbol)?;
-        listed.numbering.skip(listed.published + 1, ids.into());
+        listed.numbering.skip(listed.last_published_trade + 1, ids.into());
         Ok(())
     }
 
@@ -106,8 +109,8 @@ impl SimulatedMarket {
                 listed.listing_status = listing_status;
                 self.publish(MarketEvent::Listing(listed.pair, listing_status));
             }
-            if (1..=now_us).contains(&listed.faults.coarse_until_us) {
-                listed.faults.coarse_until_us = 0;
+            if (1..=now_us).contains(&listed.faults.large_tick_until_us) {
+                listed.faults.large_tick_until_us = 0;
                 self.apply_tick_size(listed, now_us);
             }
         }
@@ -133,7 +136,7 @@ fn find_trading_pair<'a>(
 
 fn pause(listed: &mut ListedPair, now_us: u64, ms: u64) {
     listed.schedule.pause(now_us + 1..end_us(now_us, ms));
-    listed.next_trade_us = listed.schedule.at_us(listed.published + 1);
+    listed.next_trade_us = listed.schedule.at_us(listed.last_published_trade + 1);
 }
 
 /// Returns a fault's end time. The duration is clamped to between a millisecond and about 30 years.

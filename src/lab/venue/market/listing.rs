@@ -2,12 +2,12 @@
 
 use crate::protocol::{Exchange, VenuePair};
 use crate::venue::book::{BookLevels, SimulatedBook, checksum, difference};
-use crate::venue::generator::Generator;
-use crate::venue::numbering::Numbering;
+use crate::venue::generator::BookGenerator;
+use crate::venue::numbering::TradeIdMap;
 use crate::venue::pair::{PAIRS, Pair};
 use crate::venue::profile::{MarketShape, PairListingStatus};
 use crate::venue::schedule::{PriceWalk, SimulatedTrade, TradeSchedule, seeded_hash};
-use crate::venue::tape::{ReplayedFrame, Tape};
+use crate::venue::tape::{BookRecording, ReplayedFrame};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Weak;
@@ -23,7 +23,7 @@ const HALTED_SINCE_US: u64 = 86_400_000_000;
 const DUPLICATE_LEVEL_ONE_IN: u64 = 64;
 
 pub struct SimulatedBookFrame {
-    pub index: usize,
+    pub pair_index: usize,
     /// The pair, with the precision that applies to these changes.
     pub pair: Pair,
     pub depth: usize,
@@ -34,8 +34,8 @@ pub struct SimulatedBookFrame {
 }
 
 pub enum BookSource {
-    Generated(Generator),
-    Recorded(Tape),
+    Generated(BookGenerator),
+    Recorded(BookRecording),
 }
 
 pub struct ListedPair {
@@ -45,9 +45,9 @@ pub struct ListedPair {
     pub pair: Pair,
     pub listing_status: PairListingStatus,
     pub schedule: TradeSchedule,
-    pub numbering: Numbering,
+    pub numbering: TradeIdMap,
     /// The position in the trade schedule of the last published trade.
-    pub published: u64,
+    pub last_published_trade: u64,
     pub next_trade_us: u64,
     pub book: SimulatedBook,
     pub source: BookSource,
@@ -56,7 +56,7 @@ pub struct ListedPair {
     pub next_step_us: u64,
     /// The order book depths that sessions have subscribed to. Frames are produced for a depth as long as some session
     /// holds a strong reference to its entry.
-    pub watched: BTreeMap<usize, Weak<()>>,
+    pub subscribed_depths: BTreeMap<usize, Weak<()>>,
     pub faults: PairFaults,
 }
 
@@ -67,9 +67,9 @@ pub struct PairFaults {
     pub halt: Option<(PairListingStatus, u64)>,
     pub refused_until_us: u64,
     pub bad_book_until_us: u64,
-    pub coarse_until_us: u64,
+    pub large_tick_until_us: u64,
     /// The period, in microseconds, whose trades are omitted from all streams.
-    pub silent: Range<u64>,
+    pub silent_period_us: Range<u64>,
     /// The position in the trade schedule of the oldest trade that clients can still fetch.
     pub oldest_listed: u64,
     /// The schedule positions of the trades that streams omit, and that the REST API lists with an unparsable quantity
@@ -82,14 +82,17 @@ impl ListedPair {
         (exchange, index): (Exchange, usize),
         shape: MarketShape,
         seed: u64,
-        tape: Option<Tape>,
+        tape: Option<BookRecording>,
         now_us: u64,
     ) -> Self {
         let (pair, activity) = (PAIRS[index], shape.activity(exchange, index));
         // All venues share the price seed, but each has its own trades.
         let price_seed = seeded_hash(seed, 0, index as u64);
         let seed = price_seed.wrapping_add(exchange as u64);
-        let walk = PriceWalk::new(price_seed, tape.as_ref().map_or(pair.anchor, Tape::mid));
+        let walk = PriceWalk::new(
+            price_seed,
+            tape.as_ref().map_or(pair.central_price, BookRecording::mid),
+        );
         let mut schedule =
             TradeSchedule::new(seed, activity.trade_every, walk, pair.price_decimals);
         let listing_status = shape.listing_status(exchange, index);
@@ -98,24 +101,24 @@ impl ListedPair {
         }
         let source = match tape {
             Some(tape) => BookSource::Recorded(tape),
-            None => BookSource::Generated(Generator::new(seed, activity.levels)),
+            None => BookSource::Generated(BookGenerator::new(seed, activity.levels)),
         };
-        let published = schedule.last_at(now_us);
+        let last_published_trade = schedule.last_trade_at(now_us);
         let mut listed = Self {
             index,
             seed,
             pair,
             listing_status,
-            next_trade_us: schedule.at_us(published + 1),
+            next_trade_us: schedule.at_us(last_published_trade + 1),
             schedule,
-            numbering: Numbering::default(),
-            published,
+            numbering: TradeIdMap::default(),
+            last_published_trade,
             book: SimulatedBook::default(),
             source,
             book_every: activity.book_every,
             step: 0,
             next_step_us: now_us,
-            watched: BTreeMap::new(),
+            subscribed_depths: BTreeMap::new(),
             faults: PairFaults::default(),
         };
         listed.step_book(now_us);
@@ -172,9 +175,10 @@ impl ListedPair {
         at_us: u64,
         change: impl FnOnce(&mut Self) -> Option<(usize, BookLevels)>,
     ) -> Vec<SimulatedBookFrame> {
-        self.watched.retain(|_, token| token.strong_count() > 0);
+        self.subscribed_depths.retain(|_, token| token.strong_count() > 0);
         let window = |depth: &usize| (*depth != ALL_LEVELS).then(|| self.book.top_levels(*depth));
-        let before: Vec<_> = self.watched.keys().map(|depth| (*depth, window(depth))).collect();
+        let before: Vec<_> =
+            self.subscribed_depths.keys().map(|depth| (*depth, window(depth))).collect();
         let recorded = change(self);
         let all = self.book.take_changes();
         self.step += 1;
@@ -187,9 +191,10 @@ impl ListedPair {
                     self.maybe_duplicate_level(changes, &before)
                 }
             };
-            let (index, pair, step) = (self.index, self.pair, self.step);
+            let (pair_index, pair, step) = (self.index, self.pair, self.step);
             let checksum = checksum(&self.book.top_levels(10));
-            let frame = SimulatedBookFrame { index, pair, depth, step, at_us, checksum, changes };
+            let frame =
+                SimulatedBookFrame { pair_index, pair, depth, step, at_us, checksum, changes };
             (frame.changes != BookLevels::default()).then_some(frame)
         };
         before.into_iter().filter_map(frame).collect()
@@ -221,7 +226,7 @@ impl ListedPair {
             BookSource::Generated(_) => "generated",
             BookSource::Recorded(_) => "recorded",
         };
-        let last_trade_id = self.numbering.id(self.published).1;
+        let last_trade_id = self.numbering.id(self.last_published_trade).1;
         VenuePair { last_trade_id, book_steps: self.step, book: book.into() }
     }
 }

@@ -7,16 +7,16 @@ use crate::venue::shared::Counters;
 pub struct FrameFaults {
     books: PendingFrameFaults,
     trades: PendingFrameFaults,
-    corrupt: u32,
+    checksums_to_corrupt: u32,
 }
 
 /// For one channel, the number of upcoming frames that each kind of fault still applies to.
 #[derive(Default)]
 struct PendingFrameFaults {
     drop: u32,
-    double: u32,
+    duplicate: u32,
     swap: u32,
-    cut: u32,
+    truncate: u32,
     /// A frame that is held back by a reordering fault, and is sent after the next frame.
     held: Option<String>,
 }
@@ -28,15 +28,15 @@ impl FrameFaults {
                 (&mut self.pending_mut(*channel).drop, frames)
             }
             VenueFault::Double { channel, frames, .. } => {
-                (&mut self.pending_mut(*channel).double, frames)
+                (&mut self.pending_mut(*channel).duplicate, frames)
             }
             VenueFault::Swap { channel, frames, .. } => {
                 (&mut self.pending_mut(*channel).swap, frames)
             }
             VenueFault::Cut { channel, frames, .. } => {
-                (&mut self.pending_mut(*channel).cut, frames)
+                (&mut self.pending_mut(*channel).truncate, frames)
             }
-            VenueFault::CorruptChecksum { frames, .. } => (&mut self.corrupt, frames),
+            VenueFault::CorruptChecksum { frames, .. } => (&mut self.checksums_to_corrupt, frames),
             _ => return,
         };
         *left = left.saturating_add(*frames);
@@ -44,8 +44,9 @@ impl FrameFaults {
 
     /// Returns whether the next book frame should carry a wrong checksum.
     pub fn should_corrupt(&mut self, counters: &Counters) -> bool {
-        let corrupts = self.books.drop == 0 && take_one(&mut self.corrupt);
-        Counters::add(&counters.corrupted, corrupts.into());
+        let corrupts =
+            self.books.drop == 0 && decrement_if_positive(&mut self.checksums_to_corrupt);
+        Counters::add(&counters.checksums_corrupted, corrupts.into());
         corrupts
     }
 
@@ -58,27 +59,27 @@ impl FrameFaults {
         counters: &Counters,
     ) -> Vec<String> {
         let (dropped, sent) = match channel {
-            VenueChannel::Book => (&counters.book_dropped, &counters.book),
-            VenueChannel::Trade => (&counters.trade_dropped, &counters.trade),
+            VenueChannel::Book => (&counters.book_frames_dropped, &counters.book),
+            VenueChannel::Trade => (&counters.trade_frames_dropped, &counters.trade),
         };
         let pending = self.pending_mut(channel);
-        if take_one(&mut pending.drop) {
+        if decrement_if_positive(&mut pending.drop) {
             Counters::add(dropped, 1);
             Counters::add(&counters.trades_dropped, trades);
             return Vec::new();
         }
         Counters::add(sent, 1);
-        if pending.held.is_none() && take_one(&mut pending.swap) {
-            Counters::add(&counters.mangled, 1);
+        if pending.held.is_none() && decrement_if_positive(&mut pending.swap) {
+            Counters::add(&counters.frames_mangled, 1);
             pending.held = Some(text);
             return Vec::new();
         }
-        if take_one(&mut pending.cut) {
-            Counters::add(&counters.mangled, 1);
+        if decrement_if_positive(&mut pending.truncate) {
+            Counters::add(&counters.frames_mangled, 1);
             text.truncate(text.len() / 2);
         }
-        let again = take_one(&mut pending.double).then(|| text.clone());
-        Counters::add(&counters.mangled, again.is_some().into());
+        let again = decrement_if_positive(&mut pending.duplicate).then(|| text.clone());
+        Counters::add(&counters.frames_mangled, again.is_some().into());
         [Some(text), again, pending.held.take()].into_iter().flatten().collect()
     }
 
@@ -91,7 +92,7 @@ impl FrameFaults {
 }
 
 /// Decrements `left` if it is positive, and returns whether it was.
-fn take_one(left: &mut u32) -> bool {
+fn decrement_if_positive(left: &mut u32) -> bool {
     let any = *left > 0;
     *left -= u32::from(any);
     any

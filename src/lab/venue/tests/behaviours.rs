@@ -26,7 +26,7 @@ impl Stream {
     async fn subscribe_to_trades(venue: &RunningVenue, exchange: Exchange) -> Self {
         let mut stream = Self::open(venue, exchange, "one").await.unwrap();
         stream.send(subscription(exchange)).await;
-        stream.read_until(|frame| !ids(frame).is_empty()).await;
+        stream.read_until(|frame| !extract_trade_ids(frame).is_empty()).await;
         stream
     }
 
@@ -52,7 +52,7 @@ impl Stream {
     /// Reads trades until their ids are not consecutive, and returns the ids on both sides of the jump.
     async fn next_id_jump(&mut self, mut last: u64) -> (u64, u64) {
         loop {
-            let mut found = ids(&self.next().await.unwrap());
+            let mut found = extract_trade_ids(&self.next().await.unwrap());
             found.sort_unstable();
             for id in found {
                 if id != last + 1 {
@@ -64,7 +64,10 @@ impl Stream {
     }
 
     async fn last_id(&mut self) -> u64 {
-        ids(&self.read_until(|frame| !ids(frame).is_empty()).await).into_iter().max().unwrap()
+        extract_trade_ids(&self.read_until(|frame| !extract_trade_ids(frame).is_empty()).await)
+            .into_iter()
+            .max()
+            .unwrap()
     }
 }
 
@@ -85,16 +88,16 @@ fn subscription(exchange: Exchange) -> Value {
 }
 
 /// Returns the trade ids in a frame or a page of any venue.
-fn ids(value: &Value) -> Vec<u64> {
+fn extract_trade_ids(value: &Value) -> Vec<u64> {
     let number = |id: &Value| id.as_u64().or_else(|| id.as_str()?.parse().ok());
     match value {
         Value::Array(row) if row.len() == 7 && row[0].is_string() => {
             Vec::from_iter(number(&row[6]))
         }
-        Value::Array(rows) => rows.iter().flat_map(ids).collect(),
+        Value::Array(rows) => rows.iter().flat_map(extract_trade_ids).collect(),
         Value::Object(fields) => {
             let id = ["trade_id", "tradeId", "a"].iter().find_map(|key| number(fields.get(*key)?));
-            id.map_or_else(|| fields.values().flat_map(ids).collect(), |id| vec![id])
+            id.map_or_else(|| fields.values().flat_map(extract_trade_ids).collect(), |id| vec![id])
         }
         _ => Vec::new(),
     }
@@ -117,7 +120,7 @@ async fn rest_page_ids(venue: &RunningVenue, exchange: Exchange, pair: &[ListedT
         Exchange::Coinbase | Exchange::Okx => format!("limit=2&after={}", pair[1].id + 1),
     };
     let path = format!("{}&{query}", trades_path(exchange));
-    let mut found = ids(&http::get(venue.rest, &path, TIMEOUT).await.unwrap());
+    let mut found = extract_trade_ids(&http::get(venue.rest, &path, TIMEOUT).await.unwrap());
     if matches!(exchange, Exchange::Coinbase | Exchange::Okx) {
         found.reverse();
     }
@@ -125,7 +128,11 @@ async fn rest_page_ids(venue: &RunningVenue, exchange: Exchange, pair: &[ListedT
 }
 
 /// Returns the trade with this id and the next one, from the control API's reference list.
-async fn neighbours(venue: &RunningVenue, exchange: Exchange, id: u64) -> Vec<ListedTrade> {
+async fn trade_and_successor(
+    venue: &RunningVenue,
+    exchange: Exchange,
+    id: u64,
+) -> Vec<ListedTrade> {
     let listed = venue.recent_trades(exchange, TIMEOUT).await;
     listed.into_iter().skip_while(|trade| trade.id != id).take(2).collect()
 }
@@ -144,7 +151,7 @@ async fn skipped_ids_are_absent_from_stream_and_rest() {
         venue.fault(VenueFault::SkipIds { venue: exchange, symbol, ids: 1_500 }).await;
         let (before, after) = stream.next_id_jump(last).await;
         assert_eq!(after - before, 1_501, "{exchange:?}");
-        let pair = neighbours(&venue, exchange, before).await;
+        let pair = trade_and_successor(&venue, exchange, before).await;
         assert_eq!(rest_page_ids(&venue, exchange, &pair).await, [before, after], "{exchange:?}");
     }
     venue.stop().await;
@@ -158,7 +165,7 @@ async fn only_kraken_lists_the_old_numbering_after_a_restart() {
         let last = stream.last_id().await;
         venue.fault(btc_fault(exchange, PairFault::RestartIds, 0)).await;
         let (before, after) = stream.next_id_jump(last).await;
-        let pair = neighbours(&venue, exchange, before).await;
+        let pair = trade_and_successor(&venue, exchange, before).await;
         assert_eq!((after, pair[0].series, pair[1].series, pair[1].id), (1, 0, 1, 1));
         let listed = match exchange {
             Exchange::Kraken => vec![before, 1],
@@ -179,7 +186,7 @@ async fn silent_trades_are_listed_until_the_history_is_forgotten() {
         venue.fault(btc_fault(exchange, PairFault::SilentTrades, 300)).await;
         let (before, after) = stream.next_id_jump(last).await;
         assert!(after > before + 10, "{exchange:?}: {before}, {after}");
-        let pair = neighbours(&venue, exchange, before).await;
+        let pair = trade_and_successor(&venue, exchange, before).await;
         let listed = rest_page_ids(&venue, exchange, &pair).await;
         assert_eq!(listed, [before, before + 1], "{exchange:?}");
         venue.fault(btc_fault(exchange, PairFault::ForgetHistory, 0)).await;

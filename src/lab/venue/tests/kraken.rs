@@ -50,7 +50,7 @@ struct FrameVerifier {
 }
 
 impl FrameVerifier {
-    fn frame(&mut self, text: &str) {
+    fn verify_frame(&mut self, text: &str) {
         if let Some(right) = self.book.apply(text, 10) {
             self.bad_checksums += u64::from(!right);
             return;
@@ -147,8 +147,8 @@ impl TextBook {
         }
         let data: Vec<Data> = serde_json::from_str(frame.data.unwrap().get()).unwrap();
         for data in &data {
-            set(&mut self.bids, &data.bids);
-            set(&mut self.asks, &data.asks);
+            apply_levels(&mut self.bids, &data.bids);
+            apply_levels(&mut self.asks, &data.asks);
             while self.bids.len() > depth {
                 self.bids.pop_first();
             }
@@ -173,7 +173,7 @@ impl TextBook {
     }
 }
 
-fn set(side: &mut BTreeMap<u64, (String, String)>, levels: &[Level]) {
+fn apply_levels(side: &mut BTreeMap<u64, (String, String)>, levels: &[Level]) {
     let strip = |text: &str| text.replace('.', "").trim_start_matches('0').to_owned();
     for level in levels {
         assert_eq!(level.price.get().split_once('.').unwrap().1.len(), 1, "price decimals");
@@ -225,7 +225,7 @@ async fn streams_and_rest_agree_on_trades_across_a_restart() {
     assert!(seen.windows(2).all(|pair| pair[1] == pair[0] + 1), "{seen:?}");
     let first_of_two = two.trade_ids().await[0];
     assert!(seen.contains(&first_of_two), "{first_of_two} in {seen:?}");
-    let before = rows(&venue, "since=0&count=3").await;
+    let before = fetch_rest_trades(&venue, "since=0&count=3").await;
     assert_eq!(before[0][6], 1, "history starts with the first trade ever");
     venue.stop().await;
 
@@ -235,10 +235,10 @@ async fn streams_and_rest_agree_on_trades_across_a_restart() {
     let mut after = client.trade_ids().await;
     after.extend(client.trade_ids().await);
     assert!(after.last() > seen.last(), "ids continue after the restart");
-    assert_eq!(rows(&again, "since=0&count=3").await, before, "history is the same");
+    assert_eq!(fetch_rest_trades(&again, "since=0&count=3").await, before, "history is the same");
 
     // After the restart, paging through the earlier trades finds no gap.
-    let newest = rows(&again, "count=120").await;
+    let newest = fetch_rest_trades(&again, "count=120").await;
     let (from, to) = (newest[0][6].as_u64().unwrap(), newest[119][6].as_u64().unwrap());
     // The time in a REST row is rounded, so start paging slightly before the first row's time.
     let mut cursor = format!("{:.0}000", newest[0][2].as_f64().unwrap() * 1e6 - 2.0);
@@ -255,7 +255,7 @@ async fn streams_and_rest_agree_on_trades_across_a_restart() {
     again.stop().await;
 }
 
-async fn rows(venue: &RunningVenue, query: &str) -> Vec<Value> {
+async fn fetch_rest_trades(venue: &RunningVenue, query: &str) -> Vec<Value> {
     let page = venue.rest(&format!("/0/public/Trades?pair=XBTUSD&{query}")).await;
     assert_eq!(page["error"], Value::Array(Vec::new()), "{page}");
     page["result"]["XXBTZUSD"].as_array().unwrap().clone()
@@ -400,12 +400,12 @@ impl Client {
     /// Reads the next frame and verifies it. Every frame after the snapshot must be read with this method.
     async fn next_verified(&mut self) -> Value {
         let text = self.text().await;
-        self.verifier.frame(&text);
+        self.verifier.verify_frame(&text);
         serde_json::from_str(&text).unwrap()
     }
 }
 
-fn sample(name: &str) -> Vec<u8> {
+fn read_sample_file(name: &str) -> Vec<u8> {
     let dir = std::env::var_os("CRYPTORUN_SAMPLES").expect("CRYPTORUN_SAMPLES names a folder");
     let path = PathBuf::from(dir).join(name);
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -416,7 +416,7 @@ fn sample(name: &str) -> Vec<u8> {
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 async fn recording_loops_with_valid_checksums() {
     use std::io::Read;
-    let packed = sample("python-kraken-sdk/orderbook-v2.json.gz");
+    let packed = read_sample_file("python-kraken-sdk/orderbook-v2.json.gz");
     let mut text = String::new();
     flate2::read::GzDecoder::new(packed.as_slice()).read_to_string(&mut text).unwrap();
     let recording: BTreeMap<String, &RawValue> = serde_json::from_str(&text).unwrap();
@@ -459,8 +459,8 @@ async fn recording_loops_with_valid_checksums() {
 /// Runs Kraken's documented checksum example through the simulator's recording parser, checksum and frame writer.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-fn the_documented_vector_is_reproduced() {
-    let text = sample("kraken-docs/checksum-vectors.json");
+fn krakens_documented_checksum_example_is_reproduced() {
+    let text = read_sample_file("kraken-docs/checksum-vectors.json");
     let text = String::from_utf8(text).unwrap();
     let from = text.find(r#"{"channel""#).unwrap();
     let to = text.find(r#","checksum_input""#).unwrap();

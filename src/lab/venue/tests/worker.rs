@@ -104,7 +104,7 @@ impl Worker {
     }
 
     /// Returns whether BTC/USD is live, has a quote, and has no missing trade.
-    fn is_complete(&self) -> bool {
+    fn is_live_without_gaps(&self) -> bool {
         let report = self.report();
         let btc = report.symbols.get(&self.btc);
         self.has_every_id()
@@ -136,7 +136,7 @@ async fn worker_verifies_frames_and_repairs_drops_and_bad_checksums() {
     worker.gaps.clear();
     venue.fault(VenueFault::CorruptChecksum { frames: 1, client: Some("us-east-1".into()) }).await;
     let closed = |gap: &FeedEvent| {
-        matches!(gap, FeedEvent::GapClosed { gap: FeedGap::Book(BookGap::Checksum), .. })
+        matches!(gap, FeedEvent::GapClosed { gap: FeedGap::Book(BookGap::ChecksumMismatch), .. })
     };
     worker.receive_until(|worker| worker.gaps.iter().any(closed)).await;
     worker.stop.cancel();
@@ -171,13 +171,17 @@ async fn check_recovery_from_frame_faults(venue: &RunningVenue, exchange: Exchan
             // Use a new worker, which connects without the previous worker's reconnect backoff.
             let mut worker =
                 connect_worker_as(venue, exchange, &format!("{channel:?}-{number}"), 2);
-            worker.receive_until(|worker| worker.ids.len() > 60 && worker.is_complete()).await;
+            worker
+                .receive_until(|worker| worker.ids.len() > 60 && worker.is_live_without_gaps())
+                .await;
             assert!(worker.gaps.is_empty(), "{protocol}: {:?}", worker.gaps);
             assert!(venue.fault(fault.clone()).await.connections > 0);
             // Wait for 50 trades beyond the venue's latest trade, not the worker's, because on a busy machine the
             // worker may be far behind.
             let later = last_listed_id(venue, exchange).await + 50;
-            worker.receive_until(|it| it.ids.last() > Some(&later) && it.is_complete()).await;
+            worker
+                .receive_until(|it| it.ids.last() > Some(&later) && it.is_live_without_gaps())
+                .await;
             let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
             assert!(!lost, "{fault:?}: {:?}", worker.gaps);
             worker.stop.cancel();
@@ -201,7 +205,9 @@ async fn retiring_connection_is_replaced_without_a_gap() {
     };
     worker.receive_until(is_replaced).await;
     let last = worker.ids.last().copied();
-    worker.receive_until(|worker| worker.ids.last().copied() > last && worker.is_complete()).await;
+    worker
+        .receive_until(|worker| worker.ids.last().copied() > last && worker.is_live_without_gaps())
+        .await;
     assert!(worker.gaps.is_empty(), "{:?}", worker.gaps);
     worker.stop.cancel();
     venue.stop().await;
@@ -243,7 +249,7 @@ async fn realistic_market_is_followed_without_a_gap_and_every_traded_pair_has_a_
         };
         worker.receive_until(|worker| is_settled(worker) && worker.report().live).await;
         assert!(worker.gaps.is_empty(), "{exchange:?}: {:?}", worker.gaps);
-        assert_eq!(worker.report().refused, 0, "{exchange:?}");
+        assert_eq!(worker.report().refused_requests, 0, "{exchange:?}");
         worker.stop.cancel();
     };
     join_all(Exchange::ALL.map(follow)).await;
@@ -251,16 +257,16 @@ async fn realistic_market_is_followed_without_a_gap_and_every_traded_pair_has_a_
 }
 
 #[tokio::test]
-async fn tick_change_and_unreadable_row_cost_only_that_row() {
+async fn tick_size_change_loses_no_trade_and_unreadable_row_loses_only_itself() {
     let venue = start_with_slow_books().await;
     let follow = async |exchange| {
         let mut worker = connect_worker_as(&venue, exchange, "us-east-1", 2);
-        worker.receive_until(|worker| worker.ids.len() > 60 && worker.is_complete()).await;
+        worker.receive_until(|worker| worker.ids.len() > 60 && worker.is_live_without_gaps()).await;
         let fault =
             |kind| VenueFault::Pair { venue: exchange, symbol: "BTC/USD".into(), kind, ms: 1_000 };
         venue.fault(fault(PairFault::TickSize)).await;
         let later = last_listed_id(&venue, exchange).await + 150;
-        worker.receive_until(|it| it.ids.last() > Some(&later) && it.is_complete()).await;
+        worker.receive_until(|it| it.ids.last() > Some(&later) && it.is_live_without_gaps()).await;
         venue.fault(fault(PairFault::BadRow)).await;
         let is_lost = |gap: &FeedEvent| matches!(gap, FeedEvent::GapLost { .. });
         worker.receive_until(|worker| worker.gaps.iter().any(is_lost)).await;

@@ -11,7 +11,7 @@ pub struct WorkloadProgress {
     pub sent: u32,
     pub acked: u32,
     /// Id of the first record that must survive. Earlier records may have been deleted with their segments.
-    kept_from: u32,
+    first_kept_id: u32,
 }
 
 /// Creates a log, fills three segments and deletes the oldest ones. Stops early if the disk fails.
@@ -43,7 +43,7 @@ pub fn run_workload_with(
             if len == 90 {
                 let current = log.current_segment();
                 let here = log.read(LogOffset { segment: current, offset: 0 }, usize::MAX);
-                progress.kept_from =
+                progress.first_kept_id =
                     here.map_or(0, |here| ids(&here).first().copied().unwrap_or(0));
                 if log.remove_segments_below(current).is_err() {
                     return;
@@ -68,7 +68,7 @@ pub fn assert_recovered(
     let from = before.first().copied().unwrap_or(0);
     let to = before.last().map_or(0, |last| last + 1);
     assert_eq!(before, Vec::from_iter(from..to), "{what}");
-    assert!(from <= progress.kept_from, "{what}: lost {} to {from}", progress.kept_from);
+    assert!(from <= progress.first_kept_id, "{what}: lost {} to {from}", progress.first_kept_id);
     let WorkloadProgress { acked, sent, .. } = *progress;
     assert!((acked..=sent).contains(&to), "{what}: {to} of {acked} acked");
 
@@ -84,14 +84,14 @@ pub fn assert_recovered(
 }
 
 /// Returns the crash outcomes to test for the disk's pending changes.
-fn crash_outcomes(disk: &SimDisk, torn_at_each: usize) -> Vec<Keep> {
-    let mut keeps = vec![Keep::Nothing, Keep::Everything];
-    let len = disk.last_pending().map_or(0, |(_, bytes)| bytes.len());
+fn crash_outcomes(disk: &SimDisk, torn_at_each: usize) -> Vec<CrashSurvival> {
+    let mut keeps = vec![CrashSurvival::Nothing, CrashSurvival::Everything];
+    let len = disk.last_unsynced_write().map_or(0, |(_, bytes)| bytes.len());
     // Large writes are mostly zeros, which look the same wherever they are torn, so sample them.
     let step = if len > 3000 { 509 } else { torn_at_each };
-    keeps.extend((0..=len).step_by(step).map(|bytes| Keep::Torn { bytes }));
-    if disk.pending() > 0 {
-        keeps.extend((0..40).map(|seed| Keep::Sectors { seed }));
+    keeps.extend((0..=len).step_by(step).map(|bytes| CrashSurvival::Torn { bytes }));
+    if disk.unsynced_change_count() > 0 {
+        keeps.extend((0..40).map(|seed| CrashSurvival::Sectors { seed }));
     }
     keeps
 }
@@ -100,9 +100,9 @@ fn check_every_crash_point(settings: &Settings) -> usize {
     let whole = SimDisk::new();
     let progress = run_workload(&whole, settings);
     assert_eq!(progress.acked, progress.sent);
-    assert!(progress.kept_from > 0);
+    assert!(progress.first_kept_id > 0);
     let mut points = 0;
-    for after in 0..=whole.changes() {
+    for after in 0..=whole.change_count() {
         let disk = SimDisk::new();
         disk.fail_after(after, DiskFault::Io);
         let progress = run_workload(&disk, settings);
@@ -140,12 +140,12 @@ fn a_crash_inside_recovery_changes_nothing() {
                 let (log, _) = open(&disk, &settings).unwrap();
                 log.append_durable(1, &body(0, 300)).await.unwrap();
                 append_unsynced(&log, &disk, body(1, 2000)).await;
-                WorkloadProgress { sent: 2, acked: 1, kept_from: 0 }
+                WorkloadProgress { sent: 2, acked: 1, first_kept_id: 0 }
             });
-            disk.crash(Keep::Sectors { seed });
+            disk.crash(CrashSurvival::Sectors { seed });
             let whole = disk.copy();
             recover_records(&whole, &settings).unwrap();
-            for after in 0..=whole.changes() {
+            for after in 0..=whole.change_count() {
                 let disk = disk.copy();
                 disk.fail_after(after, DiskFault::Io);
                 let _ = recover_records(&disk, &settings);
@@ -186,7 +186,7 @@ fn recovery_rewrites_data_cached_after_a_failed_sync() {
         disk.fail_after(1, DiskFault::LossySync);
         log.append_durable(1, &body(0, 50)).await.unwrap_err();
     });
-    disk.heal();
+    disk.clear_fault();
     disk.kill();
     let found = recover_records(&disk, &settings).unwrap();
     assert_eq!(ids(&found), [0], "the record is visible in the page cache");
@@ -211,15 +211,15 @@ fn an_error_is_reported_once_and_stops_the_log() {
             disk.fail_after(after, fault);
             let error = log.append_durable(1, &body(1, 20)).await.unwrap_err();
             assert_eq!(error.kind(), fault.kind());
-            disk.heal();
-            let changes = disk.changes();
+            disk.clear_fault();
+            let changes = disk.change_count();
             let late = log.append_durable(1, &body(2, 20)).await.unwrap_err();
             assert_eq!(late.kind(), fault.kind());
             let failure = log.failed().await;
             assert_eq!(failure.action, ["write", "sync"][after as usize]);
             assert_eq!(failure.path, PathBuf::from("log").join(format::file_name(0)));
             assert!(log.close().await.is_err());
-            assert_eq!(disk.changes(), changes, "nothing is written after an error");
+            assert_eq!(disk.change_count(), changes, "nothing is written after an error");
         });
         assert_eq!(ids_after_power_failure(&disk, &settings), [0]);
     }

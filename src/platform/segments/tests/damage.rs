@@ -28,7 +28,7 @@ fn write_log_and_crash(
         }
         before_last
     });
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
     let disk = disk.restarted();
     let records = recover_records(&disk.copy(), settings).unwrap();
     (disk, records, last)
@@ -132,7 +132,7 @@ fn torn_batch_does_not_reappear_after_later_appends() {
     });
     // Keep all of the batch except its first sectors.
     let path = Path::new(DIR).join(file_name(0));
-    disk.crash(Keep::Everything);
+    disk.crash(CrashSurvival::Everything);
     disk.corrupt(&path, |bytes| bytes[64..600].fill(0)).unwrap();
     let disk = disk.restarted();
     block_on(async {
@@ -231,7 +231,7 @@ fn invalid_segments_are_rejected_with_a_reason() {
         log.append_durable(1, &body(1, 100)).await.unwrap();
         log.close().await.unwrap();
     });
-    whole.crash(Keep::Nothing);
+    whole.crash(CrashSurvival::Nothing);
     let begin = |bytes: u32| {
         move |file: &mut Vec<u8>| {
             let header = format::SegmentHeader::decode(file).unwrap();

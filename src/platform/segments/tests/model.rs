@@ -19,23 +19,23 @@ enum Step {
         direct: bool,
     },
     Crash {
-        keep: Keep,
+        crash_survival_strategy: CrashSurvival,
         direct: bool,
     },
     /// Crashes after a batch is written but before it is synced.
     CrashInFlight {
         len: usize,
-        keep: Keep,
+        crash_survival_strategy: CrashSurvival,
         direct: bool,
     },
 }
 
-fn keep() -> impl Strategy<Value = Keep> {
+fn crash_survival_strategy() -> impl Strategy<Value = CrashSurvival> {
     prop_oneof![
-        Just(Keep::Nothing),
-        Just(Keep::Everything),
-        (0..3000_usize).prop_map(|bytes| Keep::Torn { bytes }),
-        any::<u64>().prop_map(|seed| Keep::Sectors { seed }),
+        Just(CrashSurvival::Nothing),
+        Just(CrashSurvival::Everything),
+        (0..3000_usize).prop_map(|bytes| CrashSurvival::Torn { bytes }),
+        any::<u64>().prop_map(|seed| CrashSurvival::Sectors { seed }),
     ]
 }
 
@@ -45,9 +45,9 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (1..8_u8, 0..2000_usize).prop_map(|(count, len)| Step::Burst { count, len }),
         1 => Just(Step::Remove),
         1 => any::<bool>().prop_map(|direct| Step::Close { direct }),
-        1 => (keep(), any::<bool>()).prop_map(|(keep, direct)| Step::Crash { keep, direct }),
-        2 => (0..6000_usize, keep(), any::<bool>())
-            .prop_map(|(len, keep, direct)| Step::CrashInFlight { len, keep, direct }),
+        1 => (crash_survival_strategy(), any::<bool>()).prop_map(|(keep, direct)| Step::Crash { crash_survival_strategy: keep, direct }),
+        2 => (0..6000_usize, crash_survival_strategy(), any::<bool>())
+            .prop_map(|(len, keep, direct)| Step::CrashInFlight { len, crash_survival_strategy: keep, direct }),
     ]
 }
 
@@ -57,7 +57,7 @@ struct Model {
     sent: u32,
     acked: u32,
     /// Records with ids below this may have been deleted with their segments.
-    from: u32,
+    first_kept_id: u32,
 }
 
 impl Model {
@@ -72,7 +72,7 @@ impl Model {
                 if at.segment > 0 {
                     assert_eq!(current[0].kind, STATE_KIND, "a segment opens with the state");
                 }
-                self.from = ids(&current).first().copied().unwrap_or(self.acked);
+                self.first_kept_id = ids(&current).first().copied().unwrap_or(self.acked);
                 self.log.remove_segments_below(at.segment).unwrap();
             }
             Step::Close { direct } => {
@@ -80,11 +80,13 @@ impl Model {
                 self.acked = self.sent;
                 self.reopen(direct, segment_bytes);
             }
-            Step::Crash { keep, direct } => self.crash(keep, direct, segment_bytes),
-            Step::CrashInFlight { len, keep, direct } => {
+            Step::Crash { crash_survival_strategy, direct } => {
+                self.crash(crash_survival_strategy, direct, segment_bytes)
+            }
+            Step::CrashInFlight { len, crash_survival_strategy, direct } => {
                 append_unsynced(&self.log, &self.disk, body(self.sent, len)).await;
                 self.sent += 1;
-                self.crash(keep, direct, segment_bytes);
+                self.crash(crash_survival_strategy, direct, segment_bytes);
             }
         }
         let read = ids(&self.log.read(LogOffset::default(), usize::MAX).unwrap());
@@ -104,7 +106,7 @@ impl Model {
         self.acked = self.sent;
     }
 
-    fn crash(&mut self, keep: Keep, direct: bool, segment_bytes: u64) {
+    fn crash(&mut self, keep: CrashSurvival, direct: bool, segment_bytes: u64) {
         self.disk.crash(keep);
         self.disk = self.disk.restarted();
         self.reopen(direct, segment_bytes);
@@ -114,10 +116,10 @@ impl Model {
         let settings = settings(MODES[usize::from(direct)], segment_bytes);
         let (log, records) = open(&self.disk, &settings).unwrap();
         let found = ids(&records);
-        let from = found.first().copied().unwrap_or(self.from);
+        let from = found.first().copied().unwrap_or(self.first_kept_id);
         let to = found.last().map_or(from, |last| last + 1);
         assert_eq!(found, Vec::from_iter(from..to));
-        assert!(from <= self.from, "{from} to {} were not removed", self.from);
+        assert!(from <= self.first_kept_id, "{from} to {} were not removed", self.first_kept_id);
         assert!(to >= self.acked && to <= self.sent, "{} <= {to} <= {}", self.acked, self.sent);
         // Lost records were never acknowledged, so their ids can be reused.
         (self.sent, self.acked) = (to, to);
@@ -142,7 +144,7 @@ proptest! {
             let segment_bytes = blocks * 4096;
             let settings = settings(SyncMode::FdataSync, segment_bytes);
             let log = open(&disk, &settings).unwrap().0;
-            let mut model = Model { disk, log, sent: 0, acked: 0, from: 0 };
+            let mut model = Model { disk, log, sent: 0, acked: 0, first_kept_id: 0 };
             for step in steps {
                 model.apply(step, segment_bytes).await;
             }

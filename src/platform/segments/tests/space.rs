@@ -72,19 +72,19 @@ fn full_disk_at_any_operation_loses_no_acknowledged_record() {
         let whole = SimDisk::new();
         run_workload(&whole, &settings);
         let (mut waited, mut stopped) = (0, 0);
-        for after in 0..=whole.changes() {
+        for after in 0..=whole.change_count() {
             let disk = SimDisk::new();
             disk.fail_after(after, DiskFault::Full);
             let healed = disk.clone();
             let progress = super::crash::run_workload_with(&disk, &settings, async move {
                 tokio::time::sleep(Duration::from_secs(3)).await;
-                healed.heal();
+                healed.clear_fault();
             });
             match progress.acked == progress.sent {
                 true => waited += 1,
                 false => stopped += 1,
             }
-            for keep in [Keep::Nothing, Keep::Everything] {
+            for keep in [CrashSurvival::Nothing, CrashSurvival::Everything] {
                 let disk = disk.copy();
                 disk.crash(keep);
                 assert_recovered(&disk, &settings, &progress, &format!("full at change {after}"));

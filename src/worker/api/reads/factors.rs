@@ -83,14 +83,14 @@ pub(in crate::api) async fn factors(
     Params(q): Params<FactorsQuery>,
 ) -> ApiResult<Response> {
     api.scope_for_rows(&peer, None, q.group.as_deref())?;
-    let scopes = api.scopes(&peer, q.group.as_deref(), true)?;
-    let selection = parameters::sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), true)?;
+    let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
     let sort = q.sort.as_deref().map(factor_named).transpose()?;
     let snapshot = api.latest_factors(scopes.clone()).await;
     let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
     if selection != Selection::everything() {
         parameters::ensure_known(&selection, api.known_sources(&peer, snapshot.history.as_ref()))?;
-        let live = snapshot.reader.live.iter().map(|it| it.source.to_string());
+        let live = snapshot.reader.live_sources.iter().map(|it| it.source.to_string());
         parameters::ensure_known(&selection, api.known_sources(&peer, None).chain(live))
             .map_err(|_| not_live_error(&selection))?;
     }
@@ -100,7 +100,7 @@ pub(in crate::api) async fn factors(
             .is_ok_and(|symbol| selection.has_source(it.source().0, &symbol))
     };
     let mut rows: Vec<FactorRow> =
-        snapshot.rows.iter().filter(is_selected).map(|it| it.at(now)).collect();
+        snapshot.rows.iter().filter(is_selected).map(|it| it.row_at(now)).collect();
     if let Some(factor) = sort {
         let rank = |row: &FactorRow| match (factor(row), q.order) {
             (ExportCell::Float(Some(value)), Order::Asc) => value,
@@ -115,7 +115,7 @@ pub(in crate::api) async fn factors(
         now.0.saturating_mul(1000).saturating_sub(WINDOW_HOURS * Interval::Hour.micros())..u64::MAX;
     let trading = snapshot.rows.iter().filter(is_selected).filter(|it| it.is_trading());
     let oldest = trading.map(|it| it.proven_to).min();
-    let mut summary = snapshot.reader.summary(&selection.during(window));
+    let mut summary = snapshot.reader.quality_summary(&selection.during(window));
     summary.proven_to = summary.proven_to.into_iter().chain(oldest).min();
     let worst = rows.iter().max_by_key(|it| it.quality);
     let unproven = worst.filter(|it| it.quality > Some(Quality::Proven));
@@ -124,7 +124,7 @@ pub(in crate::api) async fn factors(
         reason: unproven.map(|it| it.reason.clone()).unwrap_or_default(),
         position: snapshot.origin.position,
         tables: snapshot.origin.tables.clone(),
-        ..api.origin(&scopes, None, summary)
+        ..api.data_origin(&scopes, None, summary)
     };
     let mut encoder = encoder(q.format, &origin)?;
     let mut bytes = encoder.encode(&rows).map_err(QueryError::from)?;
@@ -208,9 +208,10 @@ impl WorkerApi {
         let (reader, history) = self.candle_reader(scopes, &Selection::everything(), None).await?;
         let origin = DataOrigin {
             position: reader.position,
-            ..self.origin(scopes, history.as_ref(), QualitySummary::default())
+            ..self.data_origin(scopes, history.as_ref(), QualitySummary::default())
         };
-        let (rows, reader) = self.offload(move || Ok((factors::latest(&reader)?, reader))).await?;
+        let (rows, reader) =
+            self.run_on_read_pool(move || Ok((factors::compute_latest(&reader)?, reader))).await?;
         Ok(FactorSnapshot { origin, reader, history, rows })
     }
 }

@@ -41,10 +41,10 @@ pub(in crate::api) async fn stream(
     headers: HeaderMap,
     Params(q): Params<StreamQuery>,
 ) -> ApiResult<Response> {
-    let selection = parameters::sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
     let interval = parameters::interval(q.interval.as_deref())?;
     let wanted: BTreeSet<&str> =
-        parameters::list(q.events.as_deref().or(Some("trades,candles"))).collect();
+        parameters::split_list(q.events.as_deref().or(Some("trades,candles"))).collect();
     if wanted.is_empty() || wanted.iter().any(|it| !["trades", "candles"].contains(it)) {
         return Err(problem(400, "malformed_query", "events must be trades, candles or both"));
     }
@@ -58,9 +58,9 @@ pub(in crate::api) async fn stream(
     let mut parts = Vec::new();
     if wanted.contains("candles") {
         let end = api.scope_for_rows(&peer, None, q.group.as_deref())?.sink.view().end;
-        let sent = *cursor.record.get_or_insert(RecordCursor::of(end));
+        let last_sent = *cursor.record.get_or_insert(RecordCursor::of(end));
         let (api, peer, selection) = (api.clone(), peer.clone(), selection.clone());
-        let watch = CandleWatch { api, peer, group: q.group, selection, interval, sent };
+        let watch = CandleWatch { api, peer, group: q.group, selection, interval, last_sent };
         parts.push(stream::unfold(watch, CandleWatch::step).boxed());
     }
     if wanted.contains("trades") {
@@ -86,6 +86,6 @@ pub(in crate::api) async fn stream(
     Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
 }
 
-fn reset() -> Event {
+fn reset_event() -> Event {
     Event::default().event("reset").data("{}")
 }

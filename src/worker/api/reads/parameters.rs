@@ -37,12 +37,12 @@ impl RowsQuery {
         if times.start > times.end {
             return Err(problem(400, "malformed_time", "since is later than until"));
         }
-        Ok(sources(self.venues.as_deref(), self.symbols.as_deref())?.during(times))
+        Ok(parse_sources(self.venues.as_deref(), self.symbols.as_deref())?.during(times))
     }
 }
 
 /// Parses comma-separated lists of venues and symbols. An absent list selects all.
-pub(super) fn sources(venues: Option<&str>, symbols: Option<&str>) -> ApiResult<Selection> {
+pub(super) fn parse_sources(venues: Option<&str>, symbols: Option<&str>) -> ApiResult<Selection> {
     let venue = |name| match VenueName::parse_in_query(name) {
         Ok(venue) => Ok(venue.to_string()),
         Err(error) => Err(problem(400, "unknown_venue", error)),
@@ -51,13 +51,13 @@ pub(super) fn sources(venues: Option<&str>, symbols: Option<&str>) -> ApiResult<
         name.parse::<Symbol>().map_err(|error| problem(400, "malformed_symbol", error))
     };
     Ok(Selection {
-        venues: list(venues).map(venue).collect::<Result<_, _>>()?,
-        symbols: list(symbols).map(symbol).collect::<Result<_, _>>()?,
+        venues: split_list(venues).map(venue).collect::<Result<_, _>>()?,
+        symbols: split_list(symbols).map(symbol).collect::<Result<_, _>>()?,
         ..Selection::everything()
     })
 }
 
-pub(super) fn list(text: Option<&str>) -> impl Iterator<Item = &str> {
+pub(super) fn split_list(text: Option<&str>) -> impl Iterator<Item = &str> {
     text.unwrap_or_default().split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
@@ -76,7 +76,7 @@ pub(super) fn ensure_known(
     selection: &Selection,
     sources: impl Iterator<Item = String>,
 ) -> ApiResult<()> {
-    const NAMED_MAX: usize = 20;
+    const LISTED_NAMES_MAX: usize = 20;
     let sources: Vec<String> = sources.collect();
     let (venues, symbols): (BTreeSet<&str>, BTreeSet<&str>) =
         sources.iter().filter_map(|it| it.split_once(':')).unzip();
@@ -87,7 +87,7 @@ pub(super) fn ensure_known(
         (None, Some(symbol)) => ("unknown_symbol", symbol, symbols),
         (None, None) => return Ok(()),
     };
-    let more = (known.len() > NAMED_MAX).then_some("…");
-    let named = known.into_iter().take(NAMED_MAX).chain(more).collect::<Vec<_>>().join(", ");
+    let more = (known.len() > LISTED_NAMES_MAX).then_some("…");
+    let named = known.into_iter().take(LISTED_NAMES_MAX).chain(more).collect::<Vec<_>>().join(", ");
     Err(problem(400, kind, format!("there is no data of {name} here; there is: {named}")))
 }

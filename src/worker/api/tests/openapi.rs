@@ -24,15 +24,15 @@ fn schema<T: ToSchema>(schemas: &mut Schemas) -> Value {
     json!({ "$ref": format!("#/components/schemas/{}", T::name()) })
 }
 
-fn one<T: ToSchema>(schemas: &mut Schemas) -> Value {
+fn json_content<T: ToSchema>(schemas: &mut Schemas) -> Value {
     json!({ "application/json": { "schema": schema::<T>(schemas) } })
 }
 
-fn list<T: ToSchema>(schemas: &mut Schemas) -> Value {
+fn json_array_content<T: ToSchema>(schemas: &mut Schemas) -> Value {
     json!({ "application/json": { "schema": { "type": "array", "items": schema::<T>(schemas) } } })
 }
 
-fn rows<T: ToSchema>(schemas: &mut Schemas) -> Value {
+fn export_content<T: ToSchema>(schemas: &mut Schemas) -> Value {
     json!({ "application/json": { "schema": schema::<T>(schemas) }, "text/csv": {}, "application/vnd.apache.parquet": {} })
 }
 
@@ -44,50 +44,50 @@ const OBJECTS: Content = |_| json!({ "application/json": { "schema": { "type": "
 /// Each route's method, path, parameters (`!` marks a required one), response content and summary.
 #[rustfmt::skip]
 const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
-    ("get", "/v1/data/candles", "symbols venues interval since until limit at format group", rows::<DataCandles>,
+    ("get", "/v1/data/candles", "symbols venues interval since until limit at format group", export_content::<DataCandles>,
         "Candles of many symbols, from any tier; `limit` counts rows per symbol; without it and `since`, the last 200 intervals"),
-    ("get", "/v1/data/factors", "symbols venues sort order limit format group", rows::<DataFactors>, "The latest factors"),
-    ("get", "/v1/data/trades", "symbols venues since until at format group", rows::<DataTrades>,
+    ("get", "/v1/data/factors", "symbols venues sort order limit format group", export_content::<DataFactors>, "The latest factors"),
+    ("get", "/v1/data/trades", "symbols venues since until at format group", export_content::<DataTrades>,
         "Trades by time; without `since`, the last hour"),
     ("get", "/v1/data/stream", "symbols venues interval events after group", EVENTS,
         "Events `trade`, `candle` and `reset` of many symbols; resumes with `Last-Event-ID` or `after`"),
-    ("get", "/v1/data/coverage", "", list::<SourceCoverage>, "Which trades each scope has"),
-    ("get", "/v1/data/checks", "", list::<ScopeChecks>, "The latest validation results"),
-    ("get", "/v1/data/conflicts", "", list::<TradeConflict>, "Trade ids that came with two payloads"),
-    ("get", "/v1/hot/trades", "symbol! venue after limit", one::<HotStream>, "One symbol's recent trades"),
-    ("get", "/v1/hot/quotes", "symbol venue", list::<HotQuote>, "Best bids and asks"),
-    ("get", "/v1/hot/traffic", "", one::<HotTraffic>, "Bytes stored and sent to other regions"),
-    ("get", "/v1/hot/feeds", "", list::<HotFeed>, "The state of each venue's feed"),
-    ("get", "/v1/hot/pairs", "quote", list::<HotPairs>, "The pairs that each venue lists"),
+    ("get", "/v1/data/coverage", "", json_array_content::<SourceCoverage>, "Which trades each scope has"),
+    ("get", "/v1/data/checks", "", json_array_content::<ScopeChecks>, "The latest validation results"),
+    ("get", "/v1/data/conflicts", "", json_array_content::<TradeConflict>, "Trade ids that came with two payloads"),
+    ("get", "/v1/hot/trades", "symbol! venue after limit", json_content::<HotStream>, "One symbol's recent trades"),
+    ("get", "/v1/hot/quotes", "symbol venue", json_array_content::<HotQuote>, "Best bids and asks"),
+    ("get", "/v1/hot/traffic", "", json_content::<HotTraffic>, "Bytes stored and sent to other regions"),
+    ("get", "/v1/hot/feeds", "", json_array_content::<HotFeed>, "The state of each venue's feed"),
+    ("get", "/v1/hot/pairs", "quote", json_array_content::<HotPairs>, "The pairs that each venue lists"),
     ("get", "/v1/hot/stream", "symbol! venue after", EVENTS, "Events `trade`, `gap` and `quote` of one symbol"),
-    ("get", "/v1/hot/streams", "", list::<HotStream>, "Each source's gaps and lag"),
-    ("get", "/v1/hot/reconciliation", "", one::<HotReconciliation>, "The last comparison with other regions"),
-    ("post", "/v1/hot/reconciliation", "", one::<HotReconciliation>, "Start a comparison with other regions"),
+    ("get", "/v1/hot/streams", "", json_array_content::<HotStream>, "Each source's gaps and lag"),
+    ("get", "/v1/hot/reconciliation", "", json_content::<HotReconciliation>, "The last comparison with other regions"),
+    ("post", "/v1/hot/reconciliation", "", json_content::<HotReconciliation>, "Start a comparison with other regions"),
     ("get", "/v1/warm/candles", "symbol! venue since until limit min_position wait_ms max_staleness_ms scope group",
-        one::<Candles>, "One symbol's one-minute candles in the warm tier"),
-    ("get", "/v1/warm/digest", "scope group", one::<WarmDigest>, "A hash of all candles"),
-    ("get", "/v1/warm/cache", "", list::<WarmCache>, "The candle cache's hit rate"),
-    ("get", "/v1/warm/forks", "", list::<ForkStatus>, "Writes that a failover cut off"),
-    ("get", "/v1/warm/reconciliation", "scope group", one::<ReconciliationPlan>, "What merging the forks would change"),
-    ("get", "/v1/cold/tables", "", list::<ColdTable>, "The history tables"),
-    ("post", "/v1/cold/backfill", "cold_scope table from", list::<ColdTable>, "Copy missing files from other regions"),
-    ("post", "/v1/cold/verify", "cold_scope at table from", list::<ColdTable>, "Check every file's hash"),
-    ("post", "/v1/cold/lost", "cold_scope! file!", one::<LostFile>, "Remove a file that no region has from its table"),
-    ("post", "/v1/cold/import", "cold_scope! id name dry_run skip_conflicts", list::<ImportedRows>, "Import a batch of trades"),
-    ("get", "/v1/cold/imports", "cold_scope! id", list::<ImportStatus>, "Imports, newest first"),
-    ("post", "/v1/cold/imports/finish", "cold_scope!", one::<ImportProgress>, "Rebuild the candles of imported trades"),
-    ("post", "/v1/cold/imports/revert", "cold_scope! id!", one::<ImportProgress>, "Remove an import's trades"),
+        json_content::<Candles>, "One symbol's one-minute candles in the warm tier"),
+    ("get", "/v1/warm/digest", "scope group", json_content::<WarmDigest>, "A hash of all candles"),
+    ("get", "/v1/warm/cache", "", json_array_content::<WarmCache>, "The candle cache's hit rate"),
+    ("get", "/v1/warm/forks", "", json_array_content::<ForkStatus>, "Writes that a failover cut off"),
+    ("get", "/v1/warm/reconciliation", "scope group", json_content::<ReconciliationPlan>, "What merging the forks would change"),
+    ("get", "/v1/cold/tables", "", json_array_content::<ColdTable>, "The history tables"),
+    ("post", "/v1/cold/backfill", "cold_scope table from", json_array_content::<ColdTable>, "Copy missing files from other regions"),
+    ("post", "/v1/cold/verify", "cold_scope at table from", json_array_content::<ColdTable>, "Check every file's hash"),
+    ("post", "/v1/cold/lost", "cold_scope! file!", json_content::<LostFile>, "Remove a file that no region has from its table"),
+    ("post", "/v1/cold/import", "cold_scope! id name dry_run skip_conflicts", json_array_content::<ImportedRows>, "Import a batch of trades"),
+    ("get", "/v1/cold/imports", "cold_scope! id", json_array_content::<ImportStatus>, "Imports, newest first"),
+    ("post", "/v1/cold/imports/finish", "cold_scope!", json_content::<ImportProgress>, "Rebuild the candles of imported trades"),
+    ("post", "/v1/cold/imports/revert", "cold_scope! id!", json_content::<ImportProgress>, "Remove an import's trades"),
     ("post", "/v1/cold/rollback", "cold_scope! dry_run", OBJECT, "Discard table versions that the worker's state lacks"),
-    ("get", "/v1/slo", "", list::<SloSample>, "This region's service levels"),
-    ("get", "/v1/journal", "scope group", one::<Journal>, "The tokens that this copy accepted and rejected"),
+    ("get", "/v1/slo", "", json_array_content::<SloSample>, "This region's service levels"),
+    ("get", "/v1/journal", "scope group", json_content::<Journal>, "The tokens that this copy accepted and rejected"),
     ("get", "/v1/beliefs", "", OBJECTS, "The periods in which this process held each lease"),
-    ("get", "/v1/certs", "", one::<Credentials>, "The certificates in use"),
+    ("get", "/v1/certs", "", json_content::<Credentials>, "The certificates in use"),
     ("get", "/v1/openapi.json", "", OBJECT, "This document"),
     ("get", "/live", "", TEXT, "200 while the process runs"),
     ("get", "/ready", "", TEXT, "200 once the worker has had a session"),
     ("get", "/holder", "scope group", TEXT, "200 if this worker writes the scope"),
     ("get", "/lag", "tier scope group max", TEXT, "The copy's age in seconds; 503 above `max`"),
-    ("get", "/partition", "", one::<PartitionState>, "Whether the worker is cut off from the cluster"),
+    ("get", "/partition", "", json_content::<PartitionState>, "Whether the worker is cut off from the cluster"),
     ("get", "/health", "", OBJECT, "Each scope's role, age and failing checks"),
     ("get", "/metrics", "", TEXT, "Prometheus metrics"),
 ];
@@ -139,7 +139,7 @@ fn parameter(spec: &str) -> Value {
 }
 
 fn document() -> Value {
-    let (mut schemas, mut paths, mut table) = (Schemas::new(), json!({}), routes::table());
+    let (mut schemas, mut paths, mut table) = (Schemas::new(), json!({}), routes::route_table());
     let problem = schema::<Problem>(&mut schemas);
     for (method, path, parameters, content, summary) in ROUTES {
         let is_described =

@@ -6,7 +6,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::Trade;
 use crate::tiers::cold::import::{ImportBatch, ImportJob};
 use crate::tiers::cold::writer;
-use cryptorun_archive::import::batch::import_id;
+use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades, FactorRow};
 use cryptorun_archive::version::ImportNote;
 use cryptorun_core::types::quality::Quality;
@@ -44,8 +44,8 @@ async fn factors(lab: &TestWorkers) -> FactorRow {
 
 /// Starts three workers that subscribe to `BTC`, and runs them for `seconds` while the fake venue issues trades for
 /// `pairs`.
-pub(super) async fn started(seconds: u64, pairs: &[&str]) -> TestWorkers {
-    let workers = TestWorkers::three_with_hourly_scrub([BTC; 3]);
+pub(super) async fn start_workers(seconds: u64, pairs: &[&str]) -> TestWorkers {
+    let workers = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
     workers.run(seconds, pairs).await;
     workers
 }
@@ -55,7 +55,7 @@ fn qualities(rows: &[DataCandle]) -> Vec<&str> {
 }
 
 /// Returns the age of the data, in seconds, as each of the read routes reports it.
-async fn ages(lab: &TestWorkers) -> [u64; 6] {
+async fn reported_ages(lab: &TestWorkers) -> [u64; 6] {
     let coverage: Vec<SourceCoverage> = get(lab, WEST, "/v1/data/coverage").await;
     [
         get::<DataCandles>(lab, WEST, "/v1/data/candles").await.origin.staleness,
@@ -71,18 +71,21 @@ async fn ages(lab: &TestWorkers) -> [u64; 6] {
 /// Runs import `number` with the given `trades`, or reverts that import if `trades` is `None`. Then waits for the
 /// candles to be rebuilt.
 pub(super) async fn import(lab: &TestWorkers, number: u64, trades: Option<&[Trade]>) {
-    run_import_job(lab, import_work(number, trades), 30, &[BTC]).await;
+    run_import_job(lab, build_import_job(number, trades), 30, &[BTC]).await;
 }
 
-fn import_work(number: u64, trades: Option<&[Trade]>) -> ImportJob {
-    let note =
-        ImportNote { id: import_id(number << 24), by: "ana".to_owned(), ..ImportNote::default() };
+fn build_import_job(number: u64, trades: Option<&[Trade]>) -> ImportJob {
+    let note = ImportNote {
+        id: format_import_id(number << 24),
+        by: "ana".to_owned(),
+        ..ImportNote::default()
+    };
     let Some(trades) = trades else {
         return ImportJob::Revert(ImportNote { reverts: true, ..note });
     };
     let (venue, symbol) = ("kraken".parse().unwrap(), source(BTC).symbol);
     let trades = trades.iter().map(writer::to_table_trade).collect();
-    let groups = vec![Group { venue, symbol, covers: Vec::new(), trades }];
+    let groups = vec![Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades }];
     ImportJob::Batch(ImportBatch { groups, note: Some(note), ..ImportBatch::default() })
 }
 
@@ -109,32 +112,40 @@ pub(super) fn add_earlier_trades(
 
 #[tokio::test(start_paused = true)]
 async fn minute_cut_by_an_outage_is_incomplete_until_repaired() {
-    let lab = started(450, &[BTC]).await;
+    let lab = start_workers(450, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.run(200, &[BTC]).await;
     let minutes = candles(&lab, "1m", 1).await.rows;
     assert_eq!(qualities(&minutes[5..]), ["proven", "proven", "unknown"]);
     assert!(minutes[7].closed && !candles(&lab, "5m", 5).await.rows[1].complete);
-    assert!(ages(&lab).await.iter().all(|age| (200..205).contains(age)), "{:?}", ages(&lab).await);
+    assert!(
+        reported_ages(&lab).await.iter().all(|age| (200..205).contains(age)),
+        "{:?}",
+        reported_ages(&lab).await
+    );
 
     lab.state().is_stream_silent = false;
     lab.run(100, &[BTC]).await;
     assert!(candles(&lab, "1m", 1).await.rows[1..12].iter().all(|row| row.complete));
     assert_eq!(qualities(&candles(&lab, "5m", 5).await.rows), ["unknown", "proven", "provisional"]);
-    assert!(ages(&lab).await.iter().all(|age| *age < 25));
+    assert!(reported_ages(&lab).await.iter().all(|age| *age < 25));
 }
 
 #[tokio::test(start_paused = true)]
 async fn quiet_pair_is_fresh_only_while_the_venue_responds() {
-    let lab = started(150, &[BTC]).await;
+    let lab = start_workers(150, &[BTC]).await;
     lab.run(200, &[]).await;
-    assert!(ages(&lab).await.iter().all(|age| *age < 25));
+    assert!(reported_ages(&lab).await.iter().all(|age| *age < 25));
     let row = factors(&lab).await;
     assert!(row.complete && row.status == "trading", "{row:?}");
 
     lab.state().is_venue_down = true;
     lab.run(200, &[BTC]).await;
-    assert!(ages(&lab).await.iter().all(|age| (200..205).contains(age)), "{:?}", ages(&lab).await);
+    assert!(
+        reported_ages(&lab).await.iter().all(|age| (200..205).contains(age)),
+        "{:?}",
+        reported_ages(&lab).await
+    );
     let row = factors(&lab).await;
     assert_eq!((row.complete, row.quality), (false, Some(Quality::Unknown)));
     assert_eq!(row.staleness.0 / 10_000, 20);
@@ -152,15 +163,15 @@ async fn quiet_pair_is_fresh_only_while_the_venue_responds() {
     let repaired = lab.state().venue_trades[150..].to_vec();
     REGIONS.iter().for_each(|region| lab.state().deliver(region, &repaired));
     lab.run(6, &[]).await;
-    let [candles, factors, ..] = ages(&lab).await;
+    let [candles, factors, ..] = reported_ages(&lab).await;
     assert!(candles < 25 && factors >= 190, "{candles} s, {factors} s");
 }
 
 #[tokio::test(start_paused = true)]
 async fn ids_skipped_by_the_venue_are_not_holes() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
+    let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
     // Make the venue skip some trade ids, both within a minute and between two minutes.
-    lab.state().not_issued =
+    lab.state().skipped_ids =
         [IdSet::span(200, 200), IdSet::span(282, 900)].iter().flat_map(IdSet::ranges).collect();
     lab.run(400, &[BTC]).await;
     assert_eq!(qualities(&candles(&lab, "1m", 1).await.rows[1..6]), ["proven"; 5]);
@@ -172,7 +183,7 @@ async fn ids_skipped_by_the_venue_are_not_holes() {
 
 #[tokio::test(start_paused = true)]
 async fn withheld_candles_are_listed_and_excluded_from_factors() {
-    let lab = started(390, &[BTC]).await;
+    let lab = start_workers(390, &[BTC]).await;
     lab.site(EAST).clock_offset_ms.store(30_000, Ordering::Relaxed);
     lab.run(400, &[BTC]).await;
     let found = candles(&lab, "5m", 5).await;
@@ -193,7 +204,7 @@ async fn withheld_candles_are_listed_and_excluded_from_factors() {
 /// Restarts a worker after a minute in which the venue delivered nothing. The restarted worker's clock is 30 s behind,
 /// and no control node responds to it.
 async fn restart_with_a_slow_clock() -> TestWorkers {
-    let lab = started(70, &[BTC]).await;
+    let lab = start_workers(70, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.state().is_history_down = true;
     lab.run(60, &[BTC]).await;
@@ -212,7 +223,7 @@ async fn starting_worker_waits_for_cluster_time_before_reporting_ages() {
         lab.state().without_control_plane.clear();
         lab.run(1, &[BTC]).await;
     };
-    let (ages, ()) = tokio::join!(ages(&lab), first_renewal);
+    let (ages, ()) = tokio::join!(reported_ages(&lab), first_renewal);
     assert!(ages.iter().all(|age| (60..70).contains(age)), "{ages:?}");
 }
 
@@ -220,26 +231,26 @@ async fn starting_worker_waits_for_cluster_time_before_reporting_ages() {
 async fn ages_use_venue_time_until_a_node_responds() {
     let lab = restart_with_a_slow_clock().await;
     lab.run(5, &[BTC]).await;
-    let ages = ages(&lab).await;
+    let ages = reported_ages(&lab).await;
     assert!(ages.iter().all(|age| (65..70).contains(age)), "{ages:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_holder_serves_its_backlog_immediately() {
-    let lab = started(100, &[BTC]).await;
+    let lab = start_workers(100, &[BTC]).await;
     lab.kill(EAST);
     lab.run(100, &[BTC]).await;
-    assert!(ages(&lab).await[0] >= 100);
+    assert!(reported_ages(&lab).await[0] >= 100);
     lab.grant(&warm(), WEST);
     lab.run(2, &[BTC]).await;
-    assert!(ages(&lab).await[0] <= 3);
+    assert!(reported_ages(&lab).await[0] <= 3);
     let rows = candles(&lab, "1m", 1).await.rows;
     assert_eq!(qualities(&rows[1..]), ["proven", "proven", "provisional"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn import_completes_the_first_live_minute_until_reverted() {
-    let lab = started(30, &[]).await;
+    let lab = start_workers(30, &[]).await;
     lab.run(60, &[BTC]).await;
     let marks = (1..=100).map(|id| (id, (START_MS + 30_000 - (101 - id) * 7_000) * 1000));
     let trades = add_earlier_trades(&lab, marks);
@@ -260,12 +271,12 @@ async fn candle_spanning_an_import_is_complete_if_ids_are_contiguous() {
     for (wait, last_id, expected) in
         [(0, 100, (32, true)), (90, 100, (32, true)), (0, 99, (31, false))]
     {
-        let lab = TestWorkers::three_with_hourly_scrub(["BTC/USD, ETH/USD"; 3]);
+        let lab = TestWorkers::start_three_with_hourly_scrub(["BTC/USD, ETH/USD"; 3]);
         lab.run(90, &[]).await;
         lab.run(20, &[BTC]).await;
         lab.run(wait, &[]).await;
         let marks = (1..=100).map(|id| (id, (START_MS + 90_000 - (101 - id) * 7_000) * 1000));
-        let job = import_work(1, Some(&add_earlier_trades(&lab, marks)[..last_id]));
+        let job = build_import_job(1, Some(&add_earlier_trades(&lab, marks)[..last_id]));
         run_import_job(&lab, job, 30, &[]).await;
         lab.run(260 - wait, &["ETH/USD"]).await;
         let path = "/v1/data/candles?symbol=BTC/USD&interval=5m&since=30d&at=1s";
@@ -277,7 +288,7 @@ async fn candle_spanning_an_import_is_complete_if_ids_are_contiguous() {
 
 #[tokio::test(start_paused = true)]
 async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
-    let lab = started(30, &[]).await;
+    let lab = start_workers(30, &[]).await;
     lab.run(100, &[BTC]).await;
     let marks = (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * HOUR_US));
     let trades = add_earlier_trades(&lab, marks);
@@ -310,7 +321,7 @@ async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
 
 #[tokio::test(start_paused = true)]
 async fn factors_are_null_until_imported_candles_are_built() {
-    let lab = started(30, &[]).await;
+    let lab = start_workers(30, &[]).await;
     lab.run(100, &[BTC]).await;
     // With a trade at every second midnight, the import affects the candles of more days than one rebuild step handles.
     let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
@@ -318,7 +329,12 @@ async fn factors_are_null_until_imported_candles_are_built() {
     let trades = add_earlier_trades(&lab, (1..=100).map(|id| (id, at_us(id))));
     // The importing client requests one rebuild step and then stalls.
     let (reply_tx, _reply_rx) = tokio::sync::oneshot::channel();
-    lab.site(EAST).tables().copier.imports.add(import_work(1, Some(&trades)), reply_tx).unwrap();
+    lab.site(EAST)
+        .tables()
+        .copier
+        .imports
+        .add(build_import_job(1, Some(&trades)), reply_tx)
+        .unwrap();
     run_import_job(&lab, ImportJob::Rebuild, 3, &[BTC]).await;
     let built = candles_since_2020(&lab).await;
     assert!(built < 55, "{built}");
@@ -363,7 +379,7 @@ async fn collect_events(
 
 #[tokio::test(start_paused = true)]
 async fn stream_resumes_in_any_region_and_resends_revised_candles() {
-    let lab = started(320, &[BTC]).await;
+    let lab = start_workers(320, &[BTC]).await;
     let mut events = collect_events(&lab, WEST, "", 200).await;
     // The remaining trades of the second interval arrive late, and no client is connected when the interval closes.
     lab.state().is_stream_silent = true;
@@ -396,21 +412,21 @@ async fn stream_resumes_in_any_region_and_resends_revised_candles() {
 
 #[tokio::test(start_paused = true)]
 async fn records_have_no_proofs_until_the_upgrade_is_finished() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
+    let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
     lab.state().cluster_version = Some(4);
     lab.run(150, &[BTC]).await;
     let proofs = |scope| lab.site(WEST).handle(&scope).sink.view().proofs.newest();
     assert_eq!((proofs(warm()), proofs(cold())), (None, None));
-    assert!(candles(&lab, "1m", 1).await.rows[1].complete && ages(&lab).await[0] < 25);
+    assert!(candles(&lab, "1m", 1).await.rows[1].complete && reported_ages(&lab).await[0] < 25);
     lab.state().cluster_version = None;
     lab.run(200, &[BTC]).await;
     assert!(proofs(warm()).is_some() && proofs(cold()).is_some());
-    assert!(ages(&lab).await.iter().all(|age| *age < 25));
+    assert!(reported_ages(&lab).await.iter().all(|age| *age < 25));
 }
 
 #[tokio::test(start_paused = true)]
 async fn watermark_never_counts_as_proof_of_completeness() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
+    let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
     lab.state().cluster_version = Some(4);
     lab.run(90, &[BTC]).await;
     lab.state().is_stream_silent = true;
@@ -423,6 +439,6 @@ async fn watermark_never_counts_as_proof_of_completeness() {
     lab.grant(&warm(), WEST);
     lab.run(10, &[BTC]).await;
     assert_eq!(qualities(&candles(&lab, "1m", 1).await.rows[1..]), ["provisional"]);
-    let ages = ages(&lab).await;
+    let ages = reported_ages(&lab).await;
     assert!(ages.iter().all(|age| *age >= 70), "{ages:?}");
 }

@@ -1,6 +1,6 @@
 //! Tests that expired data is removed in every region and is not reported as missing.
 
-use super::quality::{add_earlier_trades, candles, get, import, started};
+use super::quality::{add_earlier_trades, candles, get, import, start_workers};
 use super::*;
 use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use cryptorun_archive::responses::{DataCandles, DataTrades};
@@ -30,7 +30,7 @@ async fn trades(lab: &TestWorkers) -> DataTrades {
 
 #[tokio::test(start_paused = true)]
 async fn expired_warm_candles_are_read_from_the_tables() {
-    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
+    let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
     lab.state().retention.insert(warm(), Millis::mins(5));
     lab.run(21 * 60, &[BTC]).await;
     for region in REGIONS {
@@ -55,7 +55,7 @@ async fn expired_warm_candles_are_read_from_the_tables() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_days_leave_the_tables_and_can_be_imported_again() {
-    let lab = started(30, &[]).await;
+    let lab = start_workers(30, &[]).await;
     lab.run(60, &[BTC]).await;
     let marks = (1..=50).map(|id| (id, (START_MS - (100 - id) * 60 * MINUTE_MS) * 1000));
     let old = add_earlier_trades(&lab, marks);

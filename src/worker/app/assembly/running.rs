@@ -53,7 +53,7 @@ impl Worker {
         for (id, handle) in self.shared.handles.iter() {
             let sink = handle.sink.clone();
             fail("a scope's log", Box::pin(async move { Some(sink.wait_for_failure().await) }));
-            folders.push(removed_scopes::folder(id).join("log"));
+            folders.push(removed_scopes::scope_folder(id).join("log"));
         }
         fail("the data folder", Box::pin(watch_folders(platform.clone(), folders)));
         let stop = || session_stop.clone();
@@ -78,8 +78,11 @@ impl Worker {
         for (name, run) in self.jobs.drain(..).chain(own) {
             spawn.spawn(name, run(work_stop.clone()));
         }
-        let mut work_tasks: Vec<Task> =
-            self.scopes.drain(..).map(|run| spawn.spawn("scope", run(work_stop.clone()))).collect();
+        let mut work_tasks: Vec<Task> = self
+            .scope_jobs
+            .drain(..)
+            .map(|run| spawn.spawn("scope", run(work_stop.clone())))
+            .collect();
         work_tasks
             .push(spawn.spawn("coverage", self.shared.coverage.clone().run(work_stop.clone())));
         RunningWorker { client, work_stop, session_stop, work_tasks, renewal_task, failures }
@@ -88,7 +91,7 @@ impl Worker {
 
 impl RunningWorker {
     /// Waits for a fatal error and returns it.
-    pub async fn failure(&mut self) -> WorkerError {
+    pub async fn wait_for_failure(&mut self) -> WorkerError {
         tokio::select! {
             problem = self.client.rejected() => WorkerError::Duplicate(problem.detail),
             Some(failure) = self.failures.recv() => failure,

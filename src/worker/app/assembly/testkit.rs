@@ -15,9 +15,9 @@ use crate::query::worker_state::WorkerState;
 use crate::replication::server::DataService;
 use crate::storage::fenced_log::fence::tests::epoch_of;
 use crate::storage::fenced_log::sqlite::{SqliteStore, TierTables};
-use crate::tiers::cold::transfer::FILES;
+use crate::tiers::cold::transfer::FILES_STREAM_KIND;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
-use crate::tiers::hot::message::COMPARE;
+use crate::tiers::hot::message::COMPARE_STREAM_KIND;
 use crate::tiers::store::StoreOptions;
 use crate::tiers::venues::{OpenedVenue, Venues};
 use crate::tiers::warm::candle::{Candle, CandleState};
@@ -92,11 +92,11 @@ pub struct TestWorkersState {
     /// If set, no region can reach the venue.
     pub is_venue_down: bool,
     /// The trade ids that the fake venue skips.
-    pub not_issued: IdSet,
+    pub skipped_ids: IdSet,
     /// The cluster version in directives; defaults to the current version.
     pub cluster_version: Option<u32>,
     /// Regions that can reach neither the venue nor other regions.
-    pub cut_off: BTreeSet<&'static str>,
+    pub cut_off_regions: BTreeSet<&'static str>,
     /// Regions whose workers get no response from the control plane.
     pub without_control_plane: BTreeSet<&'static str>,
     pub sites: BTreeMap<&'static str, TestRegion>,
@@ -104,7 +104,7 @@ pub struct TestWorkersState {
     /// Extra lines appended to `worker.yaml`.
     pub yaml: String,
     /// Folder for each region's SQLite files. If `None`, the stores are in memory.
-    pub data: Option<tempfile::TempDir>,
+    pub data_dir: Option<tempfile::TempDir>,
     /// The scopes' member regions; defaults to all three.
     pub members: Option<Vec<&'static str>>,
     /// The `seal_every` setting, which is the interval between warm batches; defaults to two seconds.
@@ -112,7 +112,7 @@ pub struct TestWorkersState {
     /// The `scrub_every` setting, which is the interval between scans for damaged data; defaults to ten seconds. These
     /// scans dominate the run time of long tests.
     pub scrub_every: Option<&'static str>,
-    pub reconcile: Option<(ScopeId, Order)>,
+    pub merge_order: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
     pub retention: BTreeMap<ScopeId, cryptorun_core::types::time::Millis>,
     /// Each scope's epochs. The region of the last epoch is the holder.
@@ -120,7 +120,7 @@ pub struct TestWorkersState {
     services: BTreeMap<&'static str, Arc<DataService>>,
     /// Open venue connections, each with its region and subscribed sources.
     feeds: Vec<(&'static str, Vec<Source>, mpsc::Sender<FeedEvent>)>,
-    rev: u64,
+    directive_rev: u64,
 }
 
 #[derive(Clone)]
@@ -154,19 +154,19 @@ impl TestWorkers {
     }
 
     /// Starts three workers with the given symbols, and grants the warm and cold scopes to `EAST`.
-    pub fn three(symbols: [&str; 3]) -> Self {
-        Self::new().with_three(symbols)
+    pub fn start_three(symbols: [&str; 3]) -> Self {
+        Self::new().with_three_workers(symbols)
     }
 
     /// Starts three workers as [`Self::start_three`] does, but scans for damaged data only once an hour, as in
     /// production.
-    pub fn three_with_hourly_scrub(symbols: [&str; 3]) -> Self {
+    pub fn start_three_with_hourly_scrub(symbols: [&str; 3]) -> Self {
         let lab = Self::new();
         lab.state().scrub_every = Some("1h");
-        lab.with_three(symbols)
+        lab.with_three_workers(symbols)
     }
 
-    fn with_three(self, symbols: [&str; 3]) -> Self {
+    fn with_three_workers(self, symbols: [&str; 3]) -> Self {
         REGIONS.into_iter().zip(symbols).for_each(|(region, symbols)| self.start(region, symbols));
         [warm(), cold()].iter().for_each(|scope| self.grant(scope, EAST));
         self
@@ -192,8 +192,10 @@ impl TestWorkers {
     fn open_on(&self, region: &'static str, symbols: &str, disk: SimDisk) -> Worker {
         let seal_every = self.state().seal_every.unwrap_or("2s");
         let scrub_every = self.state().scrub_every.unwrap_or("10s");
-        let data = self.state().data.as_ref().map(|data| data.path().join(region));
-        for folder in data.iter().flat_map(|it| [it.join("warm-global"), it.join("cold-global")]) {
+        let data_dir = self.state().data_dir.as_ref().map(|data_dir| data_dir.path().join(region));
+        for folder in
+            data_dir.iter().flat_map(|it| [it.join("warm-global"), it.join("cold-global")])
+        {
             std::fs::create_dir_all(folder).unwrap();
         }
         let yaml = format!(
@@ -210,7 +212,8 @@ impl TestWorkers {
             spawn: Arc::new(TokioSpawn),
             disk: Arc::new(disk.clone()),
         };
-        let edge = Arc::new(FakeConnections { lab: self.clone(), region, peers: Mutex::default() });
+        let edge =
+            Arc::new(FakeConnections { workers: self.clone(), region, peers: Mutex::default() });
         let located = Arc::clone(&edge);
         let environment = Environment {
             id: "w".to_owned(),
@@ -219,16 +222,16 @@ impl TestWorkers {
                 owner: Owner([7; 16]),
                 driver: Arc::new(instant_writer),
                 segment_bytes: Some(64 << 10),
-                data,
+                data_dir,
                 bucket: None,
                 read_group: None,
             },
             peers: edge.clone(),
-            locate: Box::new(move |number, at| {
+            set_peer_address: Box::new(move |number, at| {
                 let region = at.and_then(|at| at.region).unwrap_or_default();
                 located.peers.lock().unwrap().insert(number, region);
             }),
-            control: Caller::new(edge.clone()),
+            control_plane: Caller::new(edge.clone()),
             venues: edge,
             metrics: Metrics::new(),
         };
@@ -255,7 +258,7 @@ impl TestWorkers {
         self.kill(region);
         sleep(Duration::from_millis(500)).await;
         site.shared.close().await;
-        site.disk.crash(cryptorun_platform::disk::Keep::Everything);
+        site.disk.crash(cryptorun_platform::disk::CrashSurvival::Everything);
         let disk = site.disk.restarted();
         // The old worker's tasks still hold its stores, so swap in empty ones to close the SQLite files.
         for handle in site.shared.handles.values() {
@@ -300,14 +303,14 @@ impl TestWorkers {
         for _ in 0..seconds {
             self.send_directives();
             let at_us = self.now().0 * 1000;
-            self.state().trade(symbols, at_us);
+            self.state().issue_and_send_trades(symbols, at_us);
             sleep(Duration::from_secs(1)).await;
         }
     }
 
     fn send_directives(&self) {
         let mut state = self.state();
-        state.rev += 1;
+        state.directive_rev += 1;
         for (region, site) in
             state.sites.iter().filter(|it| !state.without_control_plane.contains(it.0))
         {
@@ -337,7 +340,7 @@ impl TestWorkers {
                     addresses: WorkerAddresses::default(),
                 };
                 let members = state.members.as_deref().unwrap_or(&REGIONS);
-                let order = state.reconcile.as_ref().filter(|it| holds && it.0 == *scope);
+                let order = state.merge_order.as_ref().filter(|it| holds && it.0 == *scope);
                 directives.push(Directive {
                     epochs: epochs.to_vec(),
                     peers: state.sites.keys().filter(|other| *other != region).map(peer).collect(),
@@ -346,7 +349,7 @@ impl TestWorkers {
                     merged_at: state.merged_at,
                     retention: state.retention.get(scope).copied(),
                     cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
-                    ..Directive::new(scope.clone(), state.rev, want)
+                    ..Directive::new(scope.clone(), state.directive_rev, want)
                 });
             }
             session.answered(&renewed(session.attempt(), extended));
@@ -358,10 +361,11 @@ impl TestWorkers {
 
 impl TestWorkersState {
     /// Issues one trade per symbol, and sends it and the venue's progress to each connected region.
-    fn trade(&mut self, symbols: &[&str], at_us: u64) {
-        let new: Vec<Trade> = symbols.iter().map(|it| self.issue(source(it), at_us)).collect();
+    fn issue_and_send_trades(&mut self, symbols: &[&str], at_us: u64) {
+        let new: Vec<Trade> =
+            symbols.iter().map(|it| self.issue_trade(source(it), at_us)).collect();
         for (region, sources, events) in &self.feeds {
-            if self.cut_off.contains(region) || self.is_venue_down {
+            if self.cut_off_regions.contains(region) || self.is_venue_down {
                 continue;
             }
             let send = |event| drop(events.try_send(event));
@@ -372,20 +376,20 @@ impl TestWorkersState {
             }
             sources.iter().for_each(|it| send(FeedEvent::Watermark { source: it.clone(), at_us }));
             let answered = sources.iter().filter(|_| !self.is_history_down);
-            answered.for_each(|it| send(self.latest(it, at_us)));
+            answered.for_each(|it| send(self.latest_trade_event(it, at_us)));
         }
     }
 
-    fn latest(&self, source: &Source, to_us: u64) -> FeedEvent {
+    fn latest_trade_event(&self, source: &Source, to_us: u64) -> FeedEvent {
         let last_id = self.venue_trades.iter().rfind(|it| it.source == *source).map(|it| it.id);
         let fact = Fact::Latest(Latest { last_id, to_us, is_halted: false });
         FeedEvent::Evidence { source: source.clone(), fact }
     }
 
-    pub fn issue(&mut self, source: Source, at_us: u64) -> Trade {
+    pub fn issue_trade(&mut self, source: Source, at_us: u64) -> Trade {
         let last = self.venue_trades.iter().rfind(|it| it.source == source);
         let id = last.map_or(101, |last| last.id + 1);
-        let id = self.not_issued.run_of(id).map_or(id, |skipped| skipped.last + 1);
+        let id = self.skipped_ids.range_containing(id).map_or(id, |skipped| skipped.last + 1);
         let price = 10_000 + (id % 17).cast_signed();
         let (price_scale, qty_scale, taker) = (1, 2, Side::Buy);
         let trade = Trade { source, id, at_us, price, qty: 5, price_scale, qty_scale, taker };
@@ -431,7 +435,7 @@ impl Clock for PausedClock {
 
 /// One worker's fake connections to its peers, the control plane and the venue.
 struct FakeConnections {
-    lab: TestWorkers,
+    workers: TestWorkers,
     region: &'static str,
     peers: Mutex<BTreeMap<u64, String>>,
 }
@@ -439,8 +443,9 @@ struct FakeConnections {
 impl FakeConnections {
     fn connect(&self, number: u64) -> Result<(Arc<DataService>, Peer), CallError> {
         let to = self.peers.lock().unwrap().get(&number).cloned().unwrap_or_default();
-        let state = self.lab.state();
-        let is_open = !state.cut_off.contains(self.region) && !state.cut_off.contains(to.as_str());
+        let state = self.workers.state();
+        let is_open = !state.cut_off_regions.contains(self.region)
+            && !state.cut_off_regions.contains(to.as_str());
         let service =
             state.services.get(to.as_str()).filter(|_| is_open).ok_or(CallError::Unreachable)?;
         let from = SpiffeId::new("test.example", "trial", Class::Worker, self.region, "w").unwrap();
@@ -460,7 +465,7 @@ impl Peers for FakeConnections {
     /// another region's trades only by repairing a gap.
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let ((service, from), (own, other)) = (self.connect(to)?, Duplex::pair(4));
-        if ![FILES, COMPARE].contains(&kind) {
+        if ![FILES_STREAM_KIND, COMPARE_STREAM_KIND].contains(&kind) {
             return Err(CallError::Unreachable);
         }
         tokio::spawn(async move { service.stream(&from, kind, other).await });
@@ -491,7 +496,7 @@ impl Venues for FakeConnections {
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<OpenedVenue, UrlError> {
         let sources = settings.symbols.iter().map(|symbol| source(symbol.as_str())).collect();
-        self.lab.state().feeds.push((self.region, sources, events.clone()));
+        self.workers.state().feeds.push((self.region, sources, events.clone()));
         let (updates, mut pending_updates) = mpsc::channel(4);
         let repairs = async move {
             while let Some(RegionUpdate { region, update }) = pending_updates.recv().await {
@@ -502,7 +507,7 @@ impl Venues for FakeConnections {
             }
         };
         let feed = Feed { report: watch::channel(Arc::new(FeedReport::default())).1, updates };
-        let history = Arc::new(self.lab.clone());
+        let history = Arc::new(self.workers.clone());
         Ok(OpenedVenue { feed, history, run: Box::new(|_| Box::pin(repairs)) })
     }
 }
@@ -525,16 +530,16 @@ impl TradeHistory for TestWorkers {
         }
         let trades =
             state.venue_trades.iter().filter(|it| it.source == *source && ids.contains(it.id));
-        let covered = IdSet::span(ids.first, ids.last);
-        let skipped = covered.within(&state.not_issued);
-        Ok(ListedTrades { trades: trades.cloned().collect(), covered, skipped })
+        let covered_ids = IdSet::span(ids.first, ids.last);
+        let skipped_ids = covered_ids.within(&state.skipped_ids);
+        Ok(ListedTrades { trades: trades.cloned().collect(), covered_ids, skipped_ids })
     }
 }
 
 impl TestWorkers {
     /// Returns a symbol's closed candles as a region serves them, and the open times of the candles that the region
     /// refuses to serve.
-    pub async fn read(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
+    pub async fn read_candles(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
         let (site, source) = (self.site(region), source(symbol));
         let served =
             minutes::latest(&site.shared, site.candles(), &source, 0..u64::MAX, 1000, false);
@@ -545,7 +550,7 @@ impl TestWorkers {
 
     /// Asserts that candles marked complete match the venue's trades. Returns the number of incomplete closed candles.
     pub async fn incomplete_candles(&self, region: &str, symbol: &str) -> usize {
-        let (rows, _) = self.read(region, symbol).await;
+        let (rows, _) = self.read_candles(region, symbol).await;
         assert!(!rows.is_empty(), "{region} has no closed candle of {symbol}");
         for row in rows.iter().filter(|row| row.complete) {
             let mut trades = self.state().venue_trades.clone();
@@ -579,7 +584,10 @@ impl TestWorkers {
             }
             stored.sort_unstable();
             let state = |scope| {
-                (site.handle(&scope).status.borrow().clone(), site.handle(&scope).results.latest())
+                (
+                    site.handle(&scope).status.borrow().clone(),
+                    site.handle(&scope).check_results.latest(),
+                )
             };
             assert_eq!(stored.len(), listed.len(), "{region}: {:?}", state(cold()));
             assert_eq!(stored, listed, "{region}");
@@ -587,11 +595,11 @@ impl TestWorkers {
     }
 
     pub fn check(&self, region: &str, scope: &ScopeId, check: Check) -> CheckResult {
-        self.site(region).handle(scope).results.latest()[&check].clone()
+        self.site(region).handle(scope).check_results.latest()[&check].clone()
     }
 
     /// Returns a region's count of data consistency errors with the given `check` label.
-    pub fn errors(&self, region: &str, label: &str) -> u64 {
+    pub fn consistency_error_count(&self, region: &str, label: &str) -> u64 {
         self.site(region).shared.metrics.data_consistency_errors_total.get([label])
     }
 }

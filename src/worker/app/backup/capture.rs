@@ -24,7 +24,7 @@ const BLOCK_BYTES: u64 = 1 << 20;
 
 struct Capture<'a> {
     data: &'a Path,
-    previous: BTreeMap<&'a str, &'a StoredFile>,
+    previous_files: BTreeMap<&'a str, &'a StoredFile>,
     repository: &'a mut Repository,
     progress: &'a mut dyn FnMut(&str),
     files: Vec<StoredFile>,
@@ -33,13 +33,16 @@ struct Capture<'a> {
 /// Stores the files of a data folder in the repository, and returns their manifest entries.
 pub(super) fn capture_folder(
     data: &Path,
-    previous: Option<&Manifest>,
+    previous_files: Option<&Manifest>,
     repository: &mut Repository,
     progress: &mut dyn FnMut(&str),
 ) -> io::Result<Vec<StoredFile>> {
-    let previous =
-        previous.into_iter().flat_map(|it| &it.files).map(|it| (it.path.as_str(), it)).collect();
-    let mut capture = Capture { data, previous, repository, progress, files: Vec::new() };
+    let previous_files = previous_files
+        .into_iter()
+        .flat_map(|it| &it.files)
+        .map(|it| (it.path.as_str(), it))
+        .collect();
+    let mut capture = Capture { data, previous_files, repository, progress, files: Vec::new() };
     let (files, folders) = capture.list("")?;
     if !folders.iter().any(|it| it == EVENT_LOG) {
         return Err(io::Error::other(format!("{} has no worker's data", data.display())));
@@ -103,8 +106,10 @@ impl Capture<'_> {
     /// Stores a file that is never modified in place. Skips the file if it was deleted after it was listed.
     fn capture_file(&mut self, path: &str) -> io::Result<()> {
         let in_table = path.find("/date=").and_then(|at| DataFile::from_path(&path[at + 1..]));
-        let known =
-            self.previous.get(path).filter(|it| in_table.is_some() && self.repository.has(it));
+        let known = self
+            .previous_files
+            .get(path)
+            .filter(|it| in_table.is_some() && self.repository.has_all_chunks(it));
         if let Some(known) = known {
             self.files.push((*known).clone());
             return Ok(());

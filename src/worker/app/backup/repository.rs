@@ -14,7 +14,7 @@ const FORMAT: u32 = 1;
 const MANIFESTS: &str = "backups";
 const CHUNKS: &str = "chunks";
 /// With daily backups, every reused chunk is verified once in this many days.
-const VERIFY_DAYS: u64 = 7;
+const VERIFY_CYCLE_DAYS: u64 = 7;
 const DAY_MS: u64 = 86_400_000;
 
 /// The contents of one backup.
@@ -57,14 +57,14 @@ impl Manifest {
 pub(super) struct Repository {
     storage: Box<dyn Storage>,
     /// Local temporary file through which each object is written to the storage.
-    staged: PathBuf,
+    temp_file: PathBuf,
     chunks: BTreeSet<String>,
     new_bytes: u64,
 }
 
 impl Repository {
-    pub fn new(storage: Box<dyn Storage>, staged: PathBuf) -> Self {
-        Self { storage, staged, chunks: BTreeSet::new(), new_bytes: 0 }
+    pub fn new(storage: Box<dyn Storage>, temp_file: PathBuf) -> Self {
+        Self { storage, temp_file, chunks: BTreeSet::new(), new_bytes: 0 }
     }
 
     pub fn address(&self) -> String {
@@ -78,8 +78,10 @@ impl Repository {
     pub fn begin(&mut self, now: WallTime) -> io::Result<Option<Manifest>> {
         self.chunks = self.storage.list(CHUNKS)?.into_iter().map(|it| it.name).collect();
         self.new_bytes = 0;
-        let previous = self.names()?.last().and_then(|name| self.manifest(name).ok());
-        let is_due = |it: &&Hash| u64::from(it.0[0]) % VERIFY_DAYS == now.0 / DAY_MS % VERIFY_DAYS;
+        let previous = self.backup_names()?.last().and_then(|name| self.manifest(name).ok());
+        let is_due = |it: &&Hash| {
+            u64::from(it.0[0]) % VERIFY_CYCLE_DAYS == now.0 / DAY_MS % VERIFY_CYCLE_DAYS
+        };
         for hash in
             previous.iter().flat_map(|it| &it.files).flat_map(|it| &it.chunks).filter(is_due)
         {
@@ -91,7 +93,7 @@ impl Repository {
         Ok(previous)
     }
 
-    pub fn has(&self, file: &StoredFile) -> bool {
+    pub fn has_all_chunks(&self, file: &StoredFile) -> bool {
         file.chunks.iter().all(|hash| self.chunks.contains(&chunk_name(hash)))
     }
 
@@ -121,7 +123,7 @@ impl Repository {
         Ok(self.new_bytes)
     }
 
-    pub fn names(&self) -> io::Result<Vec<String>> {
+    pub fn backup_names(&self) -> io::Result<Vec<String>> {
         let name =
             |object: &str| Some(object.rsplit('/').next()?.strip_suffix(".json")?.to_owned());
         let mut names: Vec<String> =
@@ -155,7 +157,7 @@ impl Repository {
 
     /// Deletes all but `keep` backups, always retaining `current`, and then the unreferenced chunks.
     pub fn prune(&self, keep: usize, current: &str) -> io::Result<()> {
-        let mut names = self.names()?;
+        let mut names = self.backup_names()?;
         // If the clock was set back, the current backup does not sort last by name.
         names.sort_by_key(|name| name == current);
         let (old, kept) = names.split_at(names.len().saturating_sub(keep));
@@ -169,8 +171,8 @@ impl Repository {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        private::write(&self.staged, bytes).map_err(with_path(&self.staged))?;
-        let replaced = self.storage.replace(&self.staged, name);
+        private::write(&self.temp_file, bytes).map_err(with_path(&self.temp_file))?;
+        let replaced = self.storage.replace(&self.temp_file, name);
         replaced.map_err(with_path(self.storage.address(name).as_ref()))
     }
 

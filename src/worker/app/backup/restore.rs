@@ -22,28 +22,32 @@ impl Backups {
         now: WallTime,
         progress: &mut dyn FnMut(&str),
     ) -> io::Result<Option<PathBuf>> {
-        let _worker = lock_file(&self.data.join("lock"), "the worker is running; stop it first")?;
-        let present = contents(&self.data)?;
+        let _worker =
+            lock_file(&self.data_folder.join("lock"), "the worker is running; stop it first")?;
+        let present = contents(&self.data_folder)?;
         if !present.is_empty() && !replace {
-            let text =
-                format!("{} is not empty; --replace moves its contents aside", self.data.display());
+            let text = format!(
+                "{} is not empty; --replace moves its contents aside",
+                self.data_folder.display()
+            );
             return Err(io::Error::other(text));
         }
-        let fetched = self.data.join(WORK_FOLDER).join("restored");
+        let fetched = self.data_folder.join(WORK_FOLDER).join("restored");
         none_if_not_found(fs::remove_dir_all(&fetched)).map_err(with_path(&fetched))?;
         private::create_folder(&fetched)?;
         for file in &manifest.files {
             progress(&file.path);
             self.fetch(file, &fetched)?;
         }
-        let aside = (!present.is_empty()).then(|| self.data.join(format!(".replaced-{}", now.0)));
+        let aside =
+            (!present.is_empty()).then(|| self.data_folder.join(format!(".replaced-{}", now.0)));
         if let Some(aside) = &aside {
             private::create_folder(aside)?;
             move_all(&present, aside)?;
         }
-        move_all(&contents(&fetched)?, &self.data)?;
+        move_all(&contents(&fetched)?, &self.data_folder)?;
         let restored: Vec<PathBuf> =
-            manifest.files.iter().map(|it| self.data.join(&it.path)).collect();
+            manifest.files.iter().map(|it| self.data_folder.join(&it.path)).collect();
         private::sync(restored.iter().map(PathBuf::as_path))?;
         Ok(aside)
     }

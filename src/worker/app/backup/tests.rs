@@ -47,7 +47,7 @@ impl Host {
     fn back_up(&self, second: u64, keep: usize) -> io::Result<(Manifest, u64)> {
         let mut backups = self.backups("data");
         let made = backups.create(WallTime(second * 1000), &mut |_| {})?;
-        backups.complete(&made.0, keep).map(|()| made)
+        backups.mark_complete_and_prune(&made.0, keep).map(|()| made)
     }
 
     fn restore(&self, manifest: &Manifest, to: &str, replace: bool) -> io::Result<Option<PathBuf>> {
@@ -103,7 +103,7 @@ fn backups_are_incremental_and_pruning_deletes_unused_chunks() {
     assert_eq!(host.back_up(2, 2).unwrap().1, 3);
     assert_eq!(host.chunks().len(), 4);
     let (manifest, _) = host.back_up(3, 2).unwrap();
-    assert_eq!((host.chunks().len(), host.backups("data").names().unwrap().len()), (3, 2));
+    assert_eq!((host.chunks().len(), host.backups("data").backup_names().unwrap().len()), (3, 2));
 
     let refused = host.restore(&manifest, "data", false).unwrap_err();
     assert!(refused.to_string().contains("--replace"), "{refused}");
@@ -119,7 +119,9 @@ fn damage_is_neither_backed_up_nor_restored() {
     let name = host.add_table_file(b"trades");
     host.write(&name, b"tradez");
     assert!(host.back_up(1, 1).unwrap_err().to_string().contains("cold verify"));
-    assert!(host.backups("data").names().unwrap().is_empty() && !host.path(LAST_BACKUP).exists());
+    assert!(
+        host.backups("data").backup_names().unwrap().is_empty() && !host.path(LAST_BACKUP).exists()
+    );
 
     host.write(&name, b"trades");
     let (manifest, _) = host.back_up(2, 1).unwrap();

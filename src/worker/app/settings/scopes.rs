@@ -26,11 +26,11 @@ pub struct ScopeSettings {
     /// The venue and symbol pairs in the scope.
     pub sources: BTreeSet<Source>,
     /// Whether `sources` come from the cluster, and so are the same in every region.
-    pub is_replicated: bool,
+    pub has_sources_from_cluster: bool,
     /// The region that the scope's data may not leave, according to `worker.yaml`.
     pub residency: Option<RegionName>,
     /// Whether the scope's tables also store the best bid and ask of each second.
-    pub quotes: bool,
+    pub stores_quotes: bool,
 }
 
 impl WorkerSettings {
@@ -41,7 +41,7 @@ impl WorkerSettings {
             let ids = assignment.into_iter().flat_map(|it| it.scopes.iter().cloned());
             ids.map(|id| (id, DeclaredScope::default())).collect()
         };
-        let mut wanted = self.declared.clone().unwrap_or_else(of_region);
+        let mut wanted = self.declared_scopes.clone().unwrap_or_else(of_region);
         wanted.retain(|id, _| assignment.is_none_or(|it| !it.retired.contains(id)));
         let foreign_bucket =
             self.bucket.as_ref().filter(|bucket| bucket.region != self.region.as_str());
@@ -50,7 +50,7 @@ impl WorkerSettings {
                 tracing::error!(scope = %id, bucket_region = bucket.region, "scope not served: its data may not leave this region, and `cold.s3` is in another");
             }
         }
-        let mut maps = self.declared_maps.clone();
+        let mut maps = self.declared_symbol_maps.clone();
         maps.extend(assignment.into_iter().flat_map(|it| it.market.maps.clone()));
 
         let (mut symbol_map, mut scopes) = (SymbolMap::new(&maps), BTreeMap::new());
@@ -62,12 +62,12 @@ impl WorkerSettings {
             }
             let listed = listing.into_iter().flat_map(sources);
             let settings = ScopeSettings {
-                sources: listed.map(|it| symbol_map.follow(it)).collect(),
+                sources: listed.map(|it| symbol_map.resolve_and_remember(it)).collect(),
                 // A scope that is being retired uses its last known symbol list. That list still counts as coming from
                 // the cluster, so that the scope's settings do not change and trigger a reload.
-                is_replicated: replicated.is_some() || own.is_none(),
+                has_sources_from_cluster: replicated.is_some() || own.is_none(),
                 residency,
-                quotes: listing.is_some_and(|listing| listing.quotes),
+                stores_quotes: listing.is_some_and(|listing| listing.quotes),
             };
             scopes.insert(id, settings);
         }
@@ -119,7 +119,7 @@ mod tests {
     use crate::app::settings::read_worker_text;
     use cryptorun_core::model::config::market::{Assignment, Market, VENUES};
 
-    fn served(file: &str, known: Option<&KnownAssignment>) -> Vec<String> {
+    fn served_scopes(file: &str, known: Option<&KnownAssignment>) -> Vec<String> {
         let text = format!(
             "region: a\ntls: {{cert: c, key: k, ca: a}}\ndata: d\ncontrol: ['n:1']\n{file}"
         );
@@ -159,26 +159,33 @@ mod tests {
 
     #[test]
     fn worker_without_scopes_serves_those_of_its_region() {
-        assert!(served("", None).is_empty());
-        let known =
-            KnownAssignment::updated(None, assignment(&["warm/a"], &["hot/a", "cold/a"], &[]));
-        assert_eq!(served("", Some(&known)), ["hot/a", "warm/a okx:SOL/USDC"]);
+        assert!(served_scopes("", None).is_empty());
+        let known = KnownAssignment::from_assignment(
+            None,
+            assignment(&["warm/a"], &["hot/a", "cold/a"], &[]),
+        );
+        assert_eq!(served_scopes("", Some(&known)), ["hot/a", "warm/a okx:SOL/USDC"]);
     }
 
     #[test]
     fn replicated_list_overrides_the_file_and_retired_scopes_are_dropped() {
         let file = "scopes: {warm/a: &own {symbols: [BTC/USD]}, warm/b: *own, warm/c: *own}";
         let assignment = assignment(&["warm/a", "warm/d"], &["warm/b"], &["warm/c"]);
-        let known = KnownAssignment::updated(None, assignment);
-        assert_eq!(served(file, Some(&known)), ["warm/a okx:SOL/USDC", "warm/b kraken:BTC/USD"]);
+        let known = KnownAssignment::from_assignment(None, assignment);
+        assert_eq!(
+            served_scopes(file, Some(&known)),
+            ["warm/a okx:SOL/USDC", "warm/b kraken:BTC/USD"]
+        );
     }
 
     #[test]
     fn retiring_scope_keeps_its_last_list() {
-        let before = KnownAssignment::updated(None, assignment(&["warm/a"], &[], &[]));
-        let retiring = KnownAssignment::updated(Some(&before), assignment(&[], &["warm/a"], &[]));
-        assert_eq!(served("", Some(&retiring)), served("", Some(&before)));
-        let retired = KnownAssignment::updated(Some(&retiring), assignment(&[], &[], &["warm/a"]));
-        assert!(served("", Some(&retired)).is_empty() && retired.earlier.is_empty());
+        let before = KnownAssignment::from_assignment(None, assignment(&["warm/a"], &[], &[]));
+        let retiring =
+            KnownAssignment::from_assignment(Some(&before), assignment(&[], &["warm/a"], &[]));
+        assert_eq!(served_scopes("", Some(&retiring)), served_scopes("", Some(&before)));
+        let retired =
+            KnownAssignment::from_assignment(Some(&retiring), assignment(&[], &[], &["warm/a"]));
+        assert!(served_scopes("", Some(&retired)).is_empty() && retired.earlier.is_empty());
     }
 }

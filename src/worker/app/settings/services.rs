@@ -90,7 +90,7 @@ pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<F
         let broker = r.map(key);
         let region = broker.string("region").example("us-east-1").optional().map(RegionName::from);
         let to = read(&broker, base);
-        Some(Fanout { to: to?, region: region.or_else(|| own.cloned())? })
+        Some(Fanout { broker: to?, region: region.or_else(|| own.cloned())? })
     };
     [to("nats", HAS_NATS, nats), to("kafka", HAS_KAFKA, kafka)].into_iter().flatten().collect()
 }

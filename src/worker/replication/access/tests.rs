@@ -20,7 +20,7 @@ pub(crate) fn session() -> Arc<SessionState> {
 }
 
 /// Returns a user table of readers, each optionally limited to one tier.
-pub(crate) fn table(version: u64, readers: &[(&str, Option<Tier>)]) -> KnownPeople {
+pub(crate) fn user_table(version: u64, readers: &[(&str, Option<Tier>)]) -> KnownPeople {
     let line = |(name, tier): &(&str, Option<Tier>)| {
         let grants = vec![Grant { role: Role::Reader, tier: *tier, region: None }];
         (OperatorId::from(*name), Person { grants })
@@ -51,15 +51,15 @@ fn open_session(state: &SessionState) {
 fn removed_user_is_denied_once_the_new_table_arrives() {
     let (session, ana) = (session(), id(Class::Person, "ana"));
     let access = access(&session, None);
-    session.set_people(table(4, &[("ana", None), ("service:grafana", None)]));
+    session.set_people(user_table(4, &[("ana", None), ("service:grafana", None)]));
     assert_eq!(access.check_read(&ana, Some(&warm())), Ok(()));
     assert_eq!(access.check_read(&id(Class::Service, "grafana"), None), Ok(()));
     let service = access.check_read(&id(Class::Service, "ana"), None);
     assert!(service.is_err(), "a service does not get the role of a user with its name");
 
-    session.set_people(table(5, &[("ben", None)]));
+    session.set_people(user_table(5, &[("ben", None)]));
     assert!(access.check_read(&ana, None).unwrap_err().to_string().contains("role reader"));
-    session.set_people(table(4, &[("ana", None)]));
+    session.set_people(user_table(4, &[("ana", None)]));
     assert!(access.check_read(&ana, None).is_err(), "an older table changes nothing");
     for class in [Class::Worker, Class::Node] {
         assert_eq!(access.check_read(&id(class, "1"), Some(&warm())), Ok(()), "{class:?}");
@@ -69,7 +69,7 @@ fn removed_user_is_denied_once_the_new_table_arrives() {
 #[test]
 fn role_for_one_tier_does_not_grant_other_tiers() {
     let session = session();
-    session.set_people(table(1, &[("ana", Some(Tier::Cold)), ("ben", Some(Tier::Warm))]));
+    session.set_people(user_table(1, &[("ana", Some(Tier::Cold)), ("ben", Some(Tier::Warm))]));
     let access = access(&session, None);
     assert!(access.check_read(&id(Class::Person, "ana"), Some(&warm())).is_err());
     assert_eq!(access.check_read(&id(Class::Person, "ben"), Some(&warm())), Ok(()));
@@ -98,13 +98,13 @@ async fn user_table_is_saved_for_the_next_start() {
     let (session, stop) = (session(), CancellationToken::new());
     let keeping = tokio::spawn(persist_user_table(platform, Arc::clone(&session), stop.clone()));
     tokio::task::yield_now().await;
-    session.set_people(table(4, &[("ana", None)]));
+    session.set_people(user_table(4, &[("ana", None)]));
     while load_user_table(&disk).unwrap().is_none() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     stop.cancel();
     keeping.await.unwrap();
-    assert_eq!(load_user_table(&disk).unwrap(), Some(table(4, &[("ana", None)])));
+    assert_eq!(load_user_table(&disk).unwrap(), Some(user_table(4, &[("ana", None)])));
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn residencies_of_cluster_and_worker_yaml_both_apply() {
 fn residency_conflict_with_the_cluster_is_reported() {
     let session = session();
     let access = access(&session, Some(EAST));
-    session.set_people(table(1, &[]));
+    session.set_people(user_table(1, &[]));
     for (cluster_residency, contradicts) in [(Some(EAST), false), (Some(EU), true), (None, true)] {
         let rev = session.directive(&warm()).map_or(1, |known| known.rev + 1);
         session.direct(vec![Directive { rev, ..directive(cluster_residency) }]);

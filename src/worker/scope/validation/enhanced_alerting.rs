@@ -12,16 +12,17 @@ const ESCALATE_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EnhancedAlerting {
-    passes: u32,
+    consecutive_passes: u32,
     failing_since: Option<Instant>,
 }
 
 impl EnhancedAlerting {
     /// Returns the state after one validation, or `None` once enough consecutive validations have passed.
     pub fn after_validation(self, is_compared: bool, is_failing: bool) -> Option<Self> {
-        let passes = if is_compared && !is_failing { self.passes + 1 } else { 0 };
+        let consecutive_passes =
+            if is_compared && !is_failing { self.consecutive_passes + 1 } else { 0 };
         let failing_since = is_failing.then(|| self.failing_since.unwrap_or_else(Instant::now));
-        (passes < REQUIRED_PASSES).then_some(Self { passes, failing_since })
+        (consecutive_passes < REQUIRED_PASSES).then_some(Self { consecutive_passes, failing_since })
     }
 
     pub fn is_escalated(self) -> bool {

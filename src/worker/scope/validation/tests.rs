@@ -17,9 +17,9 @@ const BTC: &str = "BTC/USD";
 
 /// Starts workers whose stores are files; the first region holds the leases of both scopes. With a short batch interval
 /// (`seal_every`), the warm log soon deletes its oldest segments.
-fn start_file_backed_lab(regions: &[&'static str], seal_every: &'static str) -> TestWorkers {
+fn start_file_backed_workers(regions: &[&'static str], seal_every: &'static str) -> TestWorkers {
     let lab = TestWorkers::new();
-    lab.state().data = Some(tempfile::tempdir().unwrap());
+    lab.state().data_dir = Some(tempfile::tempdir().unwrap());
     lab.state().members = Some(regions.to_vec());
     lab.state().seal_every = Some(seal_every);
     regions.iter().for_each(|region| lab.start(region, BTC));
@@ -28,7 +28,7 @@ fn start_file_backed_lab(regions: &[&'static str], seal_every: &'static str) -> 
 }
 
 /// Returns a region's count of repairs, as the metrics page shows it.
-fn repairs(lab: &TestWorkers, region: &str, scope: &ScopeId, part: StoredPart) -> u64 {
+fn repair_count(lab: &TestWorkers, region: &str, scope: &ScopeId, part: StoredPart) -> u64 {
     let metrics = lab.site(region).shared.metrics;
     metrics.render();
     metrics.repairs_total.get([region, &scope.to_string(), part.as_str()])
@@ -41,9 +41,9 @@ async fn assert_recovered(lab: &TestWorkers) {
     let sites = lab.state().sites.clone();
     for (region, site) in sites {
         for handle in site.shared.handles.values() {
-            handle.results.refresh();
+            handle.check_results.refresh();
             handle.refresh_checks(&site.shared.session, site.shared.platform.clock.boot());
-            let mut failed = handle.results.latest();
+            let mut failed = handle.check_results.latest();
             failed.retain(|check, result| check.is_about_integrity() && result.is_failure());
             assert!(failed.is_empty(), "{region} {}: {failed:?}", handle.sink.scope());
         }
@@ -56,7 +56,7 @@ fn flip_bit(disk: &SimDisk, path: impl AsRef<Path>, at: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn healthy_workers_repair_nothing_across_restarts_and_promotions() {
-    let lab = start_file_backed_lab(&REGIONS, "2s");
+    let lab = start_file_backed_workers(&REGIONS, "2s");
     lab.run(170, &[BTC]).await;
     lab.restart(WEST, BTC, |_| {}).await;
     lab.run(15, &[BTC]).await;

@@ -9,7 +9,7 @@ use cryptorun_platform::segments::LogOffset;
 use super::LogSummary;
 use crate::ingest::feed::{BookGap, FeedEvent, FeedGap, Via};
 use crate::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
-use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
+use crate::ingest::sequence::{MissingIds, ResumePoint, TradeIdAndTime};
 
 pub const VERSION: u8 = 1;
 
@@ -85,11 +85,11 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
                     to.push(0);
                     write_ids(*ids, to);
                 }
-                FeedGap::Book(BookGap::Checksum) => to.push(1),
+                FeedGap::Book(BookGap::ChecksumMismatch) => to.push(1),
                 FeedGap::Book(BookGap::Unreadable) => to.push(2),
                 FeedGap::Book(BookGap::Crossed) => to.push(3),
                 FeedGap::Book(BookGap::NoSnapshot) => to.push(4),
-                FeedGap::Book(BookGap::Missing) => to.push(5),
+                FeedGap::Book(BookGap::SequenceGap) => to.push(5),
             }
         }
         FeedEvent::GapLost { source, ids } => {
@@ -123,7 +123,7 @@ pub fn read_event(
                 taker: match from.u8()? {
                     0 => Side::Buy,
                     1 => Side::Sell,
-                    _ => return Err(from.unknown("side")),
+                    _ => return Err(from.unknown_value_error("side")),
                 },
             };
             let via = if kind == TRADE_VIA { from.via()? } else { Via::Log };
@@ -134,7 +134,7 @@ pub fn read_event(
         GAP_CLOSED => FeedEvent::GapClosed { source: from.source()?, gap: from.gap()? },
         GAP_LOST => FeedEvent::GapLost { source: from.source()?, ids: from.ids()? },
         SUMMARY | ACKNOWLEDGED | DISK_PROBE => return Ok(None),
-        _ => return Err(from.unknown("kind")),
+        _ => return Err(from.unknown_value_error("kind")),
     };
     from.expect_end()?;
     Ok(Some(event))
@@ -145,8 +145,8 @@ pub fn write_summary(summary: &LogSummary, to: &mut Vec<u8>) {
     for (consumer, position) in &summary.acknowledged {
         write_acknowledged(consumer, *position, to);
     }
-    write_count(summary.resume.len(), to);
-    for (source, resume) in &summary.resume {
+    write_count(summary.resume_points.len(), to);
+    for (source, resume) in &summary.resume_points {
         write_source(source, to);
         to.extend_from_slice(&resume.last.id.to_le_bytes());
         to.extend_from_slice(&resume.last.at_us.to_le_bytes());
@@ -161,18 +161,18 @@ pub fn write_summary(summary: &LogSummary, to: &mut Vec<u8>) {
 pub fn read_summary(body: &[u8]) -> Result<LogSummary, EventCodecError> {
     let mut from = Reader { kind: SUMMARY, rest: body };
     let acknowledged = (0..from.u32()?).map(|_| from.acknowledged()).collect::<Result<_, _>>()?;
-    let mut resume = BTreeMap::new();
+    let mut resume_points = BTreeMap::new();
     for _ in 0..from.u32()? {
         let source = from.source()?;
-        let last = TradeMark { id: from.u64()?, at_us: from.u64()? };
+        let last = TradeIdAndTime { id: from.u64()?, at_us: from.u64()? };
         let mut missing = Vec::new();
         for _ in 0..from.u32()? {
             missing.push(MissingIds { ids: from.ids()?, since_us: from.u64()? });
         }
-        resume.insert(source, ResumePoint { last, missing });
+        resume_points.insert(source, ResumePoint { last, missing });
     }
     from.expect_end()?;
-    Ok(LogSummary { acknowledged, resume })
+    Ok(LogSummary { acknowledged, resume_points })
 }
 
 pub fn write_acknowledged(consumer: &str, position: LogOffset, to: &mut Vec<u8>) {
@@ -256,9 +256,10 @@ impl Reader<'_> {
     }
 
     fn source(&mut self) -> Result<Source, EventCodecError> {
-        let venue = VenueId::from_code(self.u8()?).ok_or_else(|| self.unknown("venue"))?;
+        let venue =
+            VenueId::from_code(self.u8()?).ok_or_else(|| self.unknown_value_error("venue"))?;
         let symbol = Symbol::parse_exact(self.text()?).ok();
-        Ok(Source { venue, symbol: symbol.ok_or_else(|| self.unknown("symbol"))? })
+        Ok(Source { venue, symbol: symbol.ok_or_else(|| self.unknown_value_error("symbol"))? })
     }
 
     fn via(&mut self) -> Result<Via, EventCodecError> {
@@ -266,24 +267,24 @@ impl Reader<'_> {
             1 => Via::Feed,
             2 => Via::History,
             3 => Via::Region(self.text()?.into()),
-            _ => return Err(self.unknown("way")),
+            _ => return Err(self.unknown_value_error("way")),
         })
     }
 
     fn ids(&mut self) -> Result<IdRange, EventCodecError> {
         let ids = IdRange { first: self.u64()?, last: self.u64()? };
-        if ids.first > ids.last { Err(self.unknown("id range")) } else { Ok(ids) }
+        if ids.first > ids.last { Err(self.unknown_value_error("id range")) } else { Ok(ids) }
     }
 
     fn gap(&mut self) -> Result<FeedGap, EventCodecError> {
         Ok(match self.u8()? {
             0 => FeedGap::Trades(self.ids()?),
-            1 => FeedGap::Book(BookGap::Checksum),
+            1 => FeedGap::Book(BookGap::ChecksumMismatch),
             2 => FeedGap::Book(BookGap::Unreadable),
             3 => FeedGap::Book(BookGap::Crossed),
             4 => FeedGap::Book(BookGap::NoSnapshot),
-            5 => FeedGap::Book(BookGap::Missing),
-            _ => return Err(self.unknown("gap")),
+            5 => FeedGap::Book(BookGap::SequenceGap),
+            _ => return Err(self.unknown_value_error("gap")),
         })
     }
 
@@ -292,7 +293,7 @@ impl Reader<'_> {
         Ok((consumer, LogOffset { segment: self.u64()?, offset: self.u64()? }))
     }
 
-    fn unknown(&self, field: &'static str) -> EventCodecError {
+    fn unknown_value_error(&self, field: &'static str) -> EventCodecError {
         EventCodecError::Unknown { kind: self.kind, field }
     }
 

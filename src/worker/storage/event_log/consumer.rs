@@ -1,6 +1,6 @@
 //! A reader of the event log with a durable position.
 
-use super::unconfirmed::Unconfirmed;
+use super::unconfirmed::UnconfirmedTrades;
 use super::{EventLog, EventLogError, LoggedEvent, codec, decode_event, lock};
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::Trade;
@@ -21,12 +21,12 @@ pub struct Consumer {
     /// The earliest time for the next read in [`Consumer::next`].
     next_read_at: Instant,
     /// The trades that this consumer has read and that the lease holder in another region is expected to write.
-    unconfirmed: Unconfirmed,
+    unconfirmed: UnconfirmedTrades,
 }
 
 impl Consumer {
     pub(super) fn new(event_log: EventLog, name: &str, at: LogOffset) -> Self {
-        let (name, unconfirmed) = (name.to_owned(), Unconfirmed::default());
+        let (name, unconfirmed) = (name.to_owned(), UnconfirmedTrades::default());
         Self { event_log, name, at, next_read_at: Instant::now(), unconfirmed }
     }
 
@@ -60,8 +60,9 @@ impl Consumer {
             self.at = last.next;
             let mut events = Vec::new();
             for record in &records {
-                let next = record.next;
-                events.extend(decode_event(record)?.map(|event| LoggedEvent { event, next }));
+                let next_offset = record.next;
+                events
+                    .extend(decode_event(record)?.map(|event| LoggedEvent { event, next_offset }));
             }
             if !events.is_empty() {
                 return Ok(events);
@@ -109,7 +110,7 @@ impl Consumer {
 
     /// Returns to the last acknowledged position, so that a new holder reads all unacknowledged events again.
     pub fn rewind(&mut self) {
-        self.unconfirmed = Unconfirmed::default();
+        self.unconfirmed = UnconfirmedTrades::default();
         let summary = lock(&self.event_log.inner.summary);
         self.at = summary.acknowledged.get(&self.name).copied().unwrap_or_default();
     }

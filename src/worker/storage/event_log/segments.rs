@@ -2,14 +2,14 @@
 //! which is used to find trades and to estimate the segment's age.
 
 use crate::ingest::model::Source;
-use crate::ingest::sequence::{ResumePoint, TradeMark};
+use crate::ingest::sequence::{ResumePoint, TradeIdAndTime};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// For each segment, the newest trade of each source that precedes it.
 #[derive(Debug, Default)]
-pub struct SegmentStarts(BTreeMap<u64, BTreeMap<Source, TradeMark>>);
+pub struct SegmentStarts(BTreeMap<u64, BTreeMap<Source, TradeIdAndTime>>);
 
 impl SegmentStarts {
     /// Records the trades that precede `segment`, unless it is already indexed.
@@ -21,7 +21,7 @@ impl SegmentStarts {
     /// Returns the segment from which to read a source's trades from `id` onward. The result is one segment earlier
     /// than the index suggests, because an index entry may omit the last batch before its segment.
     pub fn start_segment_for(&self, source: &Source, id: u64) -> u64 {
-        let before = |starts: &BTreeMap<Source, TradeMark>| {
+        let before = |starts: &BTreeMap<Source, TradeIdAndTime>| {
             starts.get(source).is_none_or(|newest| newest.id < id)
         };
         let after = self.0.iter().rev().find(|(_, starts)| before(starts));
@@ -30,7 +30,7 @@ impl SegmentStarts {
 
     /// Returns the segment from which to read all trades from `at_us` onward, if an indexed segment is early enough.
     pub fn start_segment_for_time(&self, at_us: u64) -> Option<u64> {
-        let is_early = |starts: &BTreeMap<Source, TradeMark>| {
+        let is_early = |starts: &BTreeMap<Source, TradeIdAndTime>| {
             starts.values().all(|newest| newest.at_us < at_us)
         };
         let after = self.0.iter().rev().find(|(_, starts)| is_early(starts));
@@ -75,7 +75,7 @@ mod tests {
         let mut starts = SegmentStarts::default();
         for segment in 1..=10 {
             let id = segment * 10 - 1;
-            let last = TradeMark { id, at_us: id * 1_000_000 };
+            let last = TradeIdAndTime { id, at_us: id * 1_000_000 };
             let resume = ResumePoint { last, missing: vec![] };
             starts.record_start(segment, &[(source("BTC/USD"), resume)].into());
         }

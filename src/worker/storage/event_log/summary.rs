@@ -3,7 +3,7 @@
 use super::codec::{self, EventCodecError};
 use crate::ingest::feed::{FeedEvent, FeedGap};
 use crate::ingest::model::Source;
-use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
+use crate::ingest::sequence::{MissingIds, ResumePoint, TradeIdAndTime};
 use cryptorun_platform::segments::{LogOffset, SegmentRecord};
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub(super) struct LogSummary {
     /// For each consumer, the position before which all events are processed.
     pub acknowledged: BTreeMap<String, LogOffset>,
-    pub resume: BTreeMap<Source, ResumePoint>,
+    pub resume_points: BTreeMap<Source, ResumePoint>,
 }
 
 impl LogSummary {
@@ -47,10 +47,10 @@ impl LogSummary {
     /// only after they are synced, so the resume point with the higher trade id is kept.
     fn merge(&mut self, stored_summary: Self) {
         self.acknowledged = stored_summary.acknowledged;
-        for (source, resume) in stored_summary.resume {
-            let known = self.resume.get(&source).map(|known| known.last.id);
+        for (source, resume) in stored_summary.resume_points {
+            let known = self.resume_points.get(&source).map(|known| known.last.id);
             if known.is_none_or(|id| id <= resume.last.id) {
-                self.resume.insert(source, resume);
+                self.resume_points.insert(source, resume);
             }
         }
     }
@@ -58,22 +58,22 @@ impl LogSummary {
     pub(super) fn apply_event(&mut self, event: &FeedEvent) {
         match event {
             FeedEvent::Trade(trade, _) => {
-                let seen = TradeMark { id: trade.id, at_us: trade.at_us };
+                let seen = TradeIdAndTime { id: trade.id, at_us: trade.at_us };
                 let first = ResumePoint { last: seen, missing: Vec::new() };
-                let resume = self.resume.entry(trade.source.clone()).or_insert(first);
+                let resume = self.resume_points.entry(trade.source.clone()).or_insert(first);
                 if seen.id > resume.last.id {
                     resume.last = seen;
                 }
             }
             FeedEvent::GapOpened { source, gap: FeedGap::Trades(ids) } => {
-                if let Some(resume) = self.resume.get_mut(source) {
+                if let Some(resume) = self.resume_points.get_mut(source) {
                     let missing = MissingIds { ids: *ids, since_us: resume.last.at_us };
                     resume.missing.retain(|known| known.ids != *ids);
                     resume.missing.push(missing);
                 }
             }
             FeedEvent::GapClosed { source, gap: FeedGap::Trades(ids) } => {
-                if let Some(resume) = self.resume.get_mut(source) {
+                if let Some(resume) = self.resume_points.get_mut(source) {
                     resume.missing.retain(|missing| missing.ids != *ids);
                 }
             }

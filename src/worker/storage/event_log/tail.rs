@@ -58,7 +58,7 @@ impl TradeTail {
         loop {
             let grown = inner.events_appended.notified();
             if self.at.segment < self.log.first_segment() {
-                return Err(EventLogError::Deleted);
+                return Err(EventLogError::SegmentDeleted);
             }
             let records = inner.read(self.at, READ_BYTES)?;
             let Some(last) = records.last() else {

@@ -2,14 +2,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, DiskFault, SimDisk};
 use cryptorun_platform::spawn::TokioSpawn;
 use proptest::prelude::*;
 
 use super::*;
 use crate::ingest::feed::{BookGap, FeedGap, Via};
 use crate::ingest::model::IdRange;
-use crate::ingest::sequence::{MissingIds, TradeMark};
+use crate::ingest::sequence::{MissingIds, TradeIdAndTime};
 use crate::ingest::test_util::{source, symbol, trade};
 
 const UNLIMITED_BYTES: usize = 1 << 30;
@@ -21,7 +21,7 @@ fn settings() -> EventLogSettings {
 }
 
 fn open(disk: &SimDisk, settings: EventLogSettings) -> EventLog {
-    let driver: MakeDriver = Arc::new(|| WriterMode::Task {
+    let driver: MakeWriterMode = Arc::new(|| WriterMode::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     });
@@ -38,7 +38,7 @@ fn new_log(settings: EventLogSettings) -> (SimDisk, EventLog, Consumer) {
 }
 
 fn reopen_after_power_loss(disk: &SimDisk, settings: EventLogSettings) -> EventLog {
-    disk.crash(Keep::Nothing);
+    disk.crash(CrashSurvival::Nothing);
     open(&disk.restarted(), settings)
 }
 
@@ -51,7 +51,7 @@ fn read_to_end(consumer: &mut Consumer) -> Vec<u64> {
     reads.flat_map(|it| ids(&it)).collect()
 }
 
-fn unacknowledged(log: &EventLog, consumer: &str) -> Vec<u64> {
+fn unacknowledged_ids(log: &EventLog, consumer: &str) -> Vec<u64> {
     ids(&poll(&mut log.consumer(consumer).expect("a name")))
 }
 
@@ -74,21 +74,21 @@ async fn events_are_readable_in_order_until_acknowledged() {
     let logged = consumer.next(UNLIMITED_BYTES).await.expect("events");
     assert_eq!(ids(&logged), (0..10).collect::<Vec<_>>());
     assert_eq!(poll(&mut consumer), []);
-    consumer.acknowledge(logged[3].next);
+    consumer.acknowledge(logged[3].next_offset);
     consumer.rewind();
     assert_eq!(ids(&poll(&mut consumer)), [4, 5, 6, 7, 8, 9]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn complete_after_returns_an_id_whose_successor_is_retained() {
+async fn trades_after_the_reported_id_are_retained() {
     let (_, event_log, mut consumer) = new_log(settings());
-    assert!(event_log.complete_after().expect("a read").is_empty());
+    assert!(event_log.retained_after_ids().expect("a read").is_empty());
     for first in (0..600).step_by(10) {
         event_log.append(&trades(first..first + 10)).await.expect("stored");
         let logged = poll(&mut consumer);
-        consumer.acknowledge(logged.last().expect("events").next);
+        consumer.acknowledge(logged.last().expect("events").next_offset);
     }
-    let behind = event_log.complete_after().expect("a read")[&source()];
+    let behind = event_log.retained_after_ids().expect("a read")[&source()];
     let (events, _) = event_log.read(LogOffset::default()).expect("a read");
     let first = trades(behind + 1..behind + 2).remove(0);
     assert!(behind > 400 && events.contains(&first), "{behind}");
@@ -108,10 +108,10 @@ async fn completed_appends_survive_a_power_loss() {
     let (disk, event_log, mut consumer) = new_log(settings());
     event_log.append(&trades(0..200)).await.expect("stored");
     let logged = poll(&mut consumer);
-    consumer.acknowledge(logged[49].next);
+    consumer.acknowledge(logged[49].next_offset);
     event_log.append(&trades(200..210)).await.expect("stored, and the acknowledgement with it");
     let event_log = reopen_after_power_loss(&disk, settings());
-    assert_eq!(unacknowledged(&event_log, "warm/global"), (50..210).collect::<Vec<_>>());
+    assert_eq!(unacknowledged_ids(&event_log, "warm/global"), (50..210).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,10 +119,10 @@ async fn log_is_readable_after_crash_between_deletion_and_acknowledgement_sync()
     let (disk, event_log, mut consumer) = new_log(settings());
     event_log.append(&trades(0..200)).await.expect("stored");
     let logged = poll(&mut consumer);
-    consumer.acknowledge(logged[179].next);
+    consumer.acknowledge(logged[179].next_offset);
     assert!(event_log.inner.log().first_segment() > 0, "nothing was deleted");
     let event_log = reopen_after_power_loss(&disk, settings());
-    let left = unacknowledged(&event_log, "warm/global");
+    let left = unacknowledged_ids(&event_log, "warm/global");
     assert!(left[0] <= 180, "{left:?}");
     assert_eq!(left, (left[0]..200).collect::<Vec<_>>());
 }
@@ -137,10 +137,10 @@ async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
     let before = event_log.status().waiting_bytes;
 
     let logged = poll(&mut fast);
-    fast.acknowledge(logged[999].next);
+    fast.acknowledge(logged[999].next_offset);
     assert_eq!(event_log.inner.log().first_segment(), 0, "the other still needs them");
     let logged = poll(&mut slow);
-    slow.acknowledge(logged[499].next);
+    slow.acknowledge(logged[499].next_offset);
     assert!(event_log.inner.log().first_segment() > 5);
     let halfway = event_log.status().waiting_bytes;
     assert!(halfway < before * 6 / 10, "{halfway} of {before} bytes still wait");
@@ -151,7 +151,7 @@ async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
     event_log.append(&trades(1_000..1_001)).await.expect("stored");
     let event_log = reopen_after_power_loss(&disk, settings());
     let resume = &event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")];
-    assert_eq!(resume.last, TradeMark { id: 1_000, at_us: 1_000_000_000 });
+    assert_eq!(resume.last, TradeIdAndTime { id: 1_000, at_us: 1_000_000_000 });
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,7 +160,7 @@ async fn backlog_is_reported_per_consumer() {
     let _slow = event_log.consumer("warm/vacant").expect("a name");
     event_log.append(&trades(0..200)).await.expect("stored");
     let logged = poll(&mut quick);
-    quick.acknowledge(logged[199].next);
+    quick.acknowledge(logged[199].next_offset);
     let needs = event_log.backlog_bytes();
     assert!(needs["warm/global"] < 4096, "{needs:?}");
     assert_eq!(needs["warm/vacant"], event_log.status().waiting_bytes);
@@ -177,7 +177,7 @@ async fn stalled_consumer_does_not_block_the_others() {
         event_log.append(&trades([id])).await.expect("stored");
         let logged = poll(&mut quick);
         read.extend(ids(&logged));
-        quick.acknowledge(logged.last().expect("an event").next);
+        quick.acknowledge(logged.last().expect("an event").next_offset);
     }
     assert_eq!(read, (0..3_000).collect::<Vec<_>>(), "a consumer that keeps up misses nothing");
     let left = ids(&poll(&mut vacant));
@@ -185,7 +185,7 @@ async fn stalled_consumer_does_not_block_the_others() {
     assert_eq!(left, (left[0]..3_000).collect::<Vec<_>>(), "no event is missing after the skip");
     drop(event_log);
     let event_log = reopen_after_power_loss(&disk, bounded);
-    assert_eq!(unacknowledged(&event_log, "warm/vacant"), left);
+    assert_eq!(unacknowledged_ids(&event_log, "warm/vacant"), left);
 }
 
 #[tokio::test(start_paused = true)]
@@ -205,7 +205,7 @@ async fn only_open_gaps_are_restored_after_a_crash() {
     let event_log = reopen_after_power_loss(&disk, settings());
     let resume = event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")].clone();
     let missing = MissingIds { ids: IdRange { first: 2, last: 4 }, since_us: 1_000_000 };
-    let last = TradeMark { id: 7, at_us: 7_000_000 };
+    let last = TradeIdAndTime { id: 7, at_us: 7_000_000 };
     assert_eq!(resume, ResumePoint { last, missing: vec![missing] });
 }
 
@@ -240,7 +240,7 @@ async fn append_waits_at_the_size_limit_without_dropping_events() {
     while read.len() < 1_000 {
         let logged = consumer.next(UNLIMITED_BYTES).await.expect("events");
         read.extend(ids(&logged));
-        consumer.acknowledge(logged[logged.len() - 1].next);
+        consumer.acknowledge(logged[logged.len() - 1].next_offset);
     }
     assert_eq!(read, (0..1_000).collect::<Vec<_>>());
     feeding.await.expect("appending resumes");
@@ -289,7 +289,7 @@ async fn disk_probes_count_as_syncs_and_are_hidden_from_consumers() {
     }
     assert_eq!(event_log.status().syncs, 5);
     assert_eq!(poll(&mut consumer), []);
-    assert!(matches!(event_log.consumer(""), Err(EventLogError::Name)));
+    assert!(matches!(event_log.consumer(""), Err(EventLogError::InvalidConsumerName)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -304,7 +304,7 @@ async fn feed_is_appended_until_it_ends() {
     }
     drop(sender);
     filling.await.expect("a task").expect("stored");
-    assert_eq!(unacknowledged(&event_log, "warm/global"), (0..50).collect::<Vec<_>>());
+    assert_eq!(unacknowledged_ids(&event_log, "warm/global"), (0..50).collect::<Vec<_>>());
 }
 
 /// Environment variable with the folder that the child process appends to until it is killed.
@@ -313,7 +313,7 @@ const CHILD_DIR_ENV: &str = "CRYPTORUN_TEST_QUEUE_CHILD";
 fn open_on_real_disk(dir: &std::path::Path) -> EventLog {
     let disk = Arc::new(cryptorun_platform::disk::RealDisk::new(dir));
     let clock = Arc::new(cryptorun_platform::clock::SystemClock);
-    let driver: MakeDriver = Arc::new(|| WriterMode::Thread);
+    let driver: MakeWriterMode = Arc::new(|| WriterMode::Thread);
     EventLog::open(clock, disk, settings(), driver).expect("an event log")
 }
 
@@ -406,11 +406,11 @@ fn event() -> impl Strategy<Value = FeedEvent> {
     let gap = || {
         prop_oneof![
             ids().prop_map(FeedGap::Trades),
-            Just(FeedGap::Book(BookGap::Checksum)),
+            Just(FeedGap::Book(BookGap::ChecksumMismatch)),
             Just(FeedGap::Book(BookGap::Unreadable)),
             Just(FeedGap::Book(BookGap::Crossed)),
             Just(FeedGap::Book(BookGap::NoSnapshot)),
-            Just(FeedGap::Book(BookGap::Missing)),
+            Just(FeedGap::Book(BookGap::SequenceGap)),
         ]
     };
     prop_oneof![
@@ -468,9 +468,9 @@ proptest! {
                 queue.append(&trades(next..next + lazily)),
             )
             .await;
-            disk.crash(Keep::Sectors { seed: kept });
+            disk.crash(CrashSurvival::Sectors { seed: kept });
             let queue = open(&disk.restarted(), settings());
-            let found = unacknowledged(&queue, "warm/global");
+            let found = unacknowledged_ids(&queue, "warm/global");
             assert!(found.len() as u64 >= next, "{} of {next} are there", found.len());
             assert_eq!(found, (0..found.len() as u64).collect::<Vec<_>>());
         });
@@ -487,7 +487,7 @@ async fn acknowledged_trades_are_retained_and_can_be_found_by_id() {
         event_log.append(&trades(ids.into_iter().filter(|_| id != 150))).await.expect("stored");
     }
     let logged = poll(&mut consumer);
-    consumer.acknowledge(logged.last().expect("events").next);
+    consumer.acknowledge(logged.last().expect("events").next_offset);
     assert_eq!(event_log.inner.log().first_segment(), 0, "it is not a day old");
     event_log.append(&trades([500])).await.expect("stored, and the acknowledgement with it");
     let event_log = reopen_after_power_loss(&disk, kept);

@@ -14,19 +14,19 @@ const RUNS_MAX: usize = 10_000;
 /// The events whose trades the lease holder has not stored yet, grouped into runs of consecutive events, oldest first.
 /// Each run has its end offset and the ids of its trades that are not stored.
 #[derive(Default)]
-pub struct Unconfirmed {
+pub struct UnconfirmedTrades {
     runs: VecDeque<(LogOffset, SourceIds)>,
     /// Whether new events extend the newest run of events instead of starting another. Each call to `confirm` clears
     /// this.
-    is_open: bool,
+    is_last_run_open: bool,
 }
 
-impl Unconfirmed {
+impl UnconfirmedTrades {
     pub fn add<'a>(&mut self, end: LogOffset, trades: impl Iterator<Item = &'a Trade>) {
-        if self.runs.is_empty() || !self.is_open && self.runs.len() < RUNS_MAX {
+        if self.runs.is_empty() || !self.is_last_run_open && self.runs.len() < RUNS_MAX {
             self.runs.push_back((end, SourceIds::new()));
         }
-        self.is_open = true;
+        self.is_last_run_open = true;
         let Some((position, ids)) = self.runs.back_mut() else { return };
         *position = end;
         for trade in trades {
@@ -37,7 +37,7 @@ impl Unconfirmed {
     /// Forgets the trades whose ids are in `stored`. Returns the log offset before which every trade is now stored, or
     /// `None` if that offset has not advanced.
     pub fn confirm(&mut self, stored: &SourceIds) -> Option<LogOffset> {
-        self.is_open = false;
+        self.is_last_run_open = false;
         for (_, run) in &mut self.runs {
             run.retain(|source, ids| {
                 *ids = stored.get(source).map_or(ids.clone(), |stored| ids.without(stored));
@@ -65,7 +65,7 @@ mod tests {
     fn events_are_confirmed_only_up_to_the_first_trade_that_is_not_stored() {
         let at = |offset| LogOffset { segment: 0, offset };
         let stored = |ids: IdSet| SourceIds::from([(trade(0).source, ids)]);
-        let mut unconfirmed = Unconfirmed::default();
+        let mut unconfirmed = UnconfirmedTrades::default();
         for id in 1..=3 {
             unconfirmed.add(at(id * 10), [trade(id)].iter());
             assert_eq!(unconfirmed.confirm(&SourceIds::new()), None);

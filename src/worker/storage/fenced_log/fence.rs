@@ -27,7 +27,9 @@ pub use snapshots::RowsCopy;
 use crate::lock;
 use crate::storage::fenced_log::fork::{self, ForkStore, RowCounter};
 use crate::storage::fenced_log::journal::{JournalEntry, Timestamp};
-use crate::storage::fenced_log::log::{ChainEntry, ChainError, Draft, LogError, Origin, RecordLog};
+use crate::storage::fenced_log::log::{
+    ChainEntry, ChainError, LogError, NewRecord, Origin, RecordLog,
+};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::{
     BatchHeader, BatchRecord, RecordError, decode_header, position_after,
@@ -60,12 +62,12 @@ pub const SEGMENT_BYTES: u64 = 8 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SinkView {
     pub end: Position,
-    pub last: Option<BatchHeader>,
+    pub last_header: Option<BatchHeader>,
     /// How far each source's trades are complete, according to the last record that the store has applied.
     pub proofs: Arc<Proofs>,
     pub rows: u64,
     /// The sequence number of the last record that another region is known to have.
-    pub replicated: u64,
+    pub replicated_seq: u64,
     /// The highest token that is durably stored.
     pub highest_token: Token,
     /// The token and final log position from the last time that the sink was sealed. Cleared once that token or a
@@ -142,7 +144,7 @@ struct Inner {
     /// The path of the `LogStart` file. Locked while old segments are deleted.
     start_path: tokio::sync::Mutex<PathBuf>,
     /// Whether old segments may be deleted, which requires that no older binary needs to open the log.
-    may_shorten: AtomicBool,
+    may_delete_old_segments: AtomicBool,
     findings: Findings,
     count_fork_rows: OnceLock<RowCounter>,
 }
@@ -161,7 +163,7 @@ pub type RecordValidator = fn(&[u8]) -> Result<(), RecordError>;
 /// Returns how far each source's trades are complete according to the store's last record, or an empty value if the
 /// store is unreadable.
 fn stored_proofs(store: &dyn Store) -> Arc<Proofs> {
-    Arc::new(Proofs::stored(store, store.position().seq).unwrap_or_default())
+    Arc::new(Proofs::read_from_store(store, store.position().seq).unwrap_or_default())
 }
 
 impl Sink {
@@ -248,24 +250,28 @@ impl Sink {
     /// Appends records replicated from another region, as far as they extend the chain and are valid under the
     /// committed `epochs` (oldest first). Returns the number of new records.
     #[boxed]
-    pub async fn follow(
+    pub async fn append_from_peer(
         &self,
         records: Vec<Bytes>,
         epochs: Vec<Epoch>,
     ) -> Result<usize, SinkError> {
-        self.run_to_completion(|inner| async move { inner.follow(records, &epochs).await }).await
+        self.run_to_completion(
+            |inner| async move { inner.append_from_peer(records, &epochs).await },
+        )
+        .await
     }
 
     /// During a promotion, appends the records up to `to` that were fetched from another region's sealed sink. `token`
     /// is the token reserved for the new holder. Returns the number of new records.
     #[boxed]
-    pub async fn adopt(
+    pub async fn adopt_tail(
         &self,
         token: Token,
         to: Position,
         records: Vec<Bytes>,
     ) -> Result<usize, SinkError> {
-        self.run_to_completion(|inner| async move { inner.adopt(token, to, records).await }).await
+        self.run_to_completion(|inner| async move { inner.adopt_tail(token, to, records).await })
+            .await
     }
 
     /// Rejects all tokens below `token` from now on, and returns the end of the chain.
@@ -285,11 +291,11 @@ impl Sink {
     /// removes any records of an older token that lie beyond the start of a later epoch. Returns whether any record was
     /// removed.
     #[boxed]
-    pub async fn acknowledge(&self, epochs: Vec<Epoch>) -> Result<bool, SinkError> {
+    pub async fn apply_epochs(&self, epochs: Vec<Epoch>) -> Result<bool, SinkError> {
         let Some(last) = epochs.last().map(|epoch| epoch.token) else { return Ok(false) };
         self.run_to_completion(|inner| async move {
             let mut gate = inner.lock_gate().await?;
-            if last > inner.log.fence() {
+            if last > inner.log.highest_token() {
                 inner.raise_fence(last).await?;
             }
             inner.view.send_modify(|view| {
@@ -298,7 +304,7 @@ impl Sink {
             let Some(to) = fork::cut_point(&epochs, inner.log.tokens().into_iter()) else {
                 return Ok(false);
             };
-            inner.cut(&mut gate.forks, to).await?;
+            inner.truncate_into_fork(&mut gate.forks, to).await?;
             Ok(true)
         })
         .await
@@ -320,7 +326,7 @@ impl Sink {
             Some(position) => position.hash,
             None => {
                 let query = move |store: &mut dyn Store| -> Result<_, StoreError> {
-                    Ok((store.hash_at(after.seq)?, store.oldest()?))
+                    Ok((store.hash_at(after.seq)?, store.oldest_seq()?))
                 };
                 let (hash, oldest) = self.0.with_store(query).await??;
                 match hash {
@@ -374,12 +380,12 @@ impl Sink {
     /// Returns the summary that `region` reports for its fork records under `token`.
     pub fn describe_fork(&self, region: &RegionName, token: Token, records: &[Bytes]) -> Fork {
         let fork = fork::summary(&self.0.scope, region, token, records);
-        fork::recounted(fork, records, self.0.count_fork_rows.get())
+        fork::recount_rows(fork, records, self.0.count_fork_rows.get())
     }
 
     /// Allows deleting log segments whose records are in the store.
     pub fn enable_log_shortening(&self) {
-        self.0.may_shorten.store(true, Ordering::Relaxed);
+        self.0.may_delete_old_segments.store(true, Ordering::Relaxed);
     }
 
     /// Marks the data as degraded for the reason `why`, or as healthy if `why` is `None`. The data stays degraded for
@@ -421,7 +427,7 @@ impl Sink {
         let (inner, operation) = (Arc::clone(&self.0), operation(Arc::clone(&self.0)));
         let task = Box::pin(async move {
             drop(sender.send(operation.await));
-            inner.shorten().await;
+            inner.delete_old_segments().await;
         });
         drop(self.0.platform.spawn.spawn("sink", task));
         receiver.await.unwrap_or(Err(SinkError::Stopped))
@@ -436,7 +442,7 @@ impl Inner {
         is_lease_valid: &LeaseCheck,
     ) -> Result<ChainEntry, SinkError> {
         let mut gate = self.lock_gate().await?;
-        let current = self.log.fence();
+        let current = self.log.highest_token();
         let record = make(self.log.end()).into();
         if token < current {
             self.reject_late_write(&mut gate.forks, token, record)?;
@@ -459,7 +465,7 @@ impl Inner {
             self.catch_up().await?;
         }
         let bytes = Bytes::from(record.encode());
-        let draft = Draft { bytes, origin: Origin::Local, presented_token: token, at };
+        let draft = NewRecord { bytes, origin: Origin::Local, presented_token: token, at };
         let entries = self.log.append(vec![draft]).await?;
         if !is_lease_valid() {
             // The lease ended during the sync, so the record is on disk but was never visible. It must be removed
@@ -496,10 +502,14 @@ impl Inner {
         Ok(())
     }
 
-    async fn follow(&self, records: Vec<Bytes>, epochs: &[Epoch]) -> Result<usize, SinkError> {
+    async fn append_from_peer(
+        &self,
+        records: Vec<Bytes>,
+        epochs: &[Epoch],
+    ) -> Result<usize, SinkError> {
         let _gate = self.lock_gate().await?;
         let newest = epochs.last().map_or(Token::NONE, |epoch| epoch.token);
-        let current = self.log.fence();
+        let current = self.log.highest_token();
         if newest < current {
             return Err(SinkError::Sealed { token: current });
         }
@@ -534,14 +544,14 @@ impl Inner {
         }
     }
 
-    async fn adopt(
+    async fn adopt_tail(
         &self,
         token: Token,
         to: Position,
         records: Vec<Bytes>,
     ) -> Result<usize, SinkError> {
         let _gate = self.lock_gate().await?;
-        let current = self.log.fence();
+        let current = self.log.highest_token();
         if token < current {
             return Err(SinkError::Fenced { presented: token, current });
         }
@@ -574,7 +584,7 @@ impl Inner {
             }
             (self.validate_record)(&bytes).map_err(ChainError::Unreadable)?;
             last = position_after(last, &bytes);
-            drafts.push(Draft { bytes, origin, presented_token, at });
+            drafts.push(NewRecord { bytes, origin, presented_token, at });
         }
         if drafts.is_empty() {
             return Ok(0);
@@ -594,8 +604,8 @@ impl Inner {
 
     fn advance_replicated(&self, seq: u64) {
         self.view.send_if_modified(|view| {
-            let grows = seq > view.replicated;
-            view.replicated = view.replicated.max(seq);
+            let grows = seq > view.replicated_seq;
+            view.replicated_seq = view.replicated_seq.max(seq);
             grows
         });
     }
@@ -624,8 +634,10 @@ impl Inner {
     }
 
     /// Deletes old log segments whose records are durable in the store.
-    async fn shorten(&self) {
-        if !self.may_shorten.load(Ordering::Relaxed) || !self.log.has_obsolete_segments() {
+    async fn delete_old_segments(&self) {
+        if !self.may_delete_old_segments.load(Ordering::Relaxed)
+            || !self.log.has_obsolete_segments()
+        {
             return;
         }
         // If the lock is taken, another task is already deleting the old segments.
@@ -639,7 +651,7 @@ impl Inner {
             let start = self.log.next_start().await?;
             if settled >= start.base.seq {
                 start.write(self.platform.disk.as_ref(), &path).map_err(LogError::from)?;
-                self.log.shorten(&start).map_err(LogError::from)?;
+                self.log.delete_segments_before(&start).map_err(LogError::from)?;
             }
             Ok::<_, SinkError>(())
         };
@@ -652,7 +664,7 @@ impl Inner {
         lock(&self.store_error).clone()
     }
 
-    async fn cut(&self, forks: &mut ForkStore, to: u64) -> Result<(), SinkError> {
+    async fn truncate_into_fork(&self, forks: &mut ForkStore, to: u64) -> Result<(), SinkError> {
         self.log.position_at(to).ok_or(SinkError::CutTooDeep { to })?;
         let gone = self.log.entries_after(to).ok_or(SinkError::CutTooDeep { to })?;
         let mut by_token: BTreeMap<Token, Vec<&ChainEntry>> = BTreeMap::new();
@@ -673,7 +685,7 @@ impl Inner {
             });
         }
         self.log.cut(to).await?;
-        self.view.send_modify(|view| view.replicated = view.replicated.min(to));
+        self.view.send_modify(|view| view.replicated_seq = view.replicated_seq.min(to));
         // The log stays truncated even if the store cannot roll back yet, so the error is ignored here.
         drop(self.catch_up().await);
         self.update_view(Some(forks));
@@ -712,12 +724,12 @@ impl Inner {
     }
 
     async fn raise_fence(&self, token: Token) -> Result<(), SinkError> {
-        let current = self.log.fence();
+        let current = self.log.highest_token();
         if token < current {
             return Err(SinkError::Fenced { presented: token, current });
         }
         self.log.raise_fence(token).await?;
-        self.view.send_modify(|view| view.highest_token = self.log.fence());
+        self.view.send_modify(|view| view.highest_token = self.log.highest_token());
         Ok(())
     }
 
@@ -742,9 +754,9 @@ impl Inner {
     fn update_view(&self, forks: Option<&ForkStore>) {
         self.view.send_modify(|view| {
             view.end = self.log.end();
-            view.last = self.log.last();
+            view.last_header = self.log.last();
             view.rows = self.log.rows();
-            view.highest_token = self.log.fence();
+            view.highest_token = self.log.highest_token();
             if let Some(forks) = forks {
                 view.forks = forks.list_recounted(self.count_fork_rows.get());
             }

@@ -74,7 +74,8 @@ impl ForkStore {
                     let shown = disk.display_path(&path);
                     findings.found(StoredPart::Fork, format!("{}: {error}", shown.display()));
                     disk.rename(&path, &path.with_extension("fork.damaged"))?;
-                    findings.repaired(StoredPart::Fork, "set aside; its records cannot be merged");
+                    findings
+                        .record_repair(StoredPart::Fork, "set aside; its records cannot be merged");
                     continue;
                 }
             };
@@ -131,7 +132,7 @@ impl ForkStore {
                 let cause = format!("{} is damaged or missing", disk.display_path(path).display());
                 findings.found(StoredPart::Fork, cause);
                 disk::replace(disk, path, &encode_fork_file(*token, records))?;
-                findings.repaired(StoredPart::Fork, "written again from memory");
+                findings.record_repair(StoredPart::Fork, "written again from memory");
             }
         }
         findings.dismiss(StoredPart::Fork);
@@ -140,7 +141,7 @@ impl ForkStore {
 
     /// Returns the summary of each fork, like [`ForkStore::list`]. If `count` is given, it is used to count the rows.
     pub fn list_recounted(&self, count: Option<&RowCounter>) -> Vec<Fork> {
-        let counted = |kept: &StoredFork| recounted(kept.summary.clone(), &kept.records, count);
+        let counted = |kept: &StoredFork| recount_rows(kept.summary.clone(), &kept.records, count);
         self.by_token.values().map(counted).collect()
     }
 
@@ -205,7 +206,7 @@ pub fn summary(scope: &ScopeId, region: &RegionName, token: Token, records: &[By
 }
 
 /// Returns `fork` with its number of rows recomputed from `records` by `count`, or unchanged if `count` is `None`.
-pub fn recounted(fork: Fork, records: &[Bytes], count: Option<&RowCounter>) -> Fork {
+pub fn recount_rows(fork: Fork, records: &[Bytes], count: Option<&RowCounter>) -> Fork {
     let rows = count.map_or(fork.rows, |count| records.iter().map(|record| count(record)).sum());
     Fork { rows, ..fork }
 }
@@ -241,7 +242,7 @@ pub(crate) fn decode_fork_file(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), LogF
     let bytes = match bytes.split_first_chunk() {
         Some((MAGIC, _)) => record::strip_checksum(bytes)?,
         Some((LAYOUT_1_MAGIC, _)) => bytes,
-        _ => return Err(LogFileError::Magic),
+        _ => return Err(LogFileError::WrongMagic),
     };
     let mut reader = FieldReader { bytes, at: MAGIC.len() };
     let token = reader.token()?;

@@ -45,7 +45,7 @@ pub(super) const FILLER: u8 = 5;
 /// The minimum number of records kept in memory regardless of their size, because truncating the chain may need them.
 const MEMORY_RECORDS_MIN: usize = 512;
 /// Chunk size for reading the log from disk.
-const READ_BYTES: usize = 4 << 20;
+const READ_CHUNK_BYTES: usize = 4 << 20;
 
 /// How a record reached this sink. The discriminants are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ pub struct ChainEntry {
     /// The time just before the record was written to this sink.
     pub at: Timestamp,
     /// The total number of rows in the chain up to and including this record.
-    pub rows: u64,
+    pub total_rows: u64,
     /// A log offset at or shortly before the record.
     pub log_offset: LogOffset,
 }
@@ -139,13 +139,13 @@ struct MemoryState {
     bytes_max: usize,
     /// When the log is replayed, records and truncations before this offset are ignored, as are journal entries before
     /// `journal_from`.
-    from: LogOffset,
+    replay_from: LogOffset,
     journal_from: LogOffset,
     /// The position of the record before the first one in `entries`.
     base: Position,
     base_rows: u64,
-    base_last: Option<BatchHeader>,
-    fence: Token,
+    base_header: Option<BatchHeader>,
+    highest_token: Token,
     journal: SinkJournal,
     /// Set if entries after `replay_from` were lost, so that the records may not be consecutive.
     is_incomplete: bool,
@@ -162,7 +162,7 @@ pub enum ReplayedRecord {
 }
 
 /// A record about to be appended.
-pub struct Draft {
+pub struct NewRecord {
     pub bytes: Bytes,
     pub origin: Origin,
     pub presented_token: Token,
@@ -172,10 +172,10 @@ pub struct Draft {
 impl ChainEntry {
     /// Creates the chain entry for a record that follows `header.prev`. `rows` is the total number of rows in the
     /// chain, including this record's.
-    fn new(draft: Draft, header: BatchHeader, rows: u64, log_offset: LogOffset) -> Self {
-        let Draft { bytes, origin, presented_token, at } = draft;
+    fn new(draft: NewRecord, header: BatchHeader, total_rows: u64, log_offset: LogOffset) -> Self {
+        let NewRecord { bytes, origin, presented_token, at } = draft;
         let position = record::position_after(header.prev, &bytes);
-        Self { position, header, bytes, origin, presented_token, at, rows, log_offset }
+        Self { position, header, bytes, origin, presented_token, at, total_rows, log_offset }
     }
 
     fn journal_entry(&self, at: Timestamp) -> JournalEntry {
@@ -254,7 +254,11 @@ impl RecordLog {
             let placed: segments::OnDurableAt = Box::new(move |placed| drop(replay.send(placed)));
             // Append an entry that repeats the highest token, only to learn its offset. That offset separates the
             // journal entries included in `start` from later ones.
-            self.log.append_with_offset(FENCE, |out| record::put_token(out, memory.fence), placed);
+            self.log.append_with_offset(
+                FENCE,
+                |out| record::put_token(out, memory.highest_token),
+                placed,
+            );
             memory.start()
         };
         let journal_from =
@@ -281,7 +285,7 @@ impl RecordLog {
     }
 
     /// Deletes the segments that end before `start`, which must already be durable.
-    pub fn shorten(&self, start: &LogStart) -> io::Result<u64> {
+    pub fn delete_segments_before(&self, start: &LogStart) -> io::Result<u64> {
         self.log.remove_segments_below(start.from.segment)
     }
 
@@ -291,7 +295,7 @@ impl RecordLog {
         &self,
         mut replay: impl FnMut(ReplayedRecord) -> Result<(), E>,
     ) -> Result<(), E> {
-        let from = self.memory().from;
+        let from = self.memory().replay_from;
         read_all(&self.log, |number, record| {
             let damaged = |source| LogError::Damaged { number, source };
             match record.kind {
@@ -312,7 +316,7 @@ impl RecordLog {
 
     /// Appends and syncs consecutive records that follow the chain's end. They are not part of the chain until
     /// [`RecordLog::publish`] is called.
-    pub async fn append(&self, drafts: Vec<Draft>) -> Result<Vec<ChainEntry>, LogError> {
+    pub async fn append(&self, drafts: Vec<NewRecord>) -> Result<Vec<ChainEntry>, LogError> {
         let (mut end, mut last, mut rows) = {
             let memory = self.memory();
             (memory.end(), memory.last(), memory.rows())
@@ -357,14 +361,14 @@ impl RecordLog {
 
     /// Durably stores `token` as the highest token seen. Does nothing unless it is higher than the current one.
     pub async fn raise_fence(&self, token: Token) -> Result<(), LogError> {
-        if token <= self.fence() {
+        if token <= self.highest_token() {
             return Ok(());
         }
         let mut body = Vec::new();
         record::put_token(&mut body, token);
         self.log.append_durable(FENCE, &body).await?;
         let mut memory = self.memory();
-        memory.fence = memory.fence.max(token);
+        memory.highest_token = memory.highest_token.max(token);
         Ok(())
     }
 
@@ -375,8 +379,8 @@ impl RecordLog {
         memory.journal.add_entry(journal_entry);
     }
 
-    pub fn fence(&self) -> Token {
-        self.memory().fence
+    pub fn highest_token(&self) -> Token {
+        self.memory().highest_token
     }
 
     pub fn end(&self) -> Position {
@@ -433,10 +437,27 @@ impl RecordLog {
 
 impl MemoryState {
     fn new(start: LogStart, bytes_max: usize) -> Self {
-        let LogStart { from, journal_from, base, rows: base_rows, last: base_last, fence, journal } =
-            start;
+        let LogStart {
+            from: replay_from,
+            journal_from,
+            base,
+            rows: base_rows,
+            last: base_header,
+            highest_token,
+            journal,
+        } = start;
         let empty = Self::default();
-        Self { bytes_max, from, journal_from, base, base_rows, base_last, fence, journal, ..empty }
+        Self {
+            bytes_max,
+            replay_from,
+            journal_from,
+            base,
+            base_rows,
+            base_header,
+            highest_token,
+            journal,
+            ..empty
+        }
     }
 
     fn position_at(&self, seq: u64) -> Option<Position> {
@@ -450,12 +471,12 @@ impl MemoryState {
     /// `journal_from`.
     fn start(&self) -> LogStart {
         LogStart {
-            from: self.entries.front().map_or(self.from, |first| first.log_offset),
+            from: self.entries.front().map_or(self.replay_from, |first| first.log_offset),
             journal_from: self.journal_from,
             base: self.base,
             rows: self.base_rows,
-            last: self.base_last,
-            fence: self.fence,
+            last: self.base_header,
+            highest_token: self.highest_token,
             journal: self.journal.clone(),
         }
     }
@@ -465,11 +486,11 @@ impl MemoryState {
     }
 
     fn last(&self) -> Option<BatchHeader> {
-        self.entries.back().map(|entry| entry.header).or(self.base_last)
+        self.entries.back().map(|entry| entry.header).or(self.base_header)
     }
 
     fn rows(&self) -> u64 {
-        self.entries.back().map_or(self.base_rows, |entry| entry.rows)
+        self.entries.back().map_or(self.base_rows, |entry| entry.total_rows)
     }
 
     fn entries_after(&self, after: u64) -> impl Iterator<Item = &ChainEntry> {
@@ -485,8 +506,8 @@ impl MemoryState {
         while self.bytes > self.bytes_max && self.entries.len() > MEMORY_RECORDS_MIN {
             let Some(oldest) = self.entries.pop_front() else { return };
             self.bytes -= oldest.bytes.len();
-            (self.base, self.base_rows) = (oldest.position, oldest.rows);
-            self.base_last = Some(oldest.header);
+            (self.base, self.base_rows) = (oldest.position, oldest.total_rows);
+            self.base_header = Some(oldest.header);
         }
     }
 
@@ -506,12 +527,12 @@ impl MemoryState {
         let damaged = |source| LogError::Damaged { number, source };
         let body = &record.body;
         let mut reader = FieldReader { bytes: body, at: 0 };
-        self.is_incomplete |= number == 1 && record.at.segment > self.from.segment;
-        if matches!(record.kind, RECORD | CUT) && record.at >= self.from {
+        self.is_incomplete |= number == 1 && record.at.segment > self.replay_from.segment;
+        if matches!(record.kind, RECORD | CUT) && record.at >= self.replay_from {
             self.ends_with_cut = record.kind == CUT;
         }
         match record.kind {
-            RECORD | CUT | FILLER if record.at < self.from => {}
+            RECORD | CUT | FILLER if record.at < self.replay_from => {}
             JOURNAL_ENTRY if record.at < self.journal_from => {}
             FILLER => self.is_incomplete = true,
             RECORD if self.is_incomplete => {
@@ -533,7 +554,7 @@ impl MemoryState {
             CUT => match reader.u64("cut").map_err(damaged)? {
                 to if to < self.base.seq && self.is_incomplete => {
                     self.cut(0);
-                    (self.base, self.base_rows, self.base_last) = (Position::START, 0, None);
+                    (self.base, self.base_rows, self.base_header) = (Position::START, 0, None);
                     self.fill_from_store(stored, to, record.at);
                 }
                 to if to < self.base.seq => {
@@ -541,7 +562,7 @@ impl MemoryState {
                 }
                 to => self.cut(to),
             },
-            FENCE => self.fence = self.fence.max(reader.token().map_err(damaged)?),
+            FENCE => self.highest_token = self.highest_token.max(reader.token().map_err(damaged)?),
             JOURNAL_ENTRY => self.journal.add_entry(JournalEntry::decode(body).map_err(damaged)?),
             value => return Err(damaged(RecordError::Unknown { field: "entry kind", value })),
         }
@@ -576,7 +597,7 @@ fn read_all<E: From<LogError>>(
 ) -> Result<(), E> {
     let (mut at, mut number) = (LogOffset::default(), 0);
     loop {
-        let records = log.read(at, READ_BYTES).map_err(LogError::from)?;
+        let records = log.read(at, READ_CHUNK_BYTES).map_err(LogError::from)?;
         let Some(last) = records.last() else { return Ok(()) };
         at = last.next;
         for record in records {
@@ -624,14 +645,14 @@ fn encode_entry(out: &mut Vec<u8>, entry: &ChainEntry) {
     out.extend_from_slice(&entry.bytes);
 }
 
-fn decode_entry(body: &Bytes) -> Result<Draft, RecordError> {
+fn decode_entry(body: &Bytes) -> Result<NewRecord, RecordError> {
     let mut reader = FieldReader { bytes: body, at: 0 };
     let code = reader.u8("origin")?;
     let origin =
         Origin::from_code(code).ok_or(RecordError::Unknown { field: "origin", value: code })?;
     let presented_token = reader.token()?;
     let at = Timestamp { wall: WallTime(reader.u64("stamp")?), boot_ns: reader.u64("stamp")? };
-    Ok(Draft { bytes: body.slice(reader.at..), origin, presented_token, at })
+    Ok(NewRecord { bytes: body.slice(reader.at..), origin, presented_token, at })
 }
 
 #[cfg(test)]
@@ -659,7 +680,7 @@ mod tests {
             let kind = if seq == 1 { BatchKind::EpochStart } else { BatchKind::Heartbeat };
             let token = Token { incarnation: 0, epoch: 1 };
             let bytes = Bytes::from(batch(token, log.end(), kind, vec![]).encode());
-            let draft = Draft { bytes, origin: Origin::Local, presented_token: token, at };
+            let draft = NewRecord { bytes, origin: Origin::Local, presented_token: token, at };
             let entries = log.append(vec![draft]).await.unwrap();
             log.publish(&entries, at);
         }

@@ -74,7 +74,7 @@ impl Proofs {
 
     /// Reads from the store how far each source was complete at record `seq`. Returns an empty value if that record is
     /// missing or undecodable. Blocks.
-    pub fn stored(store: &dyn Store, seq: u64) -> Result<Self, StoreError> {
+    pub fn read_from_store(store: &dyn Store, seq: u64) -> Result<Self, StoreError> {
         let record = store.records(seq.saturating_sub(1), seq, 1)?.pop();
         Ok(record.and_then(|record| Self::of_record(&record).ok()).unwrap_or_default())
     }

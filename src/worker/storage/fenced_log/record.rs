@@ -88,7 +88,7 @@ pub enum RecordError {
     #[error("a record claims {rows} rows, more than {ROWS_MAX}")]
     TooManyRows { rows: u32 },
     #[error("a record names a predecessor that can have no successor")]
-    NoSuccessor,
+    SequenceOverflow,
     #[error("{extra} bytes follow a record's last row")]
     TrailingBytes { extra: usize },
     #[error("a record has an invalid {field}")]
@@ -99,7 +99,7 @@ pub enum RecordError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LogFileError {
     #[error("it has an invalid header")]
-    Magic,
+    WrongMagic,
     #[error("its checksum is wrong")]
     Checksum,
     #[error(transparent)]
@@ -185,7 +185,7 @@ pub(crate) fn read_header_and_proofs<'a>(
     let token = reader.token()?;
     let prev = reader.position()?;
     if prev.seq == u64::MAX {
-        return Err(RecordError::NoSuccessor); // This record's sequence number would overflow.
+        return Err(RecordError::SequenceOverflow); // This record's sequence number would overflow.
     }
     let mut time = || Ok(WallTime(reader.u64("times")?));
     let (opened_at, sealed_at, watermark) = (time()?, time()?, time()?);

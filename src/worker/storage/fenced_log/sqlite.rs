@@ -154,7 +154,7 @@ pub struct SqliteStore<T: TierTables> {
     position: Position,
     observer: T::Observer,
     findings: Findings,
-    is_withheld: bool,
+    rejects_reads: bool,
     replacement: Option<Arc<Mutex<Self>>>,
 }
 
@@ -190,13 +190,13 @@ impl<T: TierTables> SqliteStore<T> {
         T::migrate(&mut db)?;
         let (position, tx) = (position(&db)?, db.transaction()?);
         match checksums::are_current(&tx, position)? {
-            true => T::CHECKSUMMED.iter().try_for_each(|table| table.track(&tx))?,
+            true => T::CHECKSUMMED.iter().try_for_each(|table| table.install_triggers(&tx))?,
             false => recovery::reindex::<T>(&tx, &[])?,
         }
         tx.commit()?;
         let (observer, findings) = Default::default();
         let path = path.to_owned();
-        Ok(Self { db, path, position, observer, findings, is_withheld: false, replacement: None })
+        Ok(Self { db, path, position, observer, findings, rejects_reads: false, replacement: None })
     }
 
     /// Returns the connection, for queries on the tier's own tables.
@@ -251,14 +251,14 @@ impl<T: TierTables> Store for SqliteStore<T> {
             };
             return match stored == hash {
                 true => Ok(ApplyResult::Duplicate),
-                false => Err(diverged(header.seq(), stored, hash)),
+                false => Err(diverged_error(header.seq(), stored, hash)),
             };
         }
         if header.seq() != self.position.seq + 1 {
             return Err(StoreError::Gap { at: self.position.seq, offered: header.seq() });
         }
         if header.prev.hash != self.position.hash {
-            return Err(diverged(self.position.seq, self.position.hash, header.prev.hash));
+            return Err(diverged_error(self.position.seq, self.position.hash, header.prev.hash));
         }
         let rows = T::decode_rows(bytes).map_err(|source| self.decode_error(source))?;
         let end = Position { seq: header.seq(), hash };
@@ -292,7 +292,8 @@ impl<T: TierTables> Store for SqliteStore<T> {
             0 => Hash::ZERO,
             _ => self.hash_at(to)?.unwrap_or_default(),
         };
-        let oldest = self.oldest()?.max((self.position.seq + 1).saturating_sub(UNDO_RECORDS_MAX));
+        let oldest =
+            self.oldest_seq()?.max((self.position.seq + 1).saturating_sub(UNDO_RECORDS_MAX));
         if to + 1 < oldest {
             return Err(StoreError::RollbackTooDeep { to, oldest });
         }
@@ -322,7 +323,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
         Ok(next.and_then(|next| decode_header(&next).ok()).map(|header| header.prev.hash))
     }
 
-    fn oldest(&self) -> Result<u64, StoreError> {
+    fn oldest_seq(&self) -> Result<u64, StoreError> {
         let first: rusqlite::Result<Option<i64>> =
             self.db.query_row("SELECT min(seq) FROM batch", [], |row| row.get(0));
         let first = first.map_err(|source| self.classify_error(source))?;
@@ -409,7 +410,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
         let staged_at = self.staged_at()?.filter(|_| install);
         self.transact(|tx| match staged_at {
             Some(staged_at) => {
-                T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(tx))?;
+                T::CHECKSUMMED.iter().try_for_each(|table| table.remove_triggers(tx))?;
                 tx.execute_batch(T::INSTALL_STAGED)?;
                 tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
                 set_position::<T>(tx, staged_at)?;
@@ -418,8 +419,8 @@ impl<T: TierTables> Store for SqliteStore<T> {
             None => drop_staged::<T>(tx),
         })?;
         if let Some(staged_at) = staged_at {
-            if std::mem::take(&mut self.is_withheld) {
-                self.findings.repaired(StoredPart::Store, "copied from another region");
+            if std::mem::take(&mut self.rejects_reads) {
+                self.findings.record_repair(StoredPart::Store, "copied from another region");
             }
             self.position = staged_at;
             self.observer.on_replaced();
@@ -510,7 +511,7 @@ fn is_environmental(error: &rusqlite::Error) -> bool {
 fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
     let db = Connection::open_with_flags(path, flags)?;
     db.busy_timeout(BUSY_TIMEOUT)?;
-    checksums::define(&db)?;
+    checksums::define_checksum_function(&db)?;
     Ok(db)
 }
 
@@ -523,7 +524,7 @@ fn verified_record(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(BatchHea
     Ok(found.filter(|(_, at)| at.seq == seq && Some(&at.hash.0[..]) == hash))
 }
 
-fn diverged(seq: u64, stored: Hash, offered: Hash) -> StoreError {
+fn diverged_error(seq: u64, stored: Hash, offered: Hash) -> StoreError {
     StoreError::Diverged { seq, stored: stored.short(), offered: offered.short() }
 }
 

@@ -29,7 +29,7 @@ pub struct LogStart {
     pub last: Option<BatchHeader>,
     pub rows: u64,
     /// The highest fencing token that the sink has seen.
-    pub fence: Token,
+    pub highest_token: Token,
     pub journal: SinkJournal,
 }
 
@@ -58,7 +58,7 @@ impl LogStart {
         }
         record::put_position(&mut out, self.base);
         out.extend(self.rows.to_le_bytes());
-        record::put_token(&mut out, self.fence);
+        record::put_token(&mut out, self.highest_token);
         let header = self.last.map(BatchHeader::encode).unwrap_or_default();
         out.extend(u32::try_from(header.len()).unwrap_or(u32::MAX).to_le_bytes());
         out.extend(header);
@@ -67,21 +67,24 @@ impl LogStart {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LogFileError> {
-        let Some((MAGIC, _)) = bytes.split_first_chunk() else { return Err(LogFileError::Magic) };
+        let Some((MAGIC, _)) = bytes.split_first_chunk() else {
+            return Err(LogFileError::WrongMagic);
+        };
         let bytes = record::strip_checksum(bytes)?;
         let mut reader = FieldReader { bytes, at: MAGIC.len() };
         let mut place = || -> Result<_, RecordError> {
             Ok(segments::LogOffset { segment: reader.u64("place")?, offset: reader.u64("place")? })
         };
         let (from, journal_from) = (place()?, place()?);
-        let (base, rows, fence) = (reader.position()?, reader.u64("rows")?, reader.token()?);
+        let (base, rows, highest_token) =
+            (reader.position()?, reader.u64("rows")?, reader.token()?);
         let header = match reader.u32("header")? as usize {
             0 => None,
             len => Some(record::decode_header(reader.slice(len, "header")?)?),
         };
         let journal = SinkJournal::decode(&mut reader)?;
         reader.expect_end()?;
-        Ok(Self { from, journal_from, base, last: header, rows, fence, journal })
+        Ok(Self { from, journal_from, base, last: header, rows, highest_token, journal })
     }
 }
 
@@ -110,7 +113,7 @@ mod tests {
             base,
             last: Some(batch(token, base, BatchKind::Barrier, vec![]).header),
             rows: 12_000,
-            fence: token,
+            highest_token: token,
             journal,
         };
         let written = start.encode();

@@ -126,7 +126,7 @@ pub trait Store: Recovery + Send {
     fn hash_at(&self, seq: u64) -> Result<Option<Hash>, StoreError>;
 
     /// Returns the sequence number of the oldest retained record, or of the next record if none is retained.
-    fn oldest(&self) -> Result<u64, StoreError>;
+    fn oldest_seq(&self) -> Result<u64, StoreError>;
 
     /// Returns the retained records that follow `after`, through `to`, each verified against its hash. Stops at
     /// `bytes_max` bytes, but returns at least one record if any exists.

@@ -34,12 +34,15 @@ pub(crate) fn assemble(
     opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
 ) -> Result<AssembledScope, EventLogError> {
     let TierContext { settings, id, sources, session, sink, hot, .. } = *context;
-    let host = Arc::clone(&context.platform.clock);
-    let clock: Arc<dyn Clock> = Arc::new(TableClock { host, session: Arc::clone(session) });
+    let host_clock = Arc::clone(&context.platform.clock);
+    let clock: Arc<dyn Clock> = Arc::new(TableClock { host_clock, session: Arc::clone(session) });
     let copier =
         Copier::new(id.clone(), Arc::clone(folder), versions.clone(), Arc::clone(context.regions));
-    let copier =
-        Arc::new(copier.with_rate_limit(settings.copy_rate).with_veto(bucket_veto(context)));
+    let copier = Arc::new(
+        copier
+            .with_rate_limit(settings.copy_rate)
+            .with_location_check(make_bucket_residency_check(context)),
+    );
     let every = settings.sync_every;
     let replica =
         TableReplica::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every);
@@ -54,7 +57,8 @@ pub(crate) fn assemble(
         _ => None,
     };
     let consumer = context.log.consumer(&id.to_string())?;
-    let ((refills, refilled), keep) = (mpsc::channel(REFILLS_MAX), settings.keep);
+    let ((refills, refilled), keep) =
+        (mpsc::channel(REFILLS_MAX), settings.replaced_file_retention);
     let mut writer =
         TableWriter::new(consumer, sources.clone(), copier.clone(), clock.clone(), closed, keep)
             .with_repairs(refilled, Arc::clone(session))
@@ -80,7 +84,7 @@ pub(crate) fn assemble(
     };
     let (store, interval) = (Arc::new(versions.clone()), settings.commit_every);
     Ok(AssembledScope {
-        scope: context.scope_job(writer, interval, Some(copier)),
+        scope_job: context.scope_job(writer, interval, Some(copier)),
         rows: ScopeData::Tables(replica),
         validator: Some(Arc::new(validator)),
         coverage: Some(context.covered_scope(store, refills, interval, Objective::ColdLag)),
@@ -90,7 +94,9 @@ pub(crate) fn assemble(
 
 /// Returns a function that gives an error message if the scope's data residency rule forbids the region of the
 /// configured S3 bucket.
-fn bucket_veto(context: &TierContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
+fn make_bucket_residency_check(
+    context: &TierContext<'_>,
+) -> impl Fn() -> Option<String> + Send + Sync + use<> {
     let (session, id) = (Arc::clone(context.session), context.id.clone());
     let bucket = context.settings.bucket_region.clone();
     move || {
@@ -105,7 +111,7 @@ fn bucket_veto(context: &TierContext<'_>) -> impl Fn() -> Option<String> + Send 
 /// The clock that dates versions and quotes: cluster time, capped so that it is never far ahead of the venues' time.
 /// Version times only increase, so one version dated in the future would shift all later ones.
 struct TableClock {
-    host: Arc<dyn Clock>,
+    host_clock: Arc<dyn Clock>,
     session: Arc<SessionState>,
 }
 
@@ -116,10 +122,10 @@ impl Clock for TableClock {
     }
 
     fn boot(&self) -> BootTime {
-        self.host.boot()
+        self.host_clock.boot()
     }
 
     fn raw(&self) -> Duration {
-        self.host.raw()
+        self.host_clock.raw()
     }
 }

@@ -17,16 +17,16 @@ const POINTER_FILE: &str = "_last_checkpoint";
 const CHECKPOINT_SUFFIX: &str = ".checkpoint.parquet";
 
 /// Returns the version of the latest checkpoint that a table with `count` versions should have.
-pub fn latest_version(count: u64) -> Option<u64> {
+pub fn latest_checkpoint_version(count: u64) -> Option<u64> {
     let last = count.checked_sub(1)?;
     Some(last - last % CHECKPOINT_INTERVAL).filter(|last| *last > 0)
 }
 
 /// Returns the checkpoint versions that a table should have if its log covers versions `first..count`.
-pub fn required_versions(first: u64, count: u64) -> BTreeSet<u64> {
+pub fn required_checkpoint_versions(first: u64, count: u64) -> BTreeSet<u64> {
     let kept = first.next_multiple_of(RETAINED_CHECKPOINT_INTERVAL)..count;
     let kept = kept.step_by(usize::try_from(RETAINED_CHECKPOINT_INTERVAL).unwrap_or(usize::MAX));
-    kept.filter(|number| *number > 0).chain(latest_version(count)).collect()
+    kept.filter(|number| *number > 0).chain(latest_checkpoint_version(count)).collect()
 }
 
 /// The files in a table's Delta log that readers interpret.
@@ -39,19 +39,23 @@ pub struct LogListing {
     has_pointer: bool,
     /// The names of the log entries and checkpoints that do not follow cryptorun's naming, and so were written by
     /// something else.
-    foreign: Vec<String>,
+    foreign_names: Vec<String>,
 }
 
 impl LogListing {
     /// Returns the names that do not belong in the log of a table with `count` versions.
-    pub fn strays(&self, count: u64) -> impl Iterator<Item = String> {
+    pub fn unexpected_names(&self, count: u64) -> impl Iterator<Item = String> {
         let entries =
             self.entries.range(count..).map(|(number, _)| entry_name(&self.table, *number));
         let checkpoints =
             self.checkpoints.range(count..).map(|it| checkpoint_name(&self.table, *it));
-        let pointer = (self.has_pointer && latest_version(count).is_none())
+        let pointer = (self.has_pointer && latest_checkpoint_version(count).is_none())
             .then(|| pointer_name(&self.table));
-        pointer.into_iter().chain(checkpoints).chain(entries).chain(self.foreign.iter().cloned())
+        pointer
+            .into_iter()
+            .chain(checkpoints)
+            .chain(entries)
+            .chain(self.foreign_names.iter().cloned())
     }
 }
 
@@ -68,12 +72,12 @@ impl Folder {
                     log.entries.insert(number, found.bytes);
                 }
                 (_, Some(number))
-                    if latest_version(number.saturating_add(1)) == Some(number)
+                    if latest_checkpoint_version(number.saturating_add(1)) == Some(number)
                         && found.name == checkpoint_name(table, number) =>
                 {
                     log.checkpoints.insert(number);
                 }
-                _ if is_read => log.foreign.push(found.name),
+                _ if is_read => log.foreign_names.push(found.name),
                 _ => log.has_pointer |= file == POINTER_FILE,
             }
         }
@@ -84,7 +88,7 @@ impl Folder {
         self.read_if_exists(&checkpoint_name(table, number))
     }
 
-    pub fn pointer(&self, table: &str) -> io::Result<Option<Vec<u8>>> {
+    pub fn read_checkpoint_pointer(&self, table: &str) -> io::Result<Option<Vec<u8>>> {
         self.read_if_exists(&pointer_name(table))
     }
 
@@ -93,7 +97,7 @@ impl Folder {
     pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
         use cryptorun_archive::checkpoint::parse_pointer;
         use cryptorun_core::types::position::Hash;
-        let named = self.pointer(table).unwrap().and_then(|it| parse_pointer(&it));
+        let named = self.read_checkpoint_pointer(table).unwrap().and_then(|it| parse_pointer(&it));
         let found = self.checkpoint(table, number).unwrap();
         named.is_some() && named == found.map(|it| (number, Hash::of(&it)))
     }
@@ -101,7 +105,7 @@ impl Folder {
     /// Writes the checkpoint of a version.
     pub fn put_checkpoint(&self, table: &str, number: u64, bytes: &[u8]) -> io::Result<()> {
         let name = checkpoint_name(table, number);
-        let staged = self.stage.join(format!("{table}.{number}{CHECKPOINT_SUFFIX}"));
+        let staged = self.staging_dir.join(format!("{table}.{number}{CHECKPOINT_SUFFIX}"));
         self.write_staged(&staged, bytes)?;
         self.storage.replace(&staged, &name)
     }
@@ -114,7 +118,7 @@ impl Folder {
         number: u64,
         pointer: &[u8],
     ) -> io::Result<()> {
-        let staged = self.stage.join(format!("{table}{POINTER_FILE}"));
+        let staged = self.staging_dir.join(format!("{table}{POINTER_FILE}"));
         self.write_staged(&staged, pointer)?;
         self.storage.replace(&staged, &pointer_name(table))?;
         let old = number.checked_sub(2 * CHECKPOINT_INTERVAL);

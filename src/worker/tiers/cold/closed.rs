@@ -48,10 +48,10 @@ pub struct WarmLogProgress {
 impl WarmLogProgress {
     /// Returns the minute (since the Unix epoch) before which all of a pair's candles are closed and no new one can
     /// appear.
-    pub fn settled_to(&self, pair: &str) -> u64 {
+    pub fn candles_final_before(&self, pair: &str) -> u64 {
         let proof =
             parse_source(pair).and_then(|source| self.proofs.get(&source)).unwrap_or_default();
-        closed_to(proof.watermark).min(proof.proven_to.0 / 60_000)
+        first_unclosed_minute(proof.watermark).min(proof.proven_to.0 / 60_000)
     }
 }
 
@@ -61,9 +61,9 @@ pub struct ClosedCandles {
     session: Arc<SessionState>,
     sources: BTreeSet<Source>,
     /// The warm scope's records whose candles are archived in the `candles` table, or are about to be.
-    known: RecordsByToken,
+    archived_records: RecordsByToken,
     /// Records read since the last table version.
-    read: RecordsByToken,
+    newly_read_records: RecordsByToken,
     /// Whether the records read since the last table version follow the archived records without a gap.
     is_contiguous: bool,
 }
@@ -75,26 +75,37 @@ impl ClosedCandles {
         session: Arc<SessionState>,
         sources: BTreeSet<Source>,
     ) -> Self {
-        let (known, read) = Default::default();
-        Self { sink, candles, session, sources, known, read, is_contiguous: true }
+        let (archived_records, newly_read_records) = Default::default();
+        Self {
+            sink,
+            candles,
+            session,
+            sources,
+            archived_records,
+            newly_read_records,
+            is_contiguous: true,
+        }
     }
 
     /// Resumes reading the warm log after the `known` records, whose candles the table already has.
     pub fn resume(&mut self, known: RecordsByToken) {
-        (self.known, self.is_contiguous) = (known, true);
-        self.read.clear();
+        (self.archived_records, self.is_contiguous) = (known, true);
+        self.newly_read_records.clear();
     }
 
     /// Returns the candles that closed or were revised since the last call, or `None` if there are none.
     pub async fn take(&mut self) -> Result<Option<NewClosedCandles>, StoreError> {
-        let (known, upto) = (self.known.clone(), last_replicated_seq(&self.sink, &self.session));
+        let (known, upto) =
+            (self.archived_records.clone(), last_replicated_seq(&self.sink, &self.session));
         let read = move |store: &mut CandleStore| {
-            let after = last_known(store, &known)?;
+            let after = last_archived_seq(store, &known)?;
             // Read nothing while a candle is quarantined: rollups would treat its minute as having no trades.
             let upto = if store.quarantined(1)?.is_empty() { upto } else { after };
             let batches = read_batches(store, after, upto)?;
-            let last =
-                batches.last().map(|it| Proofs::stored(&*store, it.header.seq())).transpose()?;
+            let last = batches
+                .last()
+                .map(|it| Proofs::read_from_store(&*store, it.header.seq()))
+                .transpose()?;
             Ok((after, batches, last))
         };
         let (after, batches, proofs) = self.candles.query(read).await?;
@@ -103,7 +114,7 @@ impl ClosedCandles {
         let keeps_all = self.keeps_every_symbol();
         let mut closed: BTreeMap<(Source, u64), Candle> = BTreeMap::new();
         for CandleBatch { header, rows, .. } in batches {
-            for records in [&mut self.known, &mut self.read] {
+            for records in [&mut self.archived_records, &mut self.newly_read_records] {
                 records.entry(header.token.to_string()).or_default().insert(header.seq());
             }
             let rows = rows
@@ -115,7 +126,7 @@ impl ClosedCandles {
         }
         let rows: Vec<_> = closed.values().map(to_table_candle).collect();
         Ok((!rows.is_empty()).then(|| {
-            let records = std::mem::take(&mut self.read);
+            let records = std::mem::take(&mut self.newly_read_records);
             let is_contiguous = std::mem::replace(&mut self.is_contiguous, true);
             NewClosedCandles { rows, records, progress: WarmLogProgress { is_contiguous, proofs } }
         }))
@@ -136,7 +147,7 @@ impl ClosedCandles {
 }
 
 /// Returns the minute (since the Unix epoch) before which `watermark` has closed all candles.
-pub(crate) fn closed_to(watermark: WallTime) -> u64 {
+pub(crate) fn first_unclosed_minute(watermark: WallTime) -> u64 {
     let CandleSettings { interval, lateness, .. } = CandleSettings::default();
     let closed = Duration::from_millis(watermark.0).saturating_sub(lateness);
     closed.as_secs() / interval.as_secs()
@@ -144,7 +155,7 @@ pub(crate) fn closed_to(watermark: WallTime) -> u64 {
 
 /// Returns the sequence number of the last record of the warm log that is in `known`. After a rollback, the result can
 /// be below the highest number in `known`.
-fn last_known(store: &CandleStore, known: &RecordsByToken) -> Result<u64, StoreError> {
+fn last_archived_seq(store: &CandleStore, known: &RecordsByToken) -> Result<u64, StoreError> {
     let last = known.values().filter_map(IdSet::last).max().unwrap_or(0);
     let mut seq = last.min(store.position().seq);
     while let Some(record) = store.records(seq.saturating_sub(1), seq, 1)?.pop() {
@@ -163,7 +174,7 @@ pub(crate) fn unarchived_batches(
     store: &CandleStore,
     known: &RecordsByToken,
 ) -> Result<(Vec<CandleBatch>, bool), StoreError> {
-    let (after, end) = (last_known(store, known)?, store.position().seq);
+    let (after, end) = (last_archived_seq(store, known)?, store.position().seq);
     let batches = read_batches(store, after, end)?;
     let is_all = after + batches.len() as u64 == end;
     Ok((batches, is_all))
@@ -263,7 +274,7 @@ mod tests {
         // Roll back both records even though they were replicated, and reuse their sequence numbers under the next
         // fencing token.
         sink.seal(token(2)).await.unwrap();
-        sink.acknowledge(vec![epoch_of(2, "us-east-1", first)]).await.unwrap();
+        sink.apply_epochs(vec![epoch_of(2, "us-east-1", first)]).await.unwrap();
         let make = |prev| batch(token(2), prev, BatchKind::EpochStart, Vec::new());
         sink.write(token(2), make, Arc::new(|| true)).await.unwrap();
         let last = write(&sink, 2, 2, 0).await;

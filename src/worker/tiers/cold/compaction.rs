@@ -42,7 +42,7 @@ pub struct CompactedFile {
 pub struct Compactor {
     copier: Arc<Copier>,
     /// Index in `PARQUET_TABLES` of the table that is being compacted.
-    table: usize,
+    table_index: usize,
     running: Option<RunningCompaction>,
 }
 
@@ -54,7 +54,7 @@ struct RunningCompaction {
 
 impl Compactor {
     pub fn new(copier: Arc<Copier>) -> Self {
-        Self { copier, table: 0, running: None }
+        Self { copier, table_index: 0, running: None }
     }
 
     pub fn stop(&mut self) {
@@ -67,7 +67,7 @@ impl Compactor {
         &mut self,
         now: WallTime,
     ) -> Result<(&'static str, Vec<CompactedFile>), StoreError> {
-        let (table, mut merged) = (PARQUET_TABLES[self.table], Vec::new());
+        let (table, mut merged) = (PARQUET_TABLES[self.table_index], Vec::new());
         if let Some(running) = &mut self.running {
             match running.done.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => return Ok((table, merged)),
@@ -75,9 +75,9 @@ impl Compactor {
                 Ok(Err(error)) => tracing::warn!(table, %error, "compaction failed"),
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
-            self.table = (self.table + 1) % PARQUET_TABLES.len();
+            self.table_index = (self.table_index + 1) % PARQUET_TABLES.len();
         }
-        let (next, stop) = (PARQUET_TABLES[self.table], CancellationToken::new());
+        let (next, stop) = (PARQUET_TABLES[self.table_index], CancellationToken::new());
         let files = self.copier.versions.run_query(move |store| store.live_files(next)).await?;
         let (folder, is_cancelled) = (Arc::clone(&self.copier.folder), stop.clone());
         let merge = move || merge(&folder, next, files, now, &|| is_cancelled.is_cancelled());
@@ -132,8 +132,9 @@ fn select_inputs(files: &[TableFile], now: WallTime, bytes_left: u64) -> Option<
             let fit: Vec<DataFile> = fit.map(|stored| stored.file.clone()).collect();
             (files.len() >= from && fit.len() > 1).then_some(fit)
         };
-        let of =
-            |merged: bool| small().filter(|stored| stored.merged == merged).collect::<Vec<_>>();
+        let of = |merged: bool| {
+            small().filter(|stored| stored.is_compacted == merged).collect::<Vec<_>>()
+        };
         let many =
             some(of(false), COMPACTION_THRESHOLD).or_else(|| some(of(true), COMPACTION_THRESHOLD));
         many.or_else(|| some(small().collect(), 2).filter(|_| is_finished))
@@ -149,12 +150,12 @@ mod tests {
     const NOON: u64 = 1_768_046_400_000; // Noon UTC on 2026-01-10, in milliseconds since the Unix epoch.
     const MINUTE: u64 = 60_000;
 
-    fn file(date: &str, at: u64, bytes: u64, merged: bool) -> TableFile {
+    fn file(date: &str, at: u64, bytes: u64, is_compacted: bool) -> TableFile {
         let hash = Hash::of(format!("{date} {at}").as_bytes());
         let (first_us, last_us) = (at * 1_000, at * 1_000 + 9);
         let file =
             DataFile { date: date.to_owned(), hash, bytes, first_us, last_us, ..data_file(b"") };
-        TableFile { file, since: WallTime(at), merged, until: None }
+        TableFile { file, since: WallTime(at), is_compacted, until: None }
     }
 
     /// Simulates `count` days of commits every three minutes, with compaction. Returns the final files, the peak file

@@ -16,7 +16,8 @@ use crate::tiers::cold::lost_files::PendingLosses;
 use crate::tiers::cold::progress::{CopyGuard, CopyProgress};
 use crate::tiers::cold::throttle::Throttle;
 use crate::tiers::cold::transfer::{
-    FILES, FILES_PER_REQUEST, FilePart, FilesRequest, PART_BYTES_MAX, READ_BYTES, WantedFile,
+    FILES_PER_REQUEST, FILES_STREAM_KIND, FilePart, FilesRequest, PART_BYTES_MAX, READ_BYTES,
+    WantedFile,
 };
 use crate::tiers::cold::versions::{
     SharedVersionStore, VersionStore, decode_record_entries, is_valid_table_name,
@@ -129,10 +130,10 @@ pub struct Copier {
     pub pending_losses: PendingLosses,
     pub progress: CopyProgress,
     pub imports: ImportQueue,
-    claims: FileClaims,
+    fetch_locks: FileClaims,
     throttle: Throttle,
     /// Returns the reason, if any, why the tables may not be stored in their configured location.
-    veto: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    location_check: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 #[async_trait]
@@ -157,8 +158,8 @@ impl Copier {
         versions: SharedVersionStore,
         regions: Arc<Regions>,
     ) -> Self {
-        let (pending_losses, progress, imports, claims, throttle) = Default::default();
-        let veto = Box::new(|| None);
+        let (pending_losses, progress, imports, fetch_locks, throttle) = Default::default();
+        let location_check = Box::new(|| None);
         Self {
             scope,
             folder,
@@ -167,20 +168,23 @@ impl Copier {
             pending_losses,
             progress,
             imports,
-            claims,
+            fetch_locks,
             throttle,
-            veto,
+            location_check,
         }
     }
 
     /// Blocks all access to the tables' folder while `veto` returns a reason.
-    pub fn with_veto(self, veto: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
-        Self { veto: Box::new(veto), ..self }
+    pub fn with_location_check(
+        self,
+        location_check: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
+        Self { location_check: Box::new(location_check), ..self }
     }
 
     /// Fails with the reason if the tables may not be stored in their configured location.
     pub fn ensure_allowed(&self) -> io::Result<()> {
-        (self.veto)()
+        (self.location_check)()
             .map_or(Ok(()), |reason| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)))
     }
 
@@ -202,7 +206,7 @@ impl Copier {
         let others = self.regions.nearest_first(&self.scope).into_iter();
         let others = others.filter(|region| Some(region) != first);
         let regions: Vec<RegionName> = first.cloned().into_iter().chain(others).collect();
-        let _claim = self.claims.claim(files.iter().map(|it| it.file.hash).collect()).await;
+        let _claim = self.fetch_locks.claim(files.iter().map(|it| it.file.hash).collect()).await;
         let mut missing = self.filter_missing(files).await?;
         for region in regions {
             if missing.is_empty() {
@@ -218,21 +222,21 @@ impl Copier {
             return Ok(files);
         }
         let requested = files.clone();
-        let here = self.in_folder(move |folder| {
-            folder.filter_out(files, |it| folder.has(&it.table, &it.file))
+        let here = self.run_on_folder(move |folder| {
+            folder.filter_out(files, |it| folder.has_file(&it.table, &it.file))
         });
         here.await.map_err(|error| CopyError(with_fetch_error(requested, &error.to_string())))
     }
 
     /// Fetches files from one region, and returns those that failed.
     async fn fetch(&self, mut wanted: Vec<MissingFile>, from: &RegionName) -> Vec<MissingFile> {
-        let stream = self.regions.open_bulk_stream(&self.scope, from, FILES).await;
+        let stream = self.regions.open_bulk_stream(&self.scope, from, FILES_STREAM_KIND).await;
         let Duplex { tx, mut rx } = match stream {
             Ok(duplex) => duplex,
             Err(error) => return with_fetch_error(wanted, &format!("{from}: {error}")),
         };
         let files = wanted.clone();
-        let arrived = self.in_folder(move |folder| {
+        let arrived = self.run_on_folder(move |folder| {
             Ok(files.iter().map(|it| folder.received_bytes(&it.file)).collect::<Vec<_>>())
         });
         let arrived = match arrived.await {
@@ -299,7 +303,7 @@ impl Copier {
         let files =
             files.into_iter().map(|(MissingFile { table, file, .. }, it)| (table, file, it));
         let files: Vec<_> = files.collect();
-        let written = self.in_folder(move |folder| folder.put_all(&files)).await;
+        let written = self.run_on_folder(move |folder| folder.put_all(&files)).await;
         written.map_or_else(|error| with_fetch_error(missing, &error.to_string()), |()| Vec::new())
     }
 
@@ -333,8 +337,8 @@ impl Copier {
             }
             if !parts.is_empty() {
                 let (table, file, before) = (table.clone(), file.clone(), incoming.take());
-                let written = self.in_folder(move |folder| {
-                    let mut incoming = before.map_or_else(|| folder.incoming(&file), Ok)?;
+                let written = self.run_on_folder(move |folder| {
+                    let mut incoming = before.map_or_else(|| folder.begin_incoming(&file), Ok)?;
                     parts.iter().try_for_each(|bytes| incoming.add(bytes))?;
                     if !is_last {
                         return Ok(Some(incoming));
@@ -395,8 +399,9 @@ impl Copier {
             return Err(FilePart::Refused(format!("{table} has no file {named}")));
         };
         let path = file.path();
-        let read =
-            self.in_table(table, move |folder, table| folder.read(table, &path, from, READ_BYTES));
+        let read = self.run_on_table_files(table, move |folder, table| {
+            folder.read(table, &path, from, READ_BYTES)
+        });
         match read.await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let is_obsolete = self
@@ -420,7 +425,7 @@ impl Copier {
         region: &RegionName,
     ) -> Result<FilePart, CallError> {
         let Duplex { tx, mut rx } =
-            self.regions.open_bulk_stream(&self.scope, region, FILES).await?;
+            self.regions.open_bulk_stream(&self.scope, region, FILES_STREAM_KIND).await?;
         let from = file.bytes.saturating_sub(1);
         let wanted = WantedFile { table: table.to_owned(), file: file.path(), from };
         let requested = FilesRequest { scope: self.scope.clone(), files: vec![wanted] };
@@ -432,7 +437,7 @@ impl Copier {
     /// Reads all trades from a local file.
     pub async fn read_trades(&self, table: &str, file: &DataFile) -> io::Result<Vec<TableTrade>> {
         let file = file.clone();
-        let read = self.in_table(table, move |folder, table| {
+        let read = self.run_on_table_files(table, move |folder, table| {
             trades::read(folder.read_whole(table, &file)?, file.hash).map_err(io::Error::other)
         });
         read.await
@@ -455,17 +460,17 @@ impl Copier {
     }
 
     /// Runs a blocking operation on one table's files, off the async runtime.
-    pub(super) async fn in_table<T: Send + 'static>(
+    pub(super) async fn run_on_table_files<T: Send + 'static>(
         &self,
         table: &str,
         work: impl FnOnce(&Folder, &str) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let table = table.to_owned();
-        self.in_folder(move |folder| work(folder, &table)).await
+        self.run_on_folder(move |folder| work(folder, &table)).await
     }
 
     /// Runs a blocking operation on the tables' folder, off the async runtime.
-    pub async fn in_folder<T: Send + 'static>(
+    pub async fn run_on_folder<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

@@ -34,7 +34,7 @@ pub struct Folder {
     pub(super) storage: Box<dyn Storage>,
     /// The disk that holds the staging folder. It also holds the tables, unless they are in remote storage.
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) stage: PathBuf,
+    pub(super) staging_dir: PathBuf,
     /// Counter for unique temporary file names: a cancelled compaction may still be writing when the next starts.
     next_temp_id: AtomicU64,
 }
@@ -55,7 +55,7 @@ impl Folder {
     ///
     /// # Errors
     /// Fails if the group is unknown or the worker's user is not a member.
-    pub fn shared(disk: Arc<dyn Disk>, root: PathBuf, group: &str) -> io::Result<Self> {
+    pub fn open_for_group(disk: Arc<dyn Disk>, root: PathBuf, group: &str) -> io::Result<Self> {
         disk.create_dir_all(&root)?;
         let storage = DiskStorage::new(disk.clone(), root.clone()).shared_with(group)?;
         Self::new(disk, root.join(STAGE_FOLDER), Box::new(storage))
@@ -66,15 +66,19 @@ impl Folder {
         Self::new(host_disk(), root.join(STAGE_FOLDER), storage)
     }
 
-    fn new(disk: Arc<dyn Disk>, stage: PathBuf, storage: Box<dyn Storage>) -> io::Result<Self> {
-        disk.create_dir_all(&stage)?;
-        for left in disk.list(&stage)? {
-            let left = stage.join(left);
+    fn new(
+        disk: Arc<dyn Disk>,
+        staging_dir: PathBuf,
+        storage: Box<dyn Storage>,
+    ) -> io::Result<Self> {
+        disk.create_dir_all(&staging_dir)?;
+        for left in disk.list(&staging_dir)? {
+            let left = staging_dir.join(left);
             if left.extension().is_some_and(|it| it == TEMP_EXTENSION) {
                 disk.remove(&left)?;
             }
         }
-        Ok(Self { storage, disk, stage, next_temp_id: AtomicU64::new(0) })
+        Ok(Self { storage, disk, staging_dir, next_temp_id: AtomicU64::new(0) })
     }
 
     /// Writes staged files through `disk`, which must be backed by the host's file system.
@@ -94,12 +98,16 @@ impl Folder {
     }
 
     /// Returns whether a file exists with the expected length.
-    pub fn has(&self, table: &str, file: &DataFile) -> io::Result<bool> {
+    pub fn has_file(&self, table: &str, file: &DataFile) -> io::Result<bool> {
         Ok(self.storage.len(&data_file_name(table, file))? == Some(file.bytes))
     }
 
     /// Returns the `files` that are absent or have the wrong length.
-    pub fn missing(&self, table: &str, mut files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
+    pub fn find_missing_files(
+        &self,
+        table: &str,
+        mut files: Vec<DataFile>,
+    ) -> io::Result<Vec<DataFile>> {
         // List each day's folder once instead of checking each file: in a bucket, listing a thousand files costs about
         // as much as checking one.
         let days: BTreeSet<&str> = files.iter().map(|file| file.date.as_str()).collect();
@@ -113,7 +121,11 @@ impl Folder {
     }
 
     /// Reads each file completely, and returns those that are absent or fail their hash check.
-    pub fn damaged(&self, table: &str, files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
+    pub fn find_damaged_files(
+        &self,
+        table: &str,
+        files: Vec<DataFile>,
+    ) -> io::Result<Vec<DataFile>> {
         self.filter_out(files, |file| self.verify_file(table, file))
     }
 
@@ -266,7 +278,7 @@ impl Folder {
     }
 
     /// Moves a file that does not belong in a table's log to `.stage`.
-    pub fn set_stray_aside(&self, name: &str) -> io::Result<()> {
+    pub fn set_aside_unexpected_log_file(&self, name: &str) -> io::Result<()> {
         self.set_aside(name, &format!("{}.stray", name.replace('/', ".")))
     }
 
@@ -287,7 +299,11 @@ impl Folder {
         if published == 0 || exists(published - 1)? {
             return Ok(published);
         }
-        Ok(self.entries(table)?.range(..published).next_back().map_or(0, |(last, _)| last + 1))
+        Ok(self
+            .entry_lengths(table)?
+            .range(..published)
+            .next_back()
+            .map_or(0, |(last, _)| last + 1))
     }
 
     /// Returns a table's data files that are not in `needed` and were written before `before`.
@@ -310,7 +326,7 @@ impl Folder {
     }
 
     /// Returns the lengths of a table's log entries, by version.
-    pub fn entries(&self, table: &str) -> io::Result<BTreeMap<u64, u64>> {
+    pub fn entry_lengths(&self, table: &str) -> io::Result<BTreeMap<u64, u64>> {
         Ok(self.list_log(table)?.entries)
     }
 
@@ -345,11 +361,11 @@ impl Folder {
     }
 
     pub(super) fn staged_path(&self, file: &DataFile) -> PathBuf {
-        self.stage.join(file.hash.to_string())
+        self.staging_dir.join(file.hash.to_string())
     }
 
     fn stage_entry(&self, entry: &VersionEntry) -> io::Result<PathBuf> {
-        let staged = self.stage.join(format!("{}.{}", entry.table, entry.version.number));
+        let staged = self.staging_dir.join(format!("{}.{}", entry.table, entry.version.number));
         self.write_staged(&staged, &entry.bytes)?;
         // Some Delta readers use the entry's modification time for time travel.
         self.disk.set_modified(&staged, entry.version.at)?;
@@ -358,7 +374,7 @@ impl Folder {
 
     fn new_temp_path(&self) -> PathBuf {
         let number = self.next_temp_id.fetch_add(1, Ordering::Relaxed);
-        self.stage.join(format!("{number}.{TEMP_EXTENSION}"))
+        self.staging_dir.join(format!("{number}.{TEMP_EXTENSION}"))
     }
 
     /// Moves a staged file into its table. An existing intact copy is kept, and a damaged copy is replaced.
@@ -442,7 +458,7 @@ impl Folder {
 
     /// Moves a file out of its table and into `.stage`.
     fn set_aside(&self, name: &str, to: &str) -> io::Result<()> {
-        let to = self.stage.join(to);
+        let to = self.staging_dir.join(to);
         if let Some(path) = self.storage.path(name) {
             self.disk.rename(&path, &to)?;
             return path.parent().map_or(Ok(()), |folder| self.disk.sync_dir(folder));
@@ -508,7 +524,7 @@ mod tests {
     use cryptorun_archive::trades::{self, TableTrade, Taker};
     use cryptorun_archive::version::Version;
     use cryptorun_platform::clock::SystemClock;
-    use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
+    use cryptorun_platform::disk::{CrashSurvival, DiskFault, SimDisk};
 
     /// Runs `test` on a real disk, on a simulated disk and, with the `s3` feature, in a bucket.
     fn on_each_storage(test: impl Fn(&Folder)) {
@@ -523,7 +539,7 @@ mod tests {
 
     /// Overwrites a file directly, bypassing the folder's integrity checks.
     fn write(folder: &Folder, name: &str, bytes: &[u8]) {
-        let staged = folder.stage.join("written");
+        let staged = folder.staging_dir.join("written");
         folder.write_staged(&staged, bytes).unwrap();
         folder.storage.replace(&staged, name).unwrap();
     }
@@ -538,11 +554,11 @@ mod tests {
         on_each_storage(|folder| {
             let (good, sent) = (file(b"one two"), b"one two");
             let state = |file: &DataFile| {
-                (folder.received_bytes(file), folder.has("trades", file).unwrap())
+                (folder.received_bytes(file), folder.has_file("trades", file).unwrap())
             };
-            folder.incoming(&good).unwrap().add(&sent[..4]).unwrap();
+            folder.begin_incoming(&good).unwrap().add(&sent[..4]).unwrap();
             assert_eq!(state(&good), (4, false));
-            let mut rest = folder.incoming(&good).unwrap();
+            let mut rest = folder.begin_incoming(&good).unwrap();
             rest.add(&sent[4..]).unwrap();
             folder.finish_incoming("trades", &good, rest).unwrap();
             assert_eq!(state(&good), (0, true));
@@ -551,7 +567,7 @@ mod tests {
             assert_eq!(folder.read("trades", &good.path(), 7, 2).unwrap(), b"");
 
             let other = file(b"three");
-            let mut corrupted = folder.incoming(&other).unwrap();
+            let mut corrupted = folder.begin_incoming(&other).unwrap();
             corrupted.add(b"threx").unwrap();
             assert!(folder.finish_incoming("trades", &other, corrupted).is_err());
             assert_eq!(state(&other), (0, false));
@@ -583,11 +599,11 @@ mod tests {
             let folder = Folder::on_disk(disk.clone(), "cold-global".into()).unwrap();
             disk.fail_after(changes, DiskFault::Full);
             failures += usize::from(folder.put("trades", &one, b"one").is_err());
-            disk.heal();
-            if !folder.has("trades", &one).unwrap() {
+            disk.clear_fault();
+            if !folder.has_file("trades", &one).unwrap() {
                 folder.put("trades", &one, b"one").unwrap();
             }
-            disk.crash(Keep::Nothing);
+            disk.crash(CrashSurvival::Nothing);
             let folder = Folder::on_disk(Arc::new(disk.restarted()), "cold-global".into()).unwrap();
             assert!(folder.verify_file("trades", &one).unwrap(), "failed after {changes} changes");
         }
@@ -602,17 +618,19 @@ mod tests {
                 folder.put("trades", file, bytes).unwrap();
             }
             let all = vec![good.clone(), short.clone(), gone.clone()];
-            assert_eq!(folder.missing("trades", all.clone()).unwrap(), all[2..]);
+            assert_eq!(folder.find_missing_files("trades", all.clone()).unwrap(), all[2..]);
             write(folder, &data_file_name("trades", &good), b"one twx");
             write(folder, &data_file_name("trades", &short), b"thr");
-            let missing = folder.missing("trades", all.clone()).unwrap();
+            let missing = folder.find_missing_files("trades", all.clone()).unwrap();
             assert_eq!(missing, all[1..], "a length check misses same-length corruption");
             folder.put("trades", &short, b"three").unwrap();
-            assert_eq!(folder.damaged("trades", all).unwrap(), [good.clone(), gone]);
-            assert!(!folder.has("trades", &good).unwrap());
+            assert_eq!(folder.find_damaged_files("trades", all).unwrap(), [good.clone(), gone]);
+            assert!(!folder.has_file("trades", &good).unwrap());
             assert!(!folder.verify_file("trades", &good).unwrap(), "the file is missing now");
-            let kept =
-                folder.disk.read(&folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
+            let kept = folder
+                .disk
+                .read(&folder.staging_dir.join(format!("{}.damaged", good.hash)))
+                .unwrap();
             assert_eq!(kept, b"one twx");
 
             let unreferenced = |needed: &[String], before| {
@@ -623,7 +641,7 @@ mod tests {
             assert!(unreferenced(&[], 1).is_empty());
             assert!(unreferenced(&[short.path()], u64::MAX).is_empty());
             folder.remove("trades", &short).unwrap();
-            assert!(!folder.has("trades", &short).unwrap());
+            assert!(!folder.has_file("trades", &short).unwrap());
         });
     }
 
@@ -639,19 +657,19 @@ mod tests {
             let counts = [1, 3, 9].map(|count| folder.published_count("trades", count).unwrap());
             assert_eq!(counts, [3; 3]);
 
-            let lengths = folder.entries("trades").unwrap();
+            let lengths = folder.entry_lengths("trades").unwrap();
             write(folder, &entry_name("trades", 1), b"{}");
             folder.storage.remove(&entry_name("trades", 0)).unwrap();
-            assert_ne!(folder.entries("trades").unwrap(), lengths);
+            assert_ne!(folder.entry_lengths("trades").unwrap(), lengths);
             versions.iter().for_each(|entry| folder.republish(entry).unwrap());
-            assert_eq!(folder.entries("trades").unwrap(), lengths);
+            assert_eq!(folder.entry_lengths("trades").unwrap(), lengths);
             assert!(versions.iter().all(|entry| folder.is_published(entry).unwrap()));
 
             folder.unpublish("trades", 2).unwrap();
             assert_eq!(folder.published_count("trades", 3).unwrap(), 2);
             folder.publish(&entry(2, 5_000)).unwrap();
             assert_eq!(folder.prune_log("trades", 2).unwrap(), 2);
-            assert!(folder.entries("trades").unwrap().into_keys().eq([2]));
+            assert!(folder.entry_lengths("trades").unwrap().into_keys().eq([2]));
         });
     }
 
@@ -661,7 +679,7 @@ mod tests {
             let number = RETAINED_CHECKPOINT_INTERVAL;
             let point = |bytes: &[u8]| {
                 folder.put_checkpoint("trades", number, bytes).unwrap();
-                let pointer = checkpoint::pointer(number, bytes, 1, 0);
+                let pointer = checkpoint::encode_pointer(number, bytes, 1, 0);
                 folder.put_checkpoint_pointer("trades", number, &pointer).unwrap();
             };
             assert!(!folder.has_checkpoint("trades", number));
@@ -702,7 +720,7 @@ mod tests {
             write(folder, &data_file_name("trades", &files[1]), b"PAR1");
             let damaged = folder.merge("trades", &files, &|| false);
             assert!(matches!(damaged, Err(FileError::Damaged { hash }) if hash == files[1].hash));
-            let left = folder.disk.list(&folder.stage).unwrap();
+            let left = folder.disk.list(&folder.staging_dir).unwrap();
             assert!(!left.iter().any(|name| name.ends_with(TEMP_EXTENSION)), "{left:?}");
         });
     }

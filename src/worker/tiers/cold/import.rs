@@ -31,7 +31,7 @@ pub enum BatchImportError {
     #[error("other imports are in progress")]
     Busy,
     #[error("nothing was changed, because the audit entry could not be written: {0}")]
-    Unaudited(String),
+    AuditFailed(String),
     #[error(
         "no second region has confirmed these rows, so a failover could lose them: bring another region's worker \
          back and import again; rows that are stored are not stored twice"
@@ -49,7 +49,7 @@ pub enum BatchImportError {
     )]
     Interleaved(String),
     #[error("there is no import {0}; list them with: cryptorun cold imports")]
-    NoImport(String),
+    UnknownImport(String),
     #[error(transparent)]
     Failed(#[from] WriterError),
 }
@@ -68,7 +68,7 @@ pub struct ImportBatch {
     /// The import's id and metadata. `None` until the cluster version supports tracking imports.
     pub note: Option<ImportNote>,
     /// Whether to count the rows without storing them.
-    pub is_dry: bool,
+    pub is_dry_run: bool,
     pub skips_conflicts: bool,
     /// For each source, the time from which its trades come from the live feed.
     pub live_from_us: BTreeMap<String, u64>,
@@ -89,7 +89,7 @@ pub struct ImportQueue {
     /// Wakes the writer when there is import work to do.
     pub work_available: Arc<Notify>,
     /// The imports and reverts that were most recently written to the audit log, as `(import id, user, is_revert)`.
-    audited: Mutex<VecDeque<(String, String, bool)>>,
+    recently_audited: Mutex<VecDeque<(String, String, bool)>>,
 }
 
 impl ImportQueue {
@@ -128,11 +128,11 @@ impl ImportQueue {
         audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
     ) -> Result<(), BatchImportError> {
         let key = note.map(|note| (note.id.clone(), note.by.clone(), note.reverts));
-        if key.as_ref().is_some_and(|key| lock(&self.audited).contains(key)) {
+        if key.as_ref().is_some_and(|key| lock(&self.recently_audited).contains(key)) {
             return Ok(());
         }
         audit().await?;
-        let mut audited = lock(&self.audited);
+        let mut audited = lock(&self.recently_audited);
         audited.truncate(REMEMBERED_AUDITS_MAX);
         key.into_iter().for_each(|key| audited.push_front(key));
         Ok(())
@@ -151,7 +151,7 @@ impl Copier {
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
             || token.is_some() && session.holds(&self.scope).map(|held| held.token) == token;
-        let is_dry = matches!(&work, ImportJob::Batch(batch) if batch.is_dry);
+        let is_dry = matches!(&work, ImportJob::Batch(batch) if batch.is_dry_run);
         let (own, directive) = (sink.region(), session.directive(&self.scope));
         let reaches = |peer: &DirectivePeer| {
             peer.region != *own && self.regions.is_reachable(&self.scope, &peer.region)

@@ -55,7 +55,7 @@ impl Folder {
     }
 
     /// Starts receiving a file, or resumes a partial transfer.
-    pub fn incoming(&self, file: &DataFile) -> io::Result<IncomingFile> {
+    pub fn begin_incoming(&self, file: &DataFile) -> io::Result<IncomingFile> {
         let path = self.staged_path(file);
         let partial = none_if_not_found(self.disk.open(&path, OpenMode::Write))?;
         let mut file =

@@ -73,7 +73,10 @@ impl TableReplica {
         });
         let (table, file) = found.await?.ok_or_else(|| MarkLostError::Unknown(path.to_owned()))?;
         let wanted = file.clone();
-        if copier.in_table(&table, move |folder, table| folder.has(table, &wanted)).await? {
+        if copier
+            .run_on_table_files(&table, move |folder, table| folder.has_file(table, &wanted))
+            .await?
+        {
             return Err(MarkLostError::PresentLocally);
         }
         for region in self.members().await? {

@@ -21,14 +21,14 @@ impl CopyProgress {
 
     /// Starts tracking a transfer. Its files count as pending until the returned guard is dropped.
     pub fn begin(&self) -> CopyGuard<'_> {
-        CopyGuard { progress: self, left: BTreeMap::new() }
+        CopyGuard { progress: self, remaining_by_table: BTreeMap::new() }
     }
 }
 
 /// One transfer's share of [`CopyProgress`], which is subtracted on drop.
 pub struct CopyGuard<'a> {
     progress: &'a CopyProgress,
-    left: BTreeMap<String, PendingFiles>,
+    remaining_by_table: BTreeMap<String, PendingFiles>,
 }
 
 impl CopyGuard<'_> {
@@ -49,7 +49,7 @@ impl CopyGuard<'_> {
     }
 
     fn update(&mut self, table: &str, change: impl Fn(&mut PendingFiles)) {
-        change(self.left.entry(table.to_owned()).or_default());
+        change(self.remaining_by_table.entry(table.to_owned()).or_default());
         change(lock(&self.progress.0).entry(table.to_owned()).or_default());
     }
 }
@@ -57,7 +57,7 @@ impl CopyGuard<'_> {
 impl Drop for CopyGuard<'_> {
     fn drop(&mut self) {
         let mut all = lock(&self.progress.0);
-        for (table, left) in &self.left {
+        for (table, left) in &self.remaining_by_table {
             if let Some(of) = all.get_mut(table) {
                 of.files = of.files.saturating_sub(left.files);
                 of.bytes = of.bytes.saturating_sub(left.bytes);

@@ -104,17 +104,17 @@ impl RecentQuotes {
 pub struct NewQuotes {
     recent: Arc<RecentQuotes>,
     /// For each pair, the last second for which the `quotes` table has a row.
-    last: BTreeMap<String, u64>,
+    last_second_by_pair: BTreeMap<String, u64>,
 }
 
 impl NewQuotes {
     pub fn new(recent: Arc<RecentQuotes>) -> Self {
-        Self { recent, last: BTreeMap::new() }
+        Self { recent, last_second_by_pair: BTreeMap::new() }
     }
 
     pub fn resume(&mut self, known: &CoveredSeconds) {
         let last = known.iter().filter_map(|(pair, known)| Some((pair.clone(), known.last()?)));
-        self.last = last.collect();
+        self.last_second_by_pair = last.collect();
     }
 
     /// Returns the new rows in table order, and the seconds that they cover for each pair.
@@ -122,13 +122,13 @@ impl NewQuotes {
         let (mut rows, mut gained) = (Vec::new(), CoveredSeconds::new());
         for source in &self.recent.sources {
             let pair = source.to_string();
-            let before = self.last.get(&pair).copied();
+            let before = self.last_second_by_pair.get(&pair).copied();
             let new = self.recent.quotes_after(source, before.unwrap_or(0));
             let (Some((first, _)), Some((last, _))) = (new.first(), new.last()) else { continue };
             // Record one range even across seconds without a quote, because gaps are never filled later.
             let seconds = IdRange { first: before.unwrap_or(*first), last: *last };
             gained.entry(pair.clone()).or_default().insert_range(seconds);
-            self.last.insert(pair, *last);
+            self.last_second_by_pair.insert(pair, *last);
             rows.extend(
                 new.into_iter().map(|(second, quote)| to_table_quote(source, second, quote)),
             );
@@ -163,7 +163,7 @@ mod tests {
     }
 
     /// Returns the seconds and bids of the next version's rows.
-    fn next(new: &mut NewQuotes) -> Vec<(u64, i128)> {
+    fn take_seconds_and_bids(new: &mut NewQuotes) -> Vec<(u64, i128)> {
         let rows = new.take().map(|(rows, _)| rows).unwrap_or_default();
         rows.iter().map(|row| (row.at_us / 1_000_000, row.bid / 10_i128.pow(17))).collect()
     }
@@ -189,12 +189,12 @@ mod tests {
 
         // The second writer still has the quotes that the first writer took but never committed.
         sample(110, Some(40));
-        assert_eq!(next(&mut first), [(110, 40)]);
+        assert_eq!(take_seconds_and_bids(&mut first), [(110, 40)]);
         sample(111, None);
         sample(112, Some(41));
         let mut second = NewQuotes::new(west);
         second.resume(&table);
-        assert_eq!(next(&mut second), [(110, 40), (112, 41)]);
+        assert_eq!(take_seconds_and_bids(&mut second), [(110, 40), (112, 41)]);
     }
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(lock(&recent.runs)[&source()].len() as u64, BUFFER_SECONDS);
         let mut new = NewQuotes::new(recent);
         let (mut versions, mut last) = (0, 0);
-        while let [(first, _), .., (end, _)] = next(&mut new)[..] {
+        while let [(first, _), .., (end, _)] = take_seconds_and_bids(&mut new)[..] {
             assert!(end - first < SECONDS_PER_VERSION_MAX && (last == 0 || first == last + 1));
             (versions, last) = (versions + 1, end);
         }

@@ -13,7 +13,7 @@ pub mod damage;
 mod log_scrub;
 mod publish;
 
-pub use log_scrub::LogDepth;
+pub use log_scrub::LogScrubDepth;
 
 use crate::lock;
 use crate::storage::fenced_log::fence::Sink;
@@ -85,21 +85,21 @@ pub struct Inventory {
     pub rows: u64,
     pub bytes: u64,
     /// The number of the scanned version's files that compaction has since replaced and that are past their retention.
-    pub cleaned: u64,
+    pub cleaned_up_files: u64,
     /// The day at which to resume after a partial scan.
-    pub next: Option<String>,
+    pub resume_day: Option<String>,
     /// Files that the scan fetched from other regions.
-    pub fetched: u64,
+    pub fetched_files: u64,
     /// Files that are missing locally and that no other region supplied.
     pub missing: u64,
     /// Files recently found damaged or missing, including those already repaired.
-    pub damaged: u64,
+    pub damaged_files: u64,
     /// The number of published versions beyond the last version in this worker's store.
-    pub ahead: u64,
+    pub versions_ahead_of_store: u64,
     pub missing_paths: Vec<String>,
     /// The number of the first version that breaks the hash chain: the hash that it records for its predecessor is
     /// wrong.
-    pub breaks_at: Option<u64>,
+    pub chain_breaks_at: Option<u64>,
     /// The number of versions whose hash chain is verified, and the head hash after them.
     verified_chain: Option<(u64, Hash)>,
 }
@@ -134,7 +134,7 @@ pub struct TableReplica {
     checkpoints: Mutex<BTreeMap<(String, u64), WrittenCheckpoint>>,
     /// For each table, the version below which log entries have not been written yet, because the newest versions were
     /// published first.
-    skipped: Mutex<BTreeMap<String, u64>>,
+    entries_skipped_below: Mutex<BTreeMap<String, u64>>,
     pub damage: DamageLog,
 }
 
@@ -146,7 +146,8 @@ impl TableReplica {
         clock: Arc<dyn Clock>,
         scan_interval: Duration,
     ) -> Self {
-        let (inventories, publish_lock, scan_lock, checkpoints, skipped) = Default::default();
+        let (inventories, publish_lock, scan_lock, checkpoints, entries_skipped_below) =
+            Default::default();
         let damage = DamageLog::new(sink.scope().clone(), Arc::clone(&clock), scan_interval);
         Self {
             sink,
@@ -158,7 +159,7 @@ impl TableReplica {
             publish_lock,
             scan_lock,
             checkpoints,
-            skipped,
+            entries_skipped_below,
             damage,
         }
     }
@@ -176,7 +177,7 @@ impl TableReplica {
             let done = tokio::select! {
                 () = tokio::time::sleep_until(next) => {
                     let found = self.scan(ScanOptions::default()).await;
-                    let lacks = self.inventory().values().any(|table| table.missing + table.ahead > 0);
+                    let lacks = self.inventory().values().any(|table| table.missing + table.versions_ahead_of_store > 0);
                     next = Instant::now() + if lacks { self.scan_interval.min(MISSING_FILE_RETRY_INTERVAL) } else { self.scan_interval };
                     match found {
                         Ok(_) if !lacks => self.clean().await,
@@ -204,7 +205,7 @@ impl TableReplica {
     pub fn inventory(&self) -> BTreeMap<String, Inventory> {
         let mut tables = lock(&self.inventories).clone();
         for (table, inventory) in &mut tables {
-            inventory.damaged = self.damage.recent(table);
+            inventory.damaged_files = self.damage.count_recently_damaged(table);
         }
         tables
     }
@@ -258,16 +259,17 @@ impl TableReplica {
                 at: last.version.at,
                 ..Inventory::default()
             };
-            (now.verified_chain, now.breaks_at) = match verify_contents {
+            (now.verified_chain, now.chain_breaks_at) = match verify_contents {
                 true => (Some((0, Hash::ZERO)), None),
                 false => (
-                    saved.verified_chain.filter(|(next, _)| *next >= retention.first),
-                    saved.breaks_at,
+                    saved.verified_chain.filter(|(next, _)| *next >= retention.first_version),
+                    saved.chain_breaks_at,
                 ),
             };
             if is_first {
                 self.verify_chain(&table, retention, &mut now).await?;
-                let depth = if verify_contents { LogDepth::All } else { LogDepth::Newest };
+                let depth =
+                    if verify_contents { LogScrubDepth::All } else { LogScrubDepth::Newest };
                 self.scrub_log(&table, depth).await?;
             }
             let ends = options.from.as_ref().map(|_| begun + PARTIAL_SCAN_DURATION);
@@ -281,9 +283,11 @@ impl TableReplica {
                 let (scope, missing) = (self.sink.scope(), now.missing);
                 tracing::error!(%scope, table, missing, files = ?now.missing_paths, "files are missing in every region");
             }
-            now.damaged = self.damage.recent(&table);
-            now.ahead = lock(&self.inventories).get(&table).map_or(0, |saved| saved.ahead);
-            let is_part = now.next.is_some();
+            now.damaged_files = self.damage.count_recently_damaged(&table);
+            now.versions_ahead_of_store = lock(&self.inventories)
+                .get(&table)
+                .map_or(0, |saved| saved.versions_ahead_of_store);
+            let is_part = now.resume_day.is_some();
             if until.is_none() && is_first && !is_part {
                 self.save_scan_result(&table, &now);
             }
@@ -299,8 +303,8 @@ impl TableReplica {
     fn save_scan_result(&self, table: &str, now: &Inventory) {
         let mut saved = lock(&self.inventories);
         let saved = saved.entry(table.to_owned()).or_default();
-        (saved.fetched, saved.missing) = (now.fetched, now.missing);
-        (saved.breaks_at, saved.verified_chain) = (now.breaks_at, now.verified_chain);
+        (saved.fetched_files, saved.missing) = (now.fetched_files, now.missing);
+        (saved.chain_breaks_at, saved.verified_chain) = (now.chain_breaks_at, now.verified_chain);
         saved.missing_paths.clone_from(&now.missing_paths);
     }
 
@@ -312,17 +316,17 @@ impl TableReplica {
         now: &mut Inventory,
     ) -> Result<(), ReplicaError> {
         let (next, mut head) = now.verified_chain.unzip();
-        let mut next = next.unwrap_or(retention.first);
+        let mut next = next.unwrap_or(retention.first_version);
         while next < now.versions {
-            let page = self.page(table, next, u64::MAX).await?;
+            let page = self.read_version_page(table, next, u64::MAX).await?;
             let page: Vec<VersionEntry> =
                 page.into_iter().take_while(|it| it.version.number < now.versions).collect();
             if page.is_empty() {
                 break;
             }
             for entry in &page {
-                if head.is_some_and(|head| head != entry.version.previous) {
-                    now.breaks_at.get_or_insert(entry.version.number);
+                if head.is_some_and(|head| head != entry.version.previous_hash) {
+                    now.chain_breaks_at.get_or_insert(entry.version.number);
                 }
                 (next, head) = (entry.version.number + 1, Some(entry.head()));
             }
@@ -346,7 +350,7 @@ impl TableReplica {
             let is_live = kept.is_live_at(now.at);
             let is_obsolete = kept.until.is_some_and(|until| until <= since);
             match (is_live, is_obsolete) {
-                (true, true) => now.cleaned += 1,
+                (true, true) => now.cleaned_up_files += 1,
                 (true, false) => now.add(&kept.file),
                 (false, _) => {}
             }
@@ -361,14 +365,20 @@ impl TableReplica {
         {
             let next = page.first().map(|file| file.date.clone());
             if day.is_some() && day != next && ends.is_some_and(|ends| Instant::now() >= ends) {
-                now.next = next;
+                now.resume_day = next;
                 break;
             }
             day = next;
-            let (check, page) =
-                (if verify_contents { Folder::damaged } else { Folder::missing }, page.to_vec());
+            let (check, page) = (
+                if verify_contents {
+                    Folder::find_damaged_files
+                } else {
+                    Folder::find_missing_files
+                },
+                page.to_vec(),
+            );
             let lacks = move |folder: &Folder, table: &str| check(folder, table, page);
-            missing.extend(self.copier.in_table(table, lacks).await?);
+            missing.extend(self.copier.run_on_table_files(table, lacks).await?);
             let bytes: u64 = missing.iter().map(|file| file.bytes).sum();
             if missing.len() >= PAGE_SIZE || bytes >= FETCH_BATCH_BYTES {
                 self.fetch_and_count(table, std::mem::take(&mut missing), now).await;
@@ -381,7 +391,7 @@ impl TableReplica {
     /// Fetches missing files, and records the outcome in the inventory.
     async fn fetch_and_count(&self, table: &str, files: Vec<DataFile>, now: &mut Inventory) {
         let (requested, missing) = (files.len(), self.repair(table, files).await);
-        now.fetched += (requested - missing.len()) as u64;
+        now.fetched_files += (requested - missing.len()) as u64;
         missing.into_iter().for_each(|file| now.add_missing(file.path()));
     }
 
@@ -413,7 +423,7 @@ impl TableReplica {
 
     /// Returns the next batch of a table's versions, starting at number `from`. Only log records up to sequence number
     /// `upto` are considered.
-    async fn page(
+    async fn read_version_page(
         &self,
         table: &str,
         from: u64,

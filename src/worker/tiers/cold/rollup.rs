@@ -47,7 +47,7 @@ pub struct Rollup {
 pub struct RollupOutput {
     /// New one-minute candles. Each changed candle has a higher revision than the stored one.
     pub minutes: Vec<TableCandle>,
-    pub longer: Vec<(Interval, TableCandle)>,
+    pub longer_candles: Vec<(Interval, TableCandle)>,
     /// The minutes for which the table will be missing no candle once these rows are written.
     pub complete_minutes: CompleteMinutes,
 }
@@ -87,12 +87,12 @@ impl Rollup {
             let needed = files.iter().map(|file| MissingFile::new(CANDLES, file.clone()));
             copier.fetch_missing(needed.collect(), None).await?;
             let folder = Arc::clone(&copier.folder);
-            let sum = move || work.sum(folder.open_verified(CANDLES, &files)?);
+            let sum = move || work.aggregate(folder.open_verified(CANDLES, &files)?);
             let done = copier.versions.run_blocking(sum).await.ok_or(WriterError::Stopped)??;
             summed.minutes.extend(done.minutes);
-            summed.longer.extend(done.longer);
+            summed.longer_candles.extend(done.longer_candles);
         }
-        summed.longer.sort_by(|(a, one), (b, other)| {
+        summed.longer_candles.sort_by(|(a, one), (b, other)| {
             a.as_str().cmp(b.as_str()).then_with(|| cmp_by_key(one, other))
         });
         Ok(summed)
@@ -112,13 +112,13 @@ impl Rollup {
         for candle in minutes {
             let minute = candle.open_us / MINUTE_US;
             new.entry(candle.source()).or_default().insert(minute);
-            days.entry(minute / MINUTES_PER_DAY).or_default().new.push(candle);
+            days.entry(minute / MINUTES_PER_DAY).or_default().new_minutes.push(candle);
         }
         for (pair, minutes) in new {
             let complete_so_far = self.complete_minutes.entry(pair.clone()).or_default();
             let before = complete_so_far.last();
             let Some(last) = before.max(minutes.last().copied()) else { continue };
-            let settled_to = progress.settled_to(&pair);
+            let settled_to = progress.candles_final_before(&pair);
             let over = settled_to.max(last + 1);
             // The longer candles that ended before the table's last minute are already written. Among those that end
             // later, only the candles that contain the table's last minute have stored trades.
@@ -126,7 +126,7 @@ impl Rollup {
             let changed = minutes.iter().map(|minute| (*minute, 0));
             let candles = changed.chain(open).flat_map(|(minute, behind)| {
                 let of = |interval: Interval| (interval, minute - minute % interval.minutes());
-                Interval::LONGER.map(of).into_iter().filter(move |(interval, first)| {
+                Interval::ABOVE_ONE_MINUTE.map(of).into_iter().filter(move |(interval, first)| {
                     (behind + 1..=over).contains(&(first + interval.minutes()))
                 })
             });
@@ -154,7 +154,10 @@ impl Rollup {
                     complete_so_far.contains_all(IdRange { first: live_from, last: end - 1 });
                 let work = days.entry(first / MINUTES_PER_DAY).or_default();
                 work.read_range(first..end);
-                work.due.entry(pair.clone()).or_default().insert((interval, first), is_complete);
+                work.due_intervals
+                    .entry(pair.clone())
+                    .or_default()
+                    .insert((interval, first), is_complete);
             }
             // A new row needs a higher revision than the stored row, which may come from an import.
             for minute in minutes.into_iter().filter(|it| Some(*it) <= before || near_import(it)) {
@@ -191,9 +194,9 @@ fn newly_complete_range(
 /// The rollup work for one day.
 #[derive(Default)]
 struct DayRollup {
-    new: Vec<TableCandle>,
+    new_minutes: Vec<TableCandle>,
     /// The longer candles to compute, by pair.
-    due: BTreeMap<String, DueIntervals>,
+    due_intervals: BTreeMap<String, DueIntervals>,
     /// The range of stored minutes that must be read as input.
     read_range: Range<u64>,
 }
@@ -212,28 +215,30 @@ impl DayRollup {
     /// Marks the longer candles that overlap a lost file as incomplete.
     fn mark_lost(&mut self, lost: &DataFile) {
         let (first, last) = (lost.first_us / MINUTE_US, lost.last_us / MINUTE_US);
-        for ((interval, begin), is_complete) in self.due.values_mut().flatten() {
+        for ((interval, begin), is_complete) in self.due_intervals.values_mut().flatten() {
             *is_complete &= last < *begin || begin + interval.minutes() <= first;
         }
     }
 
     /// Merges the new minutes with the stored ones. Returns the new minutes and the longer candles that are due.
-    fn sum(self, files: Vec<InputFile>) -> Result<RollupOutput, WriterError> {
-        let Self { mut new, due, read_range } = self;
-        new.sort_by(cmp_by_key);
-        let (mut new, mut sums) = (
-            new.into_iter().peekable(),
-            IntervalAggregator { due, ..IntervalAggregator::default() },
+    fn aggregate(self, files: Vec<InputFile>) -> Result<RollupOutput, WriterError> {
+        let Self { mut new_minutes, due_intervals: due_by_pair, read_range } = self;
+        new_minutes.sort_by(cmp_by_key);
+        let (mut new_minutes, mut sums) = (
+            new_minutes.into_iter().peekable(),
+            IntervalAggregator { due_by_pair, ..IntervalAggregator::default() },
         );
         candles::scan(files, |stored| {
             if read_range.contains(&(stored.open_us / MINUTE_US)) {
-                while let Some(earlier) = new.next_if(|new| cmp_by_key(new, &stored).is_lt()) {
+                while let Some(earlier) =
+                    new_minutes.next_if(|new_minutes| cmp_by_key(new_minutes, &stored).is_lt())
+                {
                     sums.push_new(earlier);
                 }
                 sums.push(stored);
             }
         })?;
-        new.for_each(|candle| sums.push_new(candle));
+        new_minutes.for_each(|candle| sums.push_new(candle));
         Ok(sums.finish())
     }
 }
@@ -241,30 +246,31 @@ impl DayRollup {
 /// Aggregates one-minute candles that arrive in table order.
 #[derive(Default)]
 struct IntervalAggregator {
-    due: BTreeMap<String, DueIntervals>,
+    due_by_pair: BTreeMap<String, DueIntervals>,
     /// The latest minute, held back because a higher revision may still replace it.
-    last: Option<TableCandle>,
+    pending_minute: Option<TableCandle>,
     /// The longer candles that must be computed for the current pair. `sums` has their running totals.
-    wanted: DueIntervals,
+    due_for_current_pair: DueIntervals,
     sums: BTreeMap<(Interval, u64), TableCandle>,
-    done: RollupOutput,
+    output: RollupOutput,
 }
 
 impl IntervalAggregator {
     /// Adds a candle that is not yet in the table. After a rollback of the warm log, the table may have a different
     /// candle with the same revision, so the revision is raised to supersede it.
     fn push_new(&mut self, mut candle: TableCandle) {
-        if let Some(last) = self.last.as_ref().filter(|last| cmp_by_key(last, &candle).is_eq())
+        if let Some(last) =
+            self.pending_minute.as_ref().filter(|last| cmp_by_key(last, &candle).is_eq())
             && (TableCandle { revision: candle.revision, ..last.clone() }) != candle
         {
             candle.revision = candle.revision.max(last.revision + 1);
         }
-        self.done.minutes.push(candle.clone());
+        self.output.minutes.push(candle.clone());
         self.push(candle);
     }
 
     fn push(&mut self, candle: TableCandle) {
-        match &mut self.last {
+        match &mut self.pending_minute {
             Some(last) if cmp_by_key(last, &candle).is_eq() => {
                 if candle.revision >= last.revision {
                     *last = candle;
@@ -281,21 +287,24 @@ impl IntervalAggregator {
     fn add(&mut self, minute: Option<TableCandle>) {
         let Some(minute) = minute else { return self.next_pair() };
         let at = minute.open_us / MINUTE_US;
-        for interval in Interval::LONGER {
+        for interval in Interval::ABOVE_ONE_MINUTE {
             let first = at - at % interval.minutes();
-            let Some(is_complete) = self.wanted.get(&(interval, first)) else { continue };
+            let Some(is_complete) = self.due_for_current_pair.get(&(interval, first)) else {
+                continue;
+            };
             match self.sums.get_mut(&(interval, first)) {
                 Some(sum) => series::add(sum, &minute),
                 None => {
                     let complete = minute.complete && *is_complete;
-                    let sum = TableCandle { complete, ..series::begin(interval, &minute) };
+                    let sum =
+                        TableCandle { complete, ..series::start_longer_candle(interval, &minute) };
                     self.sums.insert((interval, first), sum);
                 }
             }
         }
         let is_next =
             |last: &TableCandle| last.venue != minute.venue || last.symbol != minute.symbol;
-        if self.last.as_ref().is_none_or(is_next) {
+        if self.pending_minute.as_ref().is_none_or(is_next) {
             self.next_pair();
         }
     }
@@ -303,19 +312,20 @@ impl IntervalAggregator {
     /// Emits the current pair's candles, and moves to the next pair.
     fn next_pair(&mut self) {
         let sums = std::mem::take(&mut self.sums).into_iter();
-        self.done.longer.extend(sums.map(|((interval, _), candle)| (interval, candle)));
-        let due = self.last.as_ref().and_then(|last| self.due.remove(&last.source()));
-        self.wanted = due.unwrap_or_default();
+        self.output.longer_candles.extend(sums.map(|((interval, _), candle)| (interval, candle)));
+        let due =
+            self.pending_minute.as_ref().and_then(|last| self.due_by_pair.remove(&last.source()));
+        self.due_for_current_pair = due.unwrap_or_default();
     }
 
     fn finish(mut self) -> RollupOutput {
-        let last = self.last.take();
+        let last = self.pending_minute.take();
         self.add(last);
-        self.done
+        self.output
     }
 }
 
 /// Compares candles by the table's sort key, ignoring the revision.
 fn cmp_by_key(a: &TableCandle, b: &TableCandle) -> Ordering {
-    a.key().cmp(&b.key())
+    a.sort_key().cmp(&b.sort_key())
 }

@@ -6,12 +6,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 /// The folder of a scope's tables on this host, and the group that may read them.
-pub struct Sharing {
+pub struct GroupReadAccess {
     root: PathBuf,
     gid: u32,
 }
 
-impl Sharing {
+impl GroupReadAccess {
     /// Shares the existing tables with `group`, which is a name in `/etc/group` or a numeric id.
     pub fn start(root: PathBuf, group: &str) -> io::Result<Self> {
         let sharing = Self { root, gid: group_id(group)? };
@@ -65,7 +65,8 @@ impl Sharing {
 
 /// Resolves the group in `cold.read_group` to its id. Fails if this host has no such group.
 pub fn group_id(group: &str) -> io::Result<u32> {
-    let gid = group.parse().ok().or_else(|| gid_in(&fs::read_to_string("/etc/group").ok()?, group));
+    let gid =
+        group.parse().ok().or_else(|| find_gid(&fs::read_to_string("/etc/group").ok()?, group));
     gid.ok_or_else(|| {
         io::Error::other(format!(
             "cold.read_group: /etc/group has no group {group}; give its number"
@@ -73,7 +74,7 @@ pub fn group_id(group: &str) -> io::Result<u32> {
     })
 }
 
-fn gid_in(groups: &str, name: &str) -> Option<u32> {
+fn find_gid(groups: &str, name: &str) -> Option<u32> {
     groups.lines().find_map(|line| {
         line.strip_prefix(name)?.strip_prefix(':')?.split(':').nth(1)?.parse().ok()
     })
@@ -98,13 +99,14 @@ mod tests {
         };
         let old = put(Folder::open(root.clone()).unwrap(), "2026-01-10");
         let group = data.path().metadata().unwrap().gid().to_string();
-        let new = put(Folder::shared(host_disk(), root.clone(), &group).unwrap(), "2026-01-11");
+        let new =
+            put(Folder::open_for_group(host_disk(), root.clone(), &group).unwrap(), "2026-01-11");
         let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
         for file in [old, new] {
             let modes: Vec<_> = file.ancestors().take(4).map(mode).collect();
             assert_eq!(modes, [0o640, 0o750, 0o750, 0o710]);
         }
         assert_eq!(mode(&root.join(".stage")), 0o700);
-        assert_eq!(gid_in("ab:x:7:\na:x:9:ana\n", "a"), Some(9));
+        assert_eq!(find_gid("ab:x:7:\na:x:9:ana\n", "a"), Some(9));
     }
 }

@@ -4,7 +4,7 @@
 //! An object's name is its path in the scope's folder, such as `trades/date=2026-01-10/….parquet`. Files are staged and
 //! then moved into place, so readers never see a partial file, even after a power loss. All calls block.
 
-use super::sharing::Sharing;
+use super::sharing::GroupReadAccess;
 use crate::lock;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{Disk, OpenMode, RealDisk};
@@ -64,19 +64,19 @@ pub trait Storage: Send + Sync {
 pub struct DiskStorage {
     disk: Arc<dyn Disk>,
     root: PathBuf,
-    sharing: Option<Sharing>,
+    sharing: Option<GroupReadAccess>,
     /// The folders into which moving a staged file failed. Files that are visible there may not be durable yet.
-    unsynced: Mutex<BTreeSet<PathBuf>>,
+    unsynced_folders: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl DiskStorage {
     pub fn new(disk: Arc<dyn Disk>, root: PathBuf) -> Self {
-        Self { disk, root, sharing: None, unsynced: Mutex::default() }
+        Self { disk, root, sharing: None, unsynced_folders: Mutex::default() }
     }
 
     /// Lets a Unix group read the tables. The disk must be backed by the host's file system.
     pub fn shared_with(self, group: &str) -> io::Result<Self> {
-        let sharing = Sharing::start(self.disk.display_path(&self.root), group)?;
+        let sharing = GroupReadAccess::start(self.disk.display_path(&self.root), group)?;
         Ok(Self { sharing: Some(sharing), ..self })
     }
 
@@ -85,13 +85,13 @@ impl DiskStorage {
         self.sync_after_failures()?;
         self.rename_all(files).inspect_err(|_| {
             let folders = files.keys().filter_map(|path| path.parent());
-            lock(&self.unsynced).extend(folders.map(Path::to_owned));
+            lock(&self.unsynced_folders).extend(folders.map(Path::to_owned));
         })
     }
 
     /// Syncs the folders in which publishing failed, and their ancestors, which may also be new.
     fn sync_after_failures(&self) -> io::Result<()> {
-        let mut unsynced = lock(&self.unsynced);
+        let mut unsynced = lock(&self.unsynced_folders);
         for folder in unsynced.iter().flat_map(|it| it.ancestors()) {
             if folder.starts_with(&self.root) {
                 none_if_not_found(self.disk.sync_dir(folder))?;
@@ -133,7 +133,9 @@ impl Storage for DiskStorage {
         let path = self.root.join(name);
         let bytes = none_if_not_found(self.disk.file_info(&path))?.map(|info| info.bytes);
         // A caller that finds the file will not write it again, so make it durable first.
-        if bytes.is_some() && path.parent().is_some_and(|it| lock(&self.unsynced).contains(it)) {
+        if bytes.is_some()
+            && path.parent().is_some_and(|it| lock(&self.unsynced_folders).contains(it))
+        {
             self.sync_after_failures()?;
         }
         Ok(bytes)
@@ -230,22 +232,22 @@ pub fn none_if_not_found<T>(done: io::Result<T>) -> io::Result<Option<T>> {
 pub struct ChunkReader<'a> {
     storage: &'a dyn Storage,
     name: &'a str,
-    next: u64,
+    next_offset: u64,
     part: Cursor<Vec<u8>>,
     is_last: bool,
 }
 
 impl<'a> ChunkReader<'a> {
     pub fn of(storage: &'a dyn Storage, name: &'a str) -> Self {
-        Self { storage, name, next: 0, part: Cursor::default(), is_last: false }
+        Self { storage, name, next_offset: 0, part: Cursor::default(), is_last: false }
     }
 }
 
 impl Read for ChunkReader<'_> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         if !self.is_last && self.part.position() == self.part.get_ref().len() as u64 {
-            let part = self.storage.read(self.name, self.next, PART_BYTES)?;
-            self.next += part.len() as u64;
+            let part = self.storage.read(self.name, self.next_offset, PART_BYTES)?;
+            self.next_offset += part.len() as u64;
             self.is_last = part.len() < PART_BYTES;
             self.part = Cursor::new(part);
         }

@@ -11,7 +11,7 @@ use super::folder::Folder;
 use super::lost_files::MarkLostError;
 use super::replica::{ScanOptions, TableReplica};
 use super::storage::{DiskStorage, host_disk};
-use super::transfer::{FILES, FilePart, FileServer};
+use super::transfer::{FILES_STREAM_KIND, FilePart, FileServer};
 use super::versions::{self, SharedVersionStore, VersionEntry};
 use super::writer::TableWriter;
 use super::*;
@@ -55,7 +55,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tempfile::TempDir;
 
-const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const EAST: &str = "us-east-1";
 const NO_PEER: &str = "absent";
 const WEST: &str = "us-west-2";
@@ -65,9 +65,9 @@ struct DirectPeer {
     from: &'static str,
     service: OnceLock<Arc<DataService>>,
     /// The number of file bytes received from the other region.
-    sent: Arc<AtomicUsize>,
+    file_bytes_received: Arc<AtomicUsize>,
     /// All bytes received from the other region.
-    wire: Arc<Mutex<Vec<u8>>>,
+    received_bytes: Arc<Mutex<Vec<u8>>>,
 }
 
 #[async_trait]
@@ -76,7 +76,7 @@ impl Peers for DirectPeer {
         let service = self.service.get().ok_or(CallError::Unreachable)?;
         let answer = service.call(&self.peer(), kind, body).await;
         if let Ok(answer) = &answer {
-            self.wire.lock().unwrap().extend(answer);
+            self.received_bytes.lock().unwrap().extend(answer);
         }
         answer.map_err(|error| CallError::Refused(error.0))
     }
@@ -84,7 +84,8 @@ impl Peers for DirectPeer {
     async fn stream(&self, _: u64, kind: u8) -> Result<Duplex, CallError> {
         let service = Arc::clone(self.service.get().ok_or(CallError::Unreachable)?);
         let ((own, mut near), (mut far, other)) = (Duplex::pair(4), Duplex::pair(4));
-        let (from, sent, wire) = (self.peer(), Arc::clone(&self.sent), Arc::clone(&self.wire));
+        let (from, sent, wire) =
+            (self.peer(), Arc::clone(&self.file_bytes_received), Arc::clone(&self.received_bytes));
         tokio::spawn(async move { service.stream(&from, kind, other).await });
         tokio::spawn(async move {
             while let Some(request) = near.rx.recv().await {
@@ -125,7 +126,7 @@ struct Site {
     writes_left: Arc<AtomicUsize>,
 }
 
-fn cold() -> ScopeId {
+fn cold_scope() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
@@ -134,7 +135,7 @@ fn directive_with_peer(by: &str) -> Directive {
     let peer = DirectivePeer { region: by.into(), worker: "w".to_owned(), addresses };
     let peers = if by == NO_PEER { Vec::new() } else { vec![peer] };
     let epochs = vec![epoch_of(1, EAST, Position::START)];
-    Directive { scope: cold(), peers, epochs, ..directive(None) }
+    Directive { scope: cold_scope(), peers, epochs, ..directive(None) }
 }
 
 fn site(region: &'static str, other: &'static str) -> Site {
@@ -158,19 +159,20 @@ fn site(region: &'static str, other: &'static str) -> Site {
         owner: Owner([7; 16]),
         segment_bytes: 64 << 10,
     };
-    let sink = Sink::open(&platform, place, &cold(), &region.into(), driver()).unwrap();
+    let sink = Sink::open(&platform, place, &cold_scope(), &region.into(), driver()).unwrap();
     let session = session();
     session.direct(vec![directive_with_peer(other)]);
-    let (service, sent, wire) = Default::default();
-    let peer_link = Arc::new(DirectPeer { from: region, service, sent, wire });
+    let (service, file_bytes_received, received_bytes) = Default::default();
+    let peer_link =
+        Arc::new(DirectPeer { from: region, service, file_bytes_received, received_bytes });
     let regions =
         Regions::new(peer_link.clone(), clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
-    regions.register(&cold(), &peer(other));
+    regions.register(&cold_scope(), &peer(other));
     let writes_left = Arc::new(AtomicUsize::new(usize::MAX));
     let disk = DiskStorage::new(host_disk(), folder.path().to_owned());
     let disk = Box::new(FailingStorage { disk, left: writes_left.clone() });
     let tables = Arc::new(Folder::with_storage(folder.path(), disk).unwrap());
-    let copier = Arc::new(Copier::new(cold(), tables, versions, regions));
+    let copier = Arc::new(Copier::new(cold_scope(), tables, versions, regions));
     let replica = replica(&sink, &copier, &session, &clock);
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 64 << 10, ..usual };
@@ -200,19 +202,20 @@ impl TableReplica {
 
 impl Site {
     async fn join_first_epoch(&self) {
-        self.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+        self.sink.apply_epochs(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
     }
 
     /// Seals the sink, and starts epoch `number` of `holder` at `start`.
     async fn join_epoch(&self, number: u64, holder: &str, start: Position) {
         self.sink.seal(token(number)).await.unwrap();
-        self.sink.acknowledge(vec![epoch_of(number, holder, start)]).await.unwrap();
+        self.sink.apply_epochs(vec![epoch_of(number, holder, start)]).await.unwrap();
     }
 
     async fn begin_writing(&self, closed: Option<ClosedCandles>) -> TableWriter {
         let consumer = self.event_log.consumer("cold/global").unwrap();
         let (copier, clock) = (self.copier.clone(), self.clock.clone());
-        let mut writer = TableWriter::new(consumer, [source()].into(), copier, clock, closed, KEEP);
+        let mut writer =
+            TableWriter::new(consumer, [source()].into(), copier, clock, closed, RETENTION);
         writer.begin().await.unwrap();
         writer
     }
@@ -231,10 +234,10 @@ impl Site {
         let known = session();
         known.direct(vec![directive]);
         let access = Access::new(known.clone(), self.sink.region().clone(), BTreeMap::new());
-        let sinks = BTreeMap::from([(cold(), self.sink.clone())]);
+        let sinks = BTreeMap::from([(cold_scope(), self.sink.clone())]);
         let service = DataService::new(sinks, known, access, self.clock.clone());
-        let files = FileServer(BTreeMap::from([(cold(), self.copier.clone())]));
-        Arc::new(service.with_streams([FILES], Arc::new(files)))
+        let files = FileServer(BTreeMap::from([(cold_scope(), self.copier.clone())]));
+        Arc::new(service.with_streams([FILES_STREAM_KIND], Arc::new(files)))
     }
 
     async fn ingest_trades(&self, ids: std::ops::Range<u64>) {
@@ -265,13 +268,13 @@ impl Site {
     }
 
     async fn write_as(&self, token: Token, ready: PendingWrite) -> u32 {
-        let begun = self.sink.view().last.is_some_and(|last| last.token == token);
+        let begun = self.sink.view().last_header.is_some_and(|last| last.token == token);
         let (count, kind) =
-            (ready.count, if begun { BatchKind::Data } else { BatchKind::EpochStart });
+            (ready.row_count, if begun { BatchKind::Data } else { BatchKind::EpochStart });
         let sealed_at = self.clock.wall();
         let make = move |prev| {
             let opened_at = WallTime(1);
-            let (watermark, rows) = (ready.watermark, ready.count);
+            let (watermark, rows) = (ready.watermark, ready.row_count);
             let header = BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows };
             BatchRecord { header, proofs: Vec::new(), rows: ready.rows }
         };
@@ -280,10 +283,10 @@ impl Site {
     }
 
     /// Waits for the next compaction and commits its version.
-    async fn merge(&self, writer: &mut TableWriter) {
+    async fn commit_next_compaction(&self, writer: &mut TableWriter) {
         loop {
             let ready = writer.next_maintenance_write(token(1)).await.unwrap();
-            if ready.count > 0 {
+            if ready.row_count > 0 {
                 self.write(ready).await;
                 return;
             }
@@ -297,7 +300,7 @@ impl Site {
     }
 
     /// Returns the ids of all trades in the latest version.
-    async fn ids(&self) -> Vec<u64> {
+    async fn trade_ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
         for file in self.live_files().await {
             let trades = self.copier.read_trades(TRADES, &file).await.unwrap();
@@ -322,8 +325,8 @@ impl Site {
     async fn scan_counts(&self, verify_contents: bool) -> (u64, u64, u64) {
         let options = ScanOptions { verify_contents, ..ScanOptions::default() };
         let found = self.replica.scan(options).await.unwrap().remove(TRADES).unwrap_or_default();
-        assert_eq!(found.breaks_at, None);
-        (found.versions, found.fetched, found.missing)
+        assert_eq!(found.chain_breaks_at, None);
+        (found.versions, found.fetched_files, found.missing)
     }
 }
 
@@ -334,9 +337,9 @@ pub(super) fn data_file(content: &[u8]) -> DataFile {
 }
 
 /// Returns a version of the first epoch that changes nothing.
-pub(super) fn empty_version(number: u64, at: WallTime, previous: Hash) -> Version {
+pub(super) fn empty_version(number: u64, at: WallTime, previous_hash: Hash) -> Version {
     let (settings, files, replaced, ids, notes) = Default::default();
-    Version { number, at, token: token(1), previous, settings, files, replaced, ids, notes }
+    Version { number, at, token: token(1), previous_hash, settings, files, replaced, ids, notes }
 }
 
 /// Returns a region without peers, in its first epoch.
@@ -356,12 +359,12 @@ async fn new_replica_of(east: &Site) -> Site {
 }
 
 /// Returns two regions, a writer for the first and a follower for the second.
-async fn pair() -> (Site, Site, TableWriter, Follower) {
-    pair_with_residency(None).await
+async fn two_regions() -> (Site, Site, TableWriter, Follower) {
+    two_regions_with_residency(None).await
 }
 
 /// Returns the same as [`two_regions`], with the first region's tables restricted to the region `home`.
-async fn pair_with_residency(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
+async fn two_regions_with_residency(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
     let (east, west) = (site(EAST, WEST), site(WEST, EAST));
     east.peer_link.service.set(west.service(EAST)).ok().unwrap();
     let directive = Directive { residency: home.map(Into::into), ..directive_with_peer(WEST) };
@@ -383,7 +386,7 @@ async fn step(follower: &mut Follower) -> FollowStep {
 
 #[tokio::test]
 async fn replicated_version_is_published_and_lost_files_are_refetched() {
-    let (east, west, mut writer, mut follower) = pair().await;
+    let (east, west, mut writer, mut follower) = two_regions().await;
     east.ingest_trades(1..20).await; // The trades span midnight, so they fill two files.
     assert_eq!(east.commit(&mut writer).await, 1);
     assert_eq!(east.scan_counts(false).await, (0, 0, 0), "no second region has the version");
@@ -402,7 +405,7 @@ async fn replicated_version_is_published_and_lost_files_are_refetched() {
     assert_eq!(east.commit(&mut writer).await, 1);
     step(&mut follower).await;
     step(&mut follower).await;
-    assert_eq!(west.ids().await, (1..25).collect::<Vec<_>>());
+    assert_eq!(west.trade_ids().await, (1..25).collect::<Vec<_>>());
 
     assert_eq!(west.scan_counts(false).await, (2, 0, 0));
     let files = west.files();
@@ -418,7 +421,7 @@ async fn replicated_version_is_published_and_lost_files_are_refetched() {
     files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
     let from = Some((TRADES.to_owned(), "2025-12-18".to_owned()));
     let part = west.replica.scan(ScanOptions { from, ..ScanOptions::default() }).await.unwrap();
-    assert_eq!(part[TRADES].fetched, 2, "from midnight on");
+    assert_eq!(part[TRADES].fetched_files, 2, "from midnight on");
     assert_eq!(west.scan_counts(false).await, (2, 1, 0));
     for site in [&east, &west] {
         std::fs::remove_file(&site.files()[0]).unwrap();
@@ -429,7 +432,7 @@ async fn replicated_version_is_published_and_lost_files_are_refetched() {
 
 #[tokio::test]
 async fn a_file_that_two_tasks_want_is_fetched_once() {
-    let (east, west, mut writer, _) = pair().await;
+    let (east, west, mut writer, _) = two_regions().await;
     east.ingest_trades(1..20).await;
     east.commit(&mut writer).await;
     let files = east.live_files().await;
@@ -440,13 +443,13 @@ async fn a_file_that_two_tasks_want_is_fetched_once() {
     first.unwrap();
     second.unwrap();
     assert_eq!(west.files().len(), 2);
-    assert_eq!(west.peer_link.sent.load(Ordering::Relaxed) as u64, bytes);
+    assert_eq!(west.peer_link.file_bytes_received.load(Ordering::Relaxed) as u64, bytes);
 }
 
 #[tokio::test]
-async fn resident_history_appears_on_no_wire() {
+async fn history_restricted_to_one_region_is_never_sent_to_another() {
     for home in [None, Some(EAST)] {
-        let (east, west, mut writer, mut follower) = pair_with_residency(home).await;
+        let (east, west, mut writer, mut follower) = two_regions_with_residency(home).await;
         east.ingest_trades(1..20).await;
         east.commit(&mut writer).await;
         let files = east.live_files().await.into_iter();
@@ -454,7 +457,7 @@ async fn resident_history_appears_on_no_wire() {
         assert_eq!(west.copier.fetch_missing(files, None).await.is_ok(), home.is_none());
         let step = step(&mut follower).await;
         assert_eq!(matches!(step, FollowStep::Applied { .. }), home.is_none(), "{step:?}");
-        let wire = west.peer_link.wire.lock().unwrap();
+        let wire = west.peer_link.received_bytes.lock().unwrap();
         let has_rows = wire.windows(7).any(|part| part == b"BTC/USD");
         assert_eq!(has_rows, home.is_none(), "{} bytes came", wire.len());
     }
@@ -462,7 +465,7 @@ async fn resident_history_appears_on_no_wire() {
 
 #[tokio::test]
 async fn file_marked_lost_is_omitted_from_later_versions() {
-    let (east, west, mut writer, mut follower) = pair().await;
+    let (east, west, mut writer, mut follower) = two_regions().await;
     east.ingest_trades(1..20).await; // The trades span midnight, so they fill two files.
     east.commit(&mut writer).await;
     catch_up(&mut follower).await;
@@ -491,21 +494,24 @@ async fn file_marked_lost_is_omitted_from_later_versions() {
     let rest = 20 - 1 - file.rows;
     for site in [&east, &west] {
         assert_eq!(site.scan_counts(false).await, (2, 0, 0));
-        assert_eq!(site.ids().await.len() as u64, rest);
+        assert_eq!(site.trade_ids().await.len() as u64, rest);
     }
     // A new replica catches up on the earlier versions without the lost file.
     let new = new_replica_of(&east).await;
-    assert_eq!((new.scan_counts(true).await, new.ids().await.len() as u64), ((2, 0, 0), rest));
+    assert_eq!(
+        (new.scan_counts(true).await, new.trade_ids().await.len() as u64),
+        ((2, 0, 0), rest)
+    );
     // The next version also omits the lost file, and no file is left waiting for removal.
     east.ingest_trades(20..22).await;
     east.commit(&mut writer).await;
-    assert_eq!(writer.next_maintenance_write(token(1)).await.unwrap().count, 0);
-    assert_eq!(east.ids().await.len() as u64, rest + 2);
+    assert_eq!(writer.next_maintenance_write(token(1)).await.unwrap().row_count, 0);
+    assert_eq!(east.trade_ids().await.len() as u64, rest + 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn compacted_inputs_are_deleted_after_retention_and_replication() {
-    let (east, west, mut writer, mut follower) = pair().await;
+    let (east, west, mut writer, mut follower) = two_regions().await;
     let sites = [&east, &west];
     let versions = checkpoints::CHECKPOINT_INTERVAL;
     for id in 0..versions {
@@ -514,13 +520,13 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         east.clock.advance(Duration::from_secs(180));
     }
     // A cancelled compaction replaces nothing, and the next writer repeats it.
-    assert_eq!(writer.next_maintenance_write(token(1)).await.unwrap().count, 0);
+    assert_eq!(writer.next_maintenance_write(token(1)).await.unwrap().row_count, 0);
     writer.end();
     writer.begin().await.unwrap();
-    east.merge(&mut writer).await;
+    east.commit_next_compaction(&mut writer).await;
     catch_up(&mut follower).await;
     for site in sites {
-        assert_eq!(site.ids().await, (100..100 + versions).collect::<Vec<_>>());
+        assert_eq!(site.trade_ids().await, (100..100 + versions).collect::<Vec<_>>());
         assert_eq!(site.scan_counts(false).await, (versions + 1, 0, 0));
         let found = site.replica.inventory()[TRADES].clone();
         assert_eq!((found.files, found.rows), (1, versions));
@@ -553,7 +559,7 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         site.replica.clean().await.unwrap();
     }
     assert_eq!((east.files().len(), west.files().len()), (replaced.len(), replaced.len()));
-    east.clock.advance(KEEP);
+    east.clock.advance(RETENTION);
     east.ingest_trades(300..301).await;
     east.commit(&mut writer).await;
     east.scan_counts(false).await;
@@ -569,7 +575,7 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         site.replica.clean().await.unwrap();
         assert_eq!(site.files().len(), 2);
         assert_eq!(site.scan_counts(true).await, (versions + 2, 0, 0));
-        assert_eq!(site.ids().await.len() as u64, versions + 1);
+        assert_eq!(site.trade_ids().await.len() as u64, versions + 1);
     }
     let entries =
         east.copier.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
@@ -581,29 +587,29 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
     let before = WallTime(1_766_000_000_000 + (versions - 1) * 180_000);
     let options = ScanOptions { until: Some(before), ..ScanOptions::default() };
     let then = west.replica.scan(options).await.unwrap().remove(TRADES).unwrap();
-    assert_eq!((then.versions, then.cleaned, then.missing), (versions, versions, 0));
+    assert_eq!((then.versions, then.cleaned_up_files, then.missing), (versions, versions, 0));
 
     // An empty replica applies every record, including those whose files were cleaned up.
     let new = new_replica_of(&east).await;
     assert_eq!(new.scan_counts(true).await, (versions + 2, 0, 0));
-    assert_eq!((new.files().len(), new.ids().await), (2, east.ids().await));
+    assert_eq!((new.files().len(), new.trade_ids().await), (2, east.trade_ids().await));
 }
 
 #[tokio::test(start_paused = true)]
 async fn compaction_rolled_back_by_promotion_replaces_no_files() {
-    let (east, west, mut writer, mut follower) = pair().await;
+    let (east, west, mut writer, mut follower) = two_regions().await;
     for id in 100..132 {
         east.ingest_trades(id..id + 1).await;
         east.commit(&mut writer).await;
     }
     catch_up(&mut follower).await;
     let known = east.sink.view().end;
-    east.merge(&mut writer).await;
+    east.commit_next_compaction(&mut writer).await;
     assert_eq!(east.live_files().await.len(), 1);
     // The other region takes over without having received the log record of the compaction.
     for site in [&east, &west] {
         site.join_epoch(2, WEST, known).await;
-        assert_eq!(site.ids().await, (100..132).collect::<Vec<_>>());
+        assert_eq!(site.trade_ids().await, (100..132).collect::<Vec<_>>());
     }
     // The compacted file belongs to a fork, and is kept as long as the fork exists.
     let merged = east.files().len();
@@ -619,34 +625,34 @@ async fn scan_publishes_whole_log_and_cleanup_prunes_expired_entries() {
     let site = lone_site().await;
     let mut previous = Hash::ZERO;
     let mut entry = |number: u64, at: WallTime| {
-        let settings = TableSettings { created: at, retention_s: KEEP.as_secs() };
+        let settings = TableSettings { created: at, retention_s: RETENTION.as_secs() };
         let settings = (number == 0).then_some(settings);
         let version = Version { settings, ..empty_version(number, at, previous) };
         let entry = VersionEntry::new(TRADES, version);
         previous = entry.head();
         entry
     };
-    let count = checkpoints::RETAINED_CHECKPOINT_INTERVAL + 40;
+    let row_count = checkpoints::RETAINED_CHECKPOINT_INTERVAL + 40;
     let begun = site.clock.wall();
-    for first in (0..count).step_by(40) {
-        let numbers = first..count.min(first + 40);
+    for first in (0..row_count).step_by(40) {
+        let numbers = first..row_count.min(first + 40);
         let rows = numbers.clone().map(|number| entry(number, WallTime(begun.0 + number)).encode());
-        let (rows, count) = (rows.flatten().collect(), numbers.count() as u32);
-        site.write(PendingWrite { rows, count, ..PendingWrite::default() }).await;
+        let (rows, row_count) = (rows.flatten().collect(), numbers.count() as u32);
+        site.write(PendingWrite { rows, row_count, ..PendingWrite::default() }).await;
     }
-    let log = || site.copier.folder.entries(TRADES).unwrap();
-    assert_eq!(site.scan_counts(false).await, (count, 0, 0));
-    assert!(log().into_keys().eq(0..count));
+    let log = || site.copier.folder.entry_lengths(TRADES).unwrap();
+    assert_eq!(site.scan_counts(false).await, (row_count, 0, 0));
+    assert!(log().into_keys().eq(0..row_count));
 
-    site.clock.advance(KEEP + KEEP);
-    let rows = entry(count, site.clock.wall()).encode();
-    site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
+    site.clock.advance(RETENTION + RETENTION);
+    let rows = entry(row_count, site.clock.wall()).encode();
+    site.write(PendingWrite { rows, row_count: 1, ..PendingWrite::default() }).await;
     for read in [false, true] {
-        assert_eq!(site.scan_counts(read).await, (count + 1, 0, 0));
+        assert_eq!(site.scan_counts(read).await, (row_count + 1, 0, 0));
         site.replica.clean().await.unwrap();
-        assert!(log().into_keys().eq(checkpoints::RETAINED_CHECKPOINT_INTERVAL..=count));
+        assert!(log().into_keys().eq(checkpoints::RETAINED_CHECKPOINT_INTERVAL..=row_count));
     }
-    std::fs::remove_file(site.copier.folder.entry_path(TRADES, count)).unwrap();
-    assert_eq!(site.scan_counts(false).await, (count + 1, 0, 0));
-    assert!(log().contains_key(&count), "an entry that was lost is back");
+    std::fs::remove_file(site.copier.folder.entry_path(TRADES, row_count)).unwrap();
+    assert_eq!(site.scan_counts(false).await, (row_count + 1, 0, 0));
+    assert!(log().contains_key(&row_count), "an entry that was lost is back");
 }

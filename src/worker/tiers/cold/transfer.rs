@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The stream kind for file transfers. Must differ from the kinds in `hot/message.rs`.
-pub const FILES: u8 = 13;
+pub const FILES_STREAM_KIND: u8 = 13;
 /// Maximum number of files in one request.
 pub const FILES_PER_REQUEST: usize = 256;
 /// Bytes that the sender reads from a file at once.

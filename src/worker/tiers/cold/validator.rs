@@ -7,7 +7,7 @@ use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::rest_after;
 use crate::tiers::cold::TRADES;
-use crate::tiers::cold::replica::{LogDepth, ReplicaError, TableReplica};
+use crate::tiers::cold::replica::{LogScrubDepth, ReplicaError, TableReplica};
 use crate::tiers::cold::versions::{
     VersionEntry, VersionStore, decode_record_entries, is_valid_table_name,
 };
@@ -36,7 +36,7 @@ const REPORT_WAIT: Duration = Duration::from_millis(200);
 const RESTORED_VERSIONS_MAX: u32 = 1_000;
 
 /// The number and head hash of each table's last version.
-type Heads = BTreeMap<String, (u64, Hash)>;
+type TableHeads = BTreeMap<String, (u64, Hash)>;
 
 pub struct TableValidator {
     pub sink: Sink,
@@ -64,8 +64,10 @@ impl TableValidator {
 
     /// Verifies the files' hashes, and fetches damaged files again. Returns whether all are now intact.
     async fn verify(&self, table: &str, files: Vec<DataFile>) -> Result<bool, ReplicaError> {
-        let damaged =
-            self.replica.copier.in_table(table, |folder, table| folder.damaged(table, files));
+        let damaged = self
+            .replica
+            .copier
+            .run_on_table_files(table, |folder, table| folder.find_damaged_files(table, files));
         let is_intact = self.replica.repair(table, damaged.await?).await.is_empty();
         if !is_intact {
             self.replica.damage.rescan();
@@ -104,12 +106,14 @@ impl TableValidator {
         let lacking = lacking
             .map(|table| format!("table {table} lacks files that no other region has supplied"));
         self.results.set(Check::Files, lacking.map_or(CheckResult::Pass, CheckResult::Fail));
-        let broken = tables.iter().find_map(|(table, it)| match (it.breaks_at, it.ahead) {
-            (Some(version), _) => {
-                Some(format!("version {version} of table {table} does not follow the one before"))
+        let broken = tables.iter().find_map(|(table, it)| {
+            match (it.chain_breaks_at, it.versions_ahead_of_store) {
+                (Some(version), _) => Some(format!(
+                    "version {version} of table {table} does not follow the one before"
+                )),
+                (None, 1..) => Some(format!("table {table} is newer than this worker's state")),
+                (None, 0) => None,
             }
-            (None, 1..) => Some(format!("table {table} is newer than this worker's state")),
-            (None, 0) => None,
         });
         self.results.set(Check::Structure, broken.map_or(CheckResult::Pass, CheckResult::Fail));
         Ok(())
@@ -121,7 +125,7 @@ impl TableValidator {
         let (at, own) = self.replica.copier.versions.run_query(|store| table_heads(store)).await?;
         let (mut differs, mut is_catching_up) = (None, false);
         for region in self.peers.reachable() {
-            match self.peers.compare::<Heads>(&region, &(), at).await {
+            match self.peers.compare::<TableHeads>(&region, &(), at).await {
                 ComparisonResponse::Comparable(other) if other == own => {
                     return Ok((CheckResult::Pass, false));
                 }
@@ -137,7 +141,7 @@ impl TableValidator {
             }
         }
         let Some((region, _)) = differs else {
-            return Ok((self.peers.inconclusive(is_catching_up), is_catching_up));
+            return Ok((self.peers.inconclusive_result(is_catching_up), is_catching_up));
         };
         Ok((
             CheckResult::Fail(format!("the tables' versions differ from those in {region}")),
@@ -168,7 +172,7 @@ impl Validator for TableValidator {
     async fn scrub(&self) {
         // The inventory is empty until the first scan has finished.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        if let Err(error) = self.replica.scrub_logs(LogDepth::Paced).await {
+        if let Err(error) = self.replica.scrub_logs(LogScrubDepth::AllWithPauses).await {
             tracing::warn!(scope = %self.peers.scope, %error, "cannot scrub the tables' logs");
         }
         for (table, files) in self.published_files().await.unwrap_or_default() {
@@ -190,8 +194,8 @@ impl Validator for TableValidator {
             copier.versions.run_query(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
         let damaged = damaged.unwrap_or_default();
         for (table, number) in damaged.into_iter().filter(|it| is_valid_table_name(&it.0)) {
-            let read =
-                copier.in_table(&table, move |folder, table| folder.read_entry(table, number));
+            let read = copier
+                .run_on_table_files(&table, move |folder, table| folder.read_entry(table, number));
             let Ok(Some(entry)) = read.await else { continue };
             let restore =
                 move |store: &mut VersionStore| store.restore_version(&table, number, &entry);
@@ -240,8 +244,8 @@ fn count_new_trades(record: &[u8]) -> u64 {
         .map_or(0, |(_, entries)| entries.iter().map(VersionEntry::new_trades).sum())
 }
 
-fn table_heads(store: &VersionStore) -> Result<(Position, Heads), StoreError> {
-    let mut heads = Heads::new();
+fn table_heads(store: &VersionStore) -> Result<(Position, TableHeads), StoreError> {
+    let mut heads = TableHeads::new();
     for table in store.tables()? {
         heads.extend(store.last(&table)?.map(|last| (table, (last.version.number, last.head()))));
     }

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 /// Maximum length of a table name.
 const TABLE_NAME_BYTES_MAX: usize = 64;
 /// Prefix of a source name in the `ids` table, marking ids that the record removed. Sorts before all source names.
-const RELEASED_PREFIX: char = '-';
+const REMOVED_IDS_PREFIX: char = '-';
 
 /// A table version with the bytes of its Delta log entry, which are identical in every region.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl VersionEntry {
 
     /// Returns the head hash of the table's log after this entry.
     pub fn head(&self) -> Hash {
-        self.version.head(&self.bytes)
+        self.version.head_hash(&self.bytes)
     }
 
     /// Encodes the entry as one row of a log record.
@@ -155,7 +155,7 @@ impl TierTables for VersionTable {
         create_until_index!()
     );
 
-    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
+    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED_TABLES;
 
     fn migrate(db: &mut Connection) -> rusqlite::Result<()> {
         for table in ["version", "staged_version"] {
@@ -266,10 +266,10 @@ fn put(tx: &Transaction<'_>, prefix: &str, seq: u64, row: &VersionEntry) -> rusq
          VALUES (?1, ?2, ?3, ?4, checksum(?1, ?2, ?3, ?4))"
     ))?
     .execute(params![table, version.number.cast_signed(), seq.cast_signed(), bytes])?;
-    put_derived(tx, prefix, seq, row)
+    update_derived_tables(tx, prefix, seq, row)
 }
 
-fn put_derived(
+fn update_derived_tables(
     tx: &Transaction<'_>,
     prefix: &str,
     seq: u64,
@@ -279,7 +279,13 @@ fn put_derived(
     files::put(tx, prefix, row)?;
     imports::put(tx, prefix, seq, row)?;
     for (source, ids) in &version.notes.released {
-        add_ids(tx, prefix, seq, (table, &format!("{RELEASED_PREFIX}{source}")), ids::ranges(ids))?;
+        add_ids(
+            tx,
+            prefix,
+            seq,
+            (table, &format!("{REMOVED_IDS_PREFIX}{source}")),
+            ids::ranges(ids),
+        )?;
     }
     for (source, ids) in &version.ids {
         add_ids(tx, prefix, seq, (table, source), ids::ranges(ids))?;
@@ -295,7 +301,7 @@ fn add_ids(
     more: impl Iterator<Item = IdRange>,
 ) -> rusqlite::Result<()> {
     // `seq` 0 holds the ids of all records that can no longer be rolled back, so removed ids are subtracted from it.
-    let released = source.strip_prefix(RELEASED_PREFIX).filter(|_| seq == 0);
+    let released = source.strip_prefix(REMOVED_IDS_PREFIX).filter(|_| seq == 0);
     let source = released.unwrap_or(source);
     let get = format!("SELECT ids FROM {prefix}ids WHERE seq = ?1 AND name = ?2 AND source = ?3");
     let key = (seq.cast_signed(), name, source);
@@ -315,7 +321,7 @@ fn add_ids(
 }
 
 /// Reads a column that stores a `u64` in SQLite's signed integer.
-fn unsigned(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
+fn read_u64_column(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     row.get(column).map(i64::cast_unsigned)
 }
 
@@ -384,7 +390,7 @@ impl SqliteStore<VersionTable> {
     }
 
     /// Returns the entry lengths of versions `from..to`, by version.
-    pub fn lengths(
+    pub fn entry_lengths(
         &self,
         table: &str,
         from: u64,
@@ -392,7 +398,7 @@ impl SqliteStore<VersionTable> {
     ) -> Result<BTreeMap<u64, u64>, StoreError> {
         let sql = "SELECT number, length(entry) FROM version
                    WHERE name = ?1 AND number >= ?2 AND number < ?3";
-        let read = |row: &Row<'_>| Ok((unsigned(row, 0)?, unsigned(row, 1)?));
+        let read = |row: &Row<'_>| Ok((read_u64_column(row, 0)?, read_u64_column(row, 1)?));
         let lengths = self.select_all(sql, (table, from.cast_signed(), to.cast_signed()), read)?;
         Ok(lengths.into_iter().collect())
     }
@@ -501,7 +507,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn ids_match_versions_after_settling_and_rollback() {
+    fn ids_match_versions_after_merging_old_rows_and_rollback() {
         let mut store = store_with(&chain(70));
         assert_eq!(spans(&store), [IdRange { first: 0, last: 699 }]);
         // Ids that can no longer be rolled back are merged into one row.

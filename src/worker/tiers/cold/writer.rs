@@ -85,7 +85,7 @@ pub enum WriterError {
         "table {table} shows {published} versions and this worker's state knows {known}: restore its newer state, or \
          discard those versions with: cryptorun cold rollback"
     )]
-    Ahead { table: &'static str, published: u64, known: u64 },
+    TableAheadOfStore { table: &'static str, published: u64, known: u64 },
     #[error("the worker is stopping")]
     Stopped,
 }
@@ -102,7 +102,7 @@ pub struct TableWriter {
     copier: Arc<Copier>,
     clock: Arc<dyn Clock>,
     /// Reader of the warm scope's closed candles, if this worker has that scope.
-    closed: Option<ClosedCandles>,
+    closed_candles: Option<ClosedCandles>,
     rollup: Rollup,
     /// Source of quote rows, if quotes are enabled for the scope.
     quotes: Option<NewQuotes>,
@@ -129,13 +129,13 @@ pub struct TableWriter {
 struct WriterState {
     /// Ids of the trades that are in the table or about to be written, by source.
     ids: IdsBySource,
-    new: Vec<TableTrade>,
+    buffered_trades: Vec<TableTrade>,
     /// For each source, the time ranges spanned by the buffered imported rows that have no trade ids.
-    covers: IdsBySource,
+    imported_time_ranges: IdsBySource,
     /// The ids of the rows that were added by imports, by source.
-    imported: IdsBySource,
+    imported_ids: IdsBySource,
     /// Live trades that have the same id as an imported row. Each is written after that row is removed.
-    displacing: BTreeMap<(String, u64), TableTrade>,
+    trades_replacing_imports: BTreeMap<(String, u64), TableTrade>,
     removal: Option<Removal>,
     /// Whether an import batch has arrived since the last version of live trades.
     is_importing: bool,
@@ -152,24 +152,26 @@ impl WriterState {
     /// Adds a live trade. If an imported row has the same id, the live trade replaces it.
     fn add_live(&mut self, trade: &model::Trade) {
         let source = trade.source.to_string();
-        if contains(&self.imported, &source, trade.id) {
-            self.displacing.insert((source, trade.id), to_table_trade(trade));
+        if contains(&self.imported_ids, &source, trade.id) {
+            self.trades_replacing_imports.insert((source, trade.id), to_table_trade(trade));
         } else {
             self.add(&source, to_table_trade(trade));
         }
     }
 
     /// Forgets the ids of removed rows, and adds the live trades that were waiting for those ids.
-    fn release(&mut self, released: &IdsBySource) {
+    fn release_ids(&mut self, released: &IdsBySource) {
         for (source, released) in released {
             for ids in
-                [self.ids.get_mut(source), self.imported.get_mut(source)].into_iter().flatten()
+                [self.ids.get_mut(source), self.imported_ids.get_mut(source)].into_iter().flatten()
             {
                 *ids = ids.without(released);
             }
         }
         let is_free = |(source, id): &(String, u64), _: &mut _| contains(released, source, *id);
-        for ((source, _), trade) in self.displacing.extract_if(.., is_free).collect::<Vec<_>>() {
+        for ((source, _), trade) in
+            self.trades_replacing_imports.extract_if(.., is_free).collect::<Vec<_>>()
+        {
             self.add(&source, trade);
         }
     }
@@ -181,7 +183,7 @@ impl WriterState {
         }
         let is_new = self.ids.get_mut(source).is_some_and(|ids| ids.insert(trade.id));
         if is_new {
-            self.new.push(trade);
+            self.buffered_trades.push(trade);
         }
         is_new
     }
@@ -196,7 +198,7 @@ impl WriterState {
         }
         for (source, range) in times {
             self.ids.entry(source.clone()).or_default().insert_range(range);
-            self.covers.entry(source).or_default().insert_range(range);
+            self.imported_time_ranges.entry(source).or_default().insert_range(range);
         }
     }
 }
@@ -207,7 +209,7 @@ impl TableWriter {
         sources: BTreeSet<Source>,
         copier: Arc<Copier>,
         clock: Arc<dyn Clock>,
-        closed: Option<ClosedCandles>,
+        closed_candles: Option<ClosedCandles>,
         retention_period: Duration,
     ) -> Self {
         Self {
@@ -216,7 +218,7 @@ impl TableWriter {
             sources,
             copier,
             clock,
-            closed,
+            closed_candles,
             rollup: Rollup::default(),
             quotes: None,
             retention_period,
@@ -248,10 +250,12 @@ impl TableWriter {
     async fn ensure_not_behind_tables(&self) -> Result<(), WriterError> {
         for table in TABLES {
             let known = self.copier.query_table(table, VersionStore::version_count).await?;
-            let published =
-                self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
+            let published = self
+                .copier
+                .run_on_folder(move |folder| folder.published_count(table, known))
+                .await?;
             if published > known {
-                return Err(WriterError::Ahead { table, published, known });
+                return Err(WriterError::TableAheadOfStore { table, published, known });
             }
         }
         Ok(())
@@ -291,8 +295,10 @@ impl TableWriter {
         }
     }
 
-    fn is_full(&self) -> bool {
-        self.writing.as_ref().is_some_and(|writing| writing.new.len() >= BUFFERED_TRADES_MAX)
+    fn is_buffer_full(&self) -> bool {
+        self.writing
+            .as_ref()
+            .is_some_and(|writing| writing.buffered_trades.len() >= BUFFERED_TRADES_MAX)
     }
 
     /// Returns the time up to which all sources' events have been processed.
@@ -350,10 +356,10 @@ impl TableWriter {
                 let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
                 changed.entry(source.clone()).or_default().insert_all(&released.collect());
             }
-            notes.disowned = to_id_spans(ownership.within(&changed));
+            notes.disowned = to_id_spans(ownership.owned_among(&changed));
         }
         let now = self.clock.wall();
-        let (number, at, previous) = match &last {
+        let (number, at, previous_hash) = match &last {
             Some(last) => {
                 let after = WallTime(last.version.at.0 + 1);
                 (last.version.number + 1, now.max(after), last.head())
@@ -374,7 +380,7 @@ impl TableWriter {
         let write = move |folder: &Folder| {
             let (files, ids) = (write(folder)?, to_id_spans(ids));
             let version =
-                Version { number, at, token, previous, settings, files, replaced, ids, notes };
+                Version { number, at, token, previous_hash, settings, files, replaced, ids, notes };
             Ok(VersionEntry::with_schema(table, version, &schema))
         };
         self.run_blocking(write).await?
@@ -408,9 +414,10 @@ impl TableWriter {
         }
         let live = BTreeSet::from_iter(self.copier.live_files(table).await?);
         let built = files.clone();
-        let are_here = move |folder: &Folder| Ok(folder.missing(table, built)?.is_empty());
+        let are_here =
+            move |folder: &Folder| Ok(folder.find_missing_files(table, built)?.is_empty());
         let are_live = replaced.iter().all(|file| live.contains(file));
-        if !are_live || !self.copier.in_folder(are_here).await? {
+        if !are_live || !self.copier.run_on_folder(are_here).await? {
             return Ok(None);
         }
         self.build_replacement(table, token, VersionNotes::default(), replaced, files)
@@ -463,9 +470,9 @@ fn write_daily_files<R>(
 }
 
 /// Encodes versions as the rows of one record.
-fn to_write(entries: &[VersionEntry]) -> PendingWrite {
+fn encode_pending_write(entries: &[VersionEntry]) -> PendingWrite {
     let rows = entries.iter().flat_map(VersionEntry::encode).collect();
-    PendingWrite { rows, count: entries.len() as u32, ..PendingWrite::default() }
+    PendingWrite { rows, row_count: entries.len() as u32, ..PendingWrite::default() }
 }
 
 fn contains(sets: &IdsBySource, source: &str, id: u64) -> bool {
@@ -501,9 +508,12 @@ impl TierWriter for TableWriter {
 
     async fn begin(&mut self) -> Result<(), TierError> {
         self.ensure_not_behind_tables().await?;
-        let read = |store: &mut VersionStore| Ok((store.ids(TRADES)?, store.ownership()?.of(None)));
-        let (ids, imported) = self.versions().run_query(read).await.map_err(WriterError::from)?;
-        self.writing = Some(WriterState { ids, imported, ..WriterState::default() });
+        let read = |store: &mut VersionStore| {
+            Ok((store.ids(TRADES)?, store.ownership()?.ids_owned_by(None)))
+        };
+        let (ids, imported_ids) =
+            self.versions().run_query(read).await.map_err(WriterError::from)?;
+        self.writing = Some(WriterState { ids, imported_ids, ..WriterState::default() });
         self.prover.iter_mut().for_each(Prover::begin);
         self.begin_datasets().await?;
         self.consumer.rewind();
@@ -520,29 +530,29 @@ impl TierWriter for TableWriter {
 
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError> {
         if let Some(entry) = self.build_merged_import_version(token).await? {
-            return Ok(to_write(&[entry]));
+            return Ok(encode_pending_write(&[entry]));
         }
         let (watermark, acknowledge_up_to) =
             (before.max(self.watermark()), self.consumer.position());
         let mut ready = PendingWrite { watermark, acknowledge_up_to, ..PendingWrite::default() };
         self.advance_expiry();
         let Some(writing) = &mut self.writing else { return Ok(ready) };
-        if !writing.displacing.is_empty() {
+        if !writing.trades_replacing_imports.is_empty() {
             ready.acknowledge_up_to = LogOffset::default(); // Do not acknowledge any events until the live trades that replace imported rows are written.
         }
         let held =
             |source: &Source| writing.ids.get(&source.to_string()).cloned().unwrap_or_default();
         ready.proofs = self.prover.as_mut().map(|prover| prover.prove(&self.sources, held));
         let mut built = Vec::new();
-        let new = std::mem::take(&mut writing.new);
-        let covers = std::mem::take(&mut writing.covers);
+        let new = std::mem::take(&mut writing.buffered_trades);
+        let covers = std::mem::take(&mut writing.imported_time_ranges);
         if !new.is_empty() {
             built.push(self.build_trades_version(new, covers, token).await?);
         }
         built.extend(self.build_candle_versions(token).await?);
         built.extend(self.build_quotes_version(token).await?);
-        let PendingWrite { rows, count, .. } = to_write(&built);
-        Ok(PendingWrite { rows, count, ..ready })
+        let PendingWrite { rows, row_count, .. } = encode_pending_write(&built);
+        Ok(PendingWrite { rows, row_count, ..ready })
     }
 
     fn reader(&mut self) -> Option<&mut dyn EventReader> {
@@ -561,7 +571,7 @@ impl TierWriter for TableWriter {
 #[async_trait]
 impl EventReader for TableWriter {
     async fn next(&mut self) -> Result<Input, TierError> {
-        if self.is_full() {
+        if self.is_buffer_full() {
             return std::future::pending().await; // Reading resumes after the next version empties the buffer.
         }
         let refill = OptionFuture::from(self.refills.as_mut().map(mpsc::Receiver::recv));
@@ -586,7 +596,7 @@ impl EventReader for TableWriter {
     }
 
     async fn drain_input(&mut self) -> Result<(), TierError> {
-        while !self.is_full() {
+        while !self.is_buffer_full() {
             let events = self.consumer.poll(READ_BYTES).map_err(WriterError::from)?;
             if events.is_empty() {
                 break;
@@ -597,7 +607,7 @@ impl EventReader for TableWriter {
     }
 
     fn has_backlog(&self) -> bool {
-        self.is_full() || self.writing.as_ref().is_some_and(|it| it.merged_imports.is_some())
+        self.is_buffer_full() || self.writing.as_ref().is_some_and(|it| it.merged_imports.is_some())
     }
 
     /// Returns `None`, because every region's event log has the unwritten trades.
@@ -613,7 +623,7 @@ impl EventReader for TableWriter {
     async fn acknowledge_replicated(&mut self) -> Result<(), TierError> {
         let mut stored = self.versions().stored_ids().await.map_err(WriterError::from)?;
         if let Some(prover) = &self.prover {
-            stored = prover.with_expired(stored, &self.sources);
+            stored = prover.with_expired_ids(stored, &self.sources);
         }
         self.consumer.confirm(&stored);
         Ok(())
@@ -625,7 +635,9 @@ impl Maintenance for TableWriter {
     async fn next_maintenance_write(&mut self, token: Token) -> Result<PendingWrite, TierError> {
         if let Some(writing) = &mut self.writing {
             // Wake the writer for leftover import work. Candle rebuilds wait while import batches keep arriving.
-            if !std::mem::take(&mut writing.is_importing) || !writing.displacing.is_empty() {
+            if !std::mem::take(&mut writing.is_importing)
+                || !writing.trades_replacing_imports.is_empty()
+            {
                 self.copier.imports.work_available.notify_one();
             }
         }
@@ -642,7 +654,7 @@ impl Maintenance for TableWriter {
         if built.is_none() {
             built = self.build_csv_version(token).await?;
         }
-        Ok(to_write(built.as_slice()))
+        Ok(encode_pending_write(built.as_slice()))
     }
 
     fn import_waiting(&self) -> Arc<Notify> {

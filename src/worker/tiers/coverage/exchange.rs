@@ -5,7 +5,7 @@
 use super::{CoverageTracker, lock};
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{Source, Trade};
-use crate::replication::protocol::{COVERAGE, FACTS};
+use crate::replication::protocol::{COVERAGE, VENUE_FACTS};
 use crate::replication::server::{CallHandler, DataService};
 use crate::scope::conflict::Conflict;
 use crate::storage::codec::{decode, encode};
@@ -67,16 +67,16 @@ pub struct TradesPage {
 impl CoverageTracker {
     pub(super) async fn summary_exchange_loop(&self) {
         loop {
-            if let Some(deleted_to) = self.config.hot.newly_deleted().await {
+            if let Some(deleted_to) = self.config.hot.take_newly_deleted_ids().await {
                 self.ledger.set_deleted(deleted_to);
             }
-            for partner in self.config.hot.partners() {
+            for partner in self.config.hot.partner_workers() {
                 let (last, now) = (lock(&self.last_exchange).get(&partner).copied(), self.now());
                 if !self.config.regions.is_up(&partner.0) {
                     // Forget the last exchange, so that summaries are compared as soon as the link is back.
                     lock(&self.last_exchange).remove(&partner);
                 } else if last.is_none_or(|at| now - at >= EXCHANGE_INTERVAL) {
-                    self.exchange(partner).await;
+                    self.exchange_summaries(partner).await;
                 }
             }
             let wanted = async {
@@ -92,7 +92,7 @@ impl CoverageTracker {
     }
 
     /// Exchanges summaries with another worker. Returns whether the exchange succeeded.
-    pub(super) async fn exchange(&self, (region, peer_id): (RegionName, u64)) -> bool {
+    pub(super) async fn exchange_summaries(&self, (region, peer_id): (RegionName, u64)) -> bool {
         // Wait for the data residency rules from the cluster. Without them no source may be shared, so the summary
         // would wrongly be empty.
         if !self.config.hot.knows_residencies() {
@@ -143,8 +143,9 @@ impl CoverageTracker {
         let hot = &self.config.hot;
         let (shared, kept): (Vec<&Source>, Vec<&Source>) =
             hot.sources().iter().partition(|source| hot.may_share(source, region));
-        let resident =
-            |source: &Source| Some((Hash::of(source.to_string().as_bytes()), hot.home_of(source)?));
+        let resident = |source: &Source| {
+            Some((Hash::of(source.to_string().as_bytes()), hot.home_region_of(source)?))
+        };
         let mut conflicts = self.ledger.conflicts();
         conflicts.retain(|conflict| hot.may_share(&conflict.kept.source, region));
         CoverageSummary {
@@ -167,11 +168,11 @@ impl CallHandler for CoverageTracker {
     ) -> Result<Bytes, ServiceError> {
         let (region, hot) = (&RegionName::from(from.id.region.as_str()), &self.config.hot);
         match kind {
-            FACTS if !hot.knows_residencies() => {
+            VENUE_FACTS if !hot.knows_residencies() => {
                 Err("this worker does not know yet where its data may go".into())
             }
-            FACTS => {
-                let mut page = self.ledger.facts_since(decode(body)?);
+            VENUE_FACTS => {
+                let mut page = self.ledger.venue_facts_since(decode(body)?);
                 page.facts.retain(|(source, _)| hot.may_share(source, region));
                 Ok(encode(&page))
             }

@@ -5,12 +5,12 @@
 //! the log had. The file is derived state: without it, coverage begins at the oldest event.
 
 use super::exchange::{CoverageSummary, SourceSummary};
-use super::facts::{FactsPage, SourceFacts};
+use super::facts::{SourceVenueFacts, VenueFactsPage};
 use super::{checksum, lock};
 use crate::ingest::feed::{Fact, FeedEvent};
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source, Trade};
-use crate::ingest::sequence::TradeMark;
+use crate::ingest::sequence::TradeIdAndTime;
 use crate::ingest::series;
 use crate::scope::conflict::Conflict;
 use crate::storage::event_log::{EventLog, EventLogError, LoggedEvent};
@@ -32,7 +32,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 /// The ledger's file name, relative to the data directory.
-const FILE: &str = "coverage.json";
+const LEDGER_FILE: &str = "coverage.json";
 /// The maximum number of trade conflicts that are kept. Every summary sent to another worker includes them, so only the
 /// newest are kept. The audit log has all of them.
 const CONFLICTS_MAX: usize = 256;
@@ -52,7 +52,7 @@ struct State {
     conflicts: Vec<Conflict>,
     /// Counts what has been newly learned from the venues (latest trades, skipped ids and numbering restarts) since
     /// this process started.
-    changes: u64,
+    venue_fact_changes: u64,
 }
 
 /// The JSON form of [`State`]. Sources are in a list because JSON keys must be strings.
@@ -76,7 +76,7 @@ struct SourceRecord {
     #[serde(skip)]
     deleted_to: Option<u64>,
     #[serde(default)]
-    facts: SourceFacts,
+    facts: SourceVenueFacts,
     /// The first id that the event log should have by now.
     #[serde(skip)]
     due_from: Option<u64>,
@@ -102,8 +102,8 @@ impl Ledger {
     /// Reads the saved ledger, or derives one from the log. The caller adds the log's newest events. Blocks.
     pub fn open(disk: &dyn Disk, log: &EventLog) -> Result<Self, EventLogError> {
         let saved = read(disk).unwrap_or_else(|error| {
-            log.findings().found(StoredPart::Coverage, format!("{FILE}: {error}"));
-            log.findings().repaired(StoredPart::Coverage, "derived from the event log");
+            log.findings().found(StoredPart::Coverage, format!("{LEDGER_FILE}: {error}"));
+            log.findings().record_repair(StoredPart::Coverage, "derived from the event log");
             None
         });
         // Without a saved ledger, derive one from the positions at which the feeds would resume. This is only a
@@ -128,7 +128,7 @@ impl Ledger {
             }
         }
         let ledger = Self(Mutex::new(state));
-        ledger.set_deleted(log.complete_after()?);
+        ledger.set_deleted(log.retained_after_ids()?);
         if is_derived && let Err(error) = ledger.save(disk) {
             tracing::warn!(%error, "cannot save the coverage record; retrying");
         }
@@ -142,7 +142,11 @@ impl Ledger {
             let sources = state.sources.clone().into_iter().collect();
             SavedLedger { sources, peers: state.peers.clone(), conflicts: state.conflicts.clone() }
         };
-        disk::replace(disk, Path::new(FILE), &checksum::add(&serde_json::to_vec(&saved)?))
+        disk::replace(
+            disk,
+            Path::new(LEDGER_FILE),
+            &checksum::add_checksum(&serde_json::to_vec(&saved)?),
+        )
     }
 
     /// Records events that are already on disk.
@@ -151,13 +155,15 @@ impl Ledger {
         for event in events {
             match event {
                 FeedEvent::Trade(trade, _) => {
-                    let record = state.record(&trade.source);
-                    for fact in record.facts.implied_by(record.received.last(), trade) {
-                        state.record_fact(&trade.source, fact);
+                    let record = state.source_record_mut(&trade.source);
+                    for fact in record.facts.facts_implied_by_trade(record.received.last(), trade) {
+                        state.record_venue_fact(&trade.source, fact);
                     }
-                    state.record(&trade.source).receive(trade);
+                    state.source_record_mut(&trade.source).receive(trade);
                 }
-                FeedEvent::GapLost { source, ids } => state.record(source).lost.insert_range(*ids),
+                FeedEvent::GapLost { source, ids } => {
+                    state.source_record_mut(source).lost.insert_range(*ids)
+                }
                 FeedEvent::Watermark { .. }
                 | FeedEvent::GapOpened { .. }
                 | FeedEvent::GapClosed { .. }
@@ -168,18 +174,18 @@ impl Ledger {
 
     /// Records what a venue revealed about a source: its latest trade, skipped ids or a numbering restart. Returns
     /// whether the information was new.
-    pub fn record_fact(&self, source: &Source, fact: Fact) -> bool {
-        lock(&self.0).record_fact(source, fact)
+    pub fn record_venue_fact(&self, source: &Source, fact: Fact) -> bool {
+        lock(&self.0).record_venue_fact(source, fact)
     }
 
     /// Returns a source's skipped ids, lost ids and known trade times, which determine the time ranges for which no
     /// trade is missing.
-    pub fn evidence(&self, source: &Source) -> IdEvidence {
+    pub fn id_evidence(&self, source: &Source) -> IdEvidence {
         let (not_issued, lost) = (self.not_issued(source), self.lost(source));
         let state = lock(&self.0);
         let Some(record) = state.sources.get(source) else { return IdEvidence::default() };
-        let (latest, times_us) = (record.facts.latest, record.times_us.clone());
-        IdEvidence { not_issued, lost, latest, times_us }
+        let (venue_latest, times_us) = (record.facts.latest, record.times_us.clone());
+        IdEvidence { not_issued, lost, venue_latest, times_us }
     }
 
     /// Returns the ids that the venue skipped. Excludes ids that any event log holds, even if the venue omits them.
@@ -203,23 +209,24 @@ impl Ledger {
         events.retain(|logged| match &logged.event {
             FeedEvent::Trade(trade, _) => {
                 let record = state.sources.get(&trade.source);
-                !record.is_some_and(|it| it.facts.is_misnumbered(trade.mark()))
+                !record.is_some_and(|it| it.facts.is_misnumbered(trade.id_and_time()))
             }
             _ => true,
         });
     }
 
-    pub(super) fn facts_since(&self, change: u64) -> FactsPage {
+    pub(super) fn venue_facts_since(&self, change: u64) -> VenueFactsPage {
         let state = lock(&self.0);
-        let change = if change > state.changes { 0 } else { change };
+        let change = if change > state.venue_fact_changes { 0 } else { change };
         let sources = state.sources.iter();
-        let facts = sources
-            .flat_map(|(source, it)| it.facts.since(change).map(|fact| (source.clone(), fact)));
-        FactsPage { change: state.changes, facts: facts.collect() }
+        let facts = sources.flat_map(|(source, it)| {
+            it.facts.changed_since(change).map(|fact| (source.clone(), fact))
+        });
+        VenueFactsPage { change: state.venue_fact_changes, facts: facts.collect() }
     }
 
     /// Returns the skipped ids and numbering restarts of each source that has any.
-    pub(super) fn numbering_facts(&self) -> Vec<(Source, SourceFacts)> {
+    pub(super) fn numbering_facts(&self) -> Vec<(Source, SourceVenueFacts)> {
         let state = lock(&self.0);
         let facts = state.sources.iter().map(|(source, record)| (source, &record.facts));
         let facts = facts.filter(|(_, it)| !it.not_issued.is_empty() || it.series.is_some());
@@ -230,7 +237,7 @@ impl Ledger {
     pub fn set_deleted(&self, deleted_to: BTreeMap<Source, u64>) {
         let mut state = lock(&self.0);
         for (source, id) in deleted_to {
-            state.record(&source).deleted_to = Some(id);
+            state.source_record_mut(&source).deleted_to = Some(id);
         }
     }
 
@@ -238,13 +245,13 @@ impl Ledger {
     pub fn mark_not_received(&self, absent: &SourceIds) {
         let mut state = lock(&self.0);
         for (source, ids) in absent {
-            let record = state.record(source);
+            let record = state.source_record_mut(source);
             record.received = record.received.without(ids);
         }
     }
 
     pub fn mark_lost(&self, source: &Source, ids: &IdSet) {
-        lock(&self.0).record(source).lost.insert_all(ids);
+        lock(&self.0).source_record_mut(source).lost.insert_all(ids);
     }
 
     /// Returns the ids that the log has ever received.
@@ -273,8 +280,8 @@ impl Ledger {
     }
 
     /// Returns the missing ids, except earlier trades that a backfill still has time to fetch.
-    pub fn overdue(&self, source: &Source) -> IdSet {
-        let first = lock(&self.0).sources.get(source).and_then(SourceRecord::first_due);
+    pub fn overdue_ids(&self, source: &Source) -> IdSet {
+        let first = lock(&self.0).sources.get(source).and_then(SourceRecord::first_expected_id);
         self.missing_from(source, first.max(self.first_in_log(source)))
     }
 
@@ -326,7 +333,12 @@ impl Ledger {
     }
 
     /// Returns the highest live id that a tier has removed by expiring data older than `before`.
-    pub fn last_expired(&self, source: &Source, stored: &IdSet, before: WallTime) -> Option<u64> {
+    pub fn last_expired_id(
+        &self,
+        source: &Source,
+        stored: &IdSet,
+        before: WallTime,
+    ) -> Option<u64> {
         let before_us = Some(before.0.saturating_mul(1000)).filter(|it| *it > 0)?;
         let state = lock(&self.0);
         let times_us = &state.sources.get(source)?.times_us;
@@ -339,14 +351,14 @@ impl Ledger {
 
     /// Returns, by source, the range from the first id that the event log should have to the highest id that any region
     /// has received. Only this call extends the range to another region's earlier ids, after [`BACKFILL_GRACE`].
-    pub fn advance(&self, now: BootTime) -> BTreeMap<Source, IdRange> {
+    pub fn advance_expected_ranges(&self, now: BootTime) -> BTreeMap<Source, IdRange> {
         let mut state = lock(&self.0);
         let mut known = BTreeMap::new();
         for source in state.sources.keys().cloned().collect::<Vec<_>>() {
             let Some(lowest) = state.first_in_log(&source) else { continue };
             let others = state.peers.iter().filter_map(|peer| peer.available.get(&source)?.last());
             let others = others.max();
-            let record = state.record(&source);
+            let record = state.source_record_mut(&source);
             let first = record.advance_start(lowest, now);
             // Ignore another region's ids from after a numbering restart that this region does not know of yet.
             // Otherwise the whole jump in ids would count as missing trades.
@@ -371,7 +383,7 @@ impl Ledger {
 
     /// Checks that imported trades, given as `(id, time)` pairs, are in order with the live trades. Describes the first
     /// trade that is not.
-    pub fn contradiction(
+    pub fn find_order_contradiction(
         &self,
         source: &Source,
         mut trades: impl Iterator<Item = (u64, u64)>,
@@ -404,14 +416,14 @@ impl Ledger {
     }
 
     /// Returns the sources that a region's workers follow and may share with this region.
-    pub fn followed_in(&self, region: &RegionName) -> BTreeSet<Source> {
+    pub fn sources_followed_in(&self, region: &RegionName) -> BTreeSet<Source> {
         let state = lock(&self.0);
         let peers = state.peers.iter().filter(|peer| peer.region == *region);
         peers.flat_map(|peer| peer.follows.iter().cloned()).collect()
     }
 
     /// If another worker reports that a source's data must stay in one region, returns that region.
-    pub fn resident_elsewhere(&self, source: &str) -> Option<RegionName> {
+    pub fn reported_home_region(&self, source: &str) -> Option<RegionName> {
         let (state, hash) = (lock(&self.0), Hash::of(source.as_bytes()));
         let mut resident = state.peers.iter().flat_map(|peer| &peer.resident);
         resident.find(|(known, _)| *known == hash).map(|(_, home)| home.clone())
@@ -438,7 +450,7 @@ impl Ledger {
         let mut state = lock(&self.0);
         let (mut follows, mut available) = (BTreeSet::new(), SourceIds::new());
         for SourceSummary { source, available: ids, lost, ends } in sources {
-            let record = state.record(&source);
+            let record = state.source_record_mut(&source);
             record.lost.insert_all(&lost);
             if let Some((first, last)) = ends {
                 record.extend_times(first, last);
@@ -482,20 +494,20 @@ impl Ledger {
 }
 
 impl State {
-    fn record(&mut self, source: &Source) -> &mut SourceRecord {
+    fn source_record_mut(&mut self, source: &Source) -> &mut SourceRecord {
         self.sources.entry(source.clone()).or_default()
     }
 
-    fn record_fact(&mut self, source: &Source, fact: Fact) -> bool {
-        let change = self.changes + 1;
-        let record = self.record(source);
+    fn record_venue_fact(&mut self, source: &Source, fact: Fact) -> bool {
+        let change = self.venue_fact_changes + 1;
+        let record = self.source_record_mut(source);
         if !record.facts.apply(fact, change) {
             return false;
         }
         if matches!(fact, Fact::SeriesBegan(_)) {
             record.forget_misnumbered();
         }
-        self.changes = change;
+        self.venue_fact_changes = change;
         true
     }
 
@@ -516,7 +528,7 @@ impl State {
 
 impl SourceRecord {
     fn receive(&mut self, trade: &Trade) {
-        if self.facts.is_misnumbered(trade.mark()) || !self.received.insert(trade.id) {
+        if self.facts.is_misnumbered(trade.id_and_time()) || !self.received.insert(trade.id) {
             return;
         }
         self.facts.not_issued.remove(trade.id);
@@ -530,16 +542,16 @@ impl SourceRecord {
 
     fn forget_misnumbered(&mut self) {
         let is_wrong = |id: &u64, at_us: &mut u64| {
-            self.facts.is_misnumbered(TradeMark { id: *id, at_us: *at_us })
+            self.facts.is_misnumbered(TradeIdAndTime { id: *id, at_us: *at_us })
         };
         for (id, _) in self.times_us.extract_if(.., is_wrong).collect::<Vec<_>>() {
-            self.received.run_of(id).inspect(|run| self.received.remove_range(*run));
+            self.received.range_containing(id).inspect(|run| self.received.remove_range(*run));
             (self.due_from, self.due_next) = (None, None);
             self.tier_starts.clear();
         }
     }
 
-    fn first_due(&self) -> Option<u64> {
+    fn first_expected_id(&self) -> Option<u64> {
         self.due_from.or(self.received.first())
     }
 
@@ -547,7 +559,7 @@ impl SourceRecord {
     /// place once [`BACKFILL_GRACE`] has passed.
     fn advance_start(&mut self, lowest: u64, now: BootTime) -> u64 {
         let aged = self.due_next.take_if(|(since, _)| now - *since >= BACKFILL_GRACE);
-        self.due_from = self.first_due().into_iter().chain(aged.map(|(_, id)| id)).min();
+        self.due_from = self.first_expected_id().into_iter().chain(aged.map(|(_, id)| id)).min();
         if self.due_from.is_none_or(|first| lowest < first) {
             self.due_next.get_or_insert((now, lowest));
         }
@@ -579,12 +591,17 @@ fn is_same_id(a: &Trade, b: &Trade) -> bool {
 }
 
 fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
-    if !disk.exists(Path::new(FILE))? {
+    if !disk.exists(Path::new(LEDGER_FILE))? {
         return Ok(None);
     }
     let SavedLedger { sources, peers, conflicts } =
-        serde_json::from_slice(checksum::verify(&disk.read(Path::new(FILE))?)?)?;
-    Ok(Some(State { sources: sources.into_iter().collect(), peers, conflicts, changes: 0 }))
+        serde_json::from_slice(checksum::verify(&disk.read(Path::new(LEDGER_FILE))?)?)?;
+    Ok(Some(State {
+        sources: sources.into_iter().collect(),
+        peers,
+        conflicts,
+        venue_fact_changes: 0,
+    }))
 }
 
 /// Returns the id and time of the oldest trade that the log holds of each source.

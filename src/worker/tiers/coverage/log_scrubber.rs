@@ -36,7 +36,7 @@ impl EventLogScrubber {
             let next = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY);
             for number in self.log.segment_numbers().rev() {
                 let begun = self.platform.clock.boot();
-                if let Err(error) = self.blocking(move |log| log.scrub_segment(number)).await {
+                if let Err(error) = self.run_blocking(move |log| log.scrub_segment(number)).await {
                     let error = &error as &dyn std::error::Error;
                     tracing::warn!(error, "cannot scrub the event log");
                 }
@@ -70,8 +70,10 @@ impl EventLogScrubber {
             if !is_damaged {
                 findings.changed().await;
             } else if lost.is_empty() && !has_lost.load(Ordering::Relaxed) {
-                findings
-                    .repaired(StoredPart::EventLog, "set the damage aside and refilled its trades");
+                findings.record_repair(
+                    StoredPart::EventLog,
+                    "set the damage aside and refilled its trades",
+                );
                 is_listed = false;
             } else {
                 sleep(RETRY_INTERVAL).await;
@@ -87,7 +89,7 @@ impl EventLogScrubber {
         let (mut at, end) = (LogOffset::default(), self.log.status().end);
         while at < end {
             let from = at.max(LogOffset { segment: self.log.first_segment(), offset: 0 });
-            let (events, next) = self.blocking(move |log| log.read(from)).await?;
+            let (events, next) = self.run_blocking(move |log| log.read(from)).await?;
             for event in events {
                 if let FeedEvent::Trade(trade, _) = event {
                     absent.get_mut(&trade.source).map(|ids| ids.remove(trade.id));
@@ -96,13 +98,13 @@ impl EventLogScrubber {
             at = if next == from { end } else { next };
             sleep(READ_PAUSE).await;
         }
-        for (source, last) in self.blocking(EventLog::complete_after).await? {
+        for (source, last) in self.run_blocking(EventLog::retained_after_ids).await? {
             absent.entry(source).and_modify(|ids| *ids = ids.without(&IdSet::span(0, last)));
         }
         Ok(absent)
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
     ) -> Result<T, EventLogError> {

@@ -39,7 +39,7 @@ enum Destination<'a> {
 }
 
 /// The error returned when the destination of recovered trades currently accepts no more of them.
-struct Blocked;
+struct DestinationBlocked;
 
 /// Ids that neither the regions nor the venue could supply, or that the venue skipped.
 struct UnavailableIds {
@@ -53,9 +53,9 @@ struct RepairState {
     next_pass: BootTime,
     fruitless_passes: u32,
     /// Ids that the venue did not list, and the number of consecutive passes in which it did not.
-    absent: BTreeMap<Source, (IdSet, u32)>,
+    ids_absent_at_venue: BTreeMap<Source, (IdSet, u32)>,
     /// The writer's fencing token, and the corrections already sent to the writer under that token.
-    corrected: (Token, Vec<Conflict>),
+    sent_corrections: (Token, Vec<Conflict>),
 }
 
 impl CoverageTracker {
@@ -81,10 +81,10 @@ impl CoverageTracker {
         loop {
             sleep(scope.grace.min(5 * REPAIR_INTERVAL)).await;
             let Some(lease) = self.config.session.holds(id) else { continue };
-            if progress.corrected.0 != lease.token {
+            if progress.sent_corrections.0 != lease.token {
                 let next_pass = self.now() + scope.grace.min(NEW_HOLDER_GRACE);
-                let corrected = (lease.token, Vec::new());
-                progress = RepairState { corrected, next_pass, ..RepairState::default() };
+                let sent_corrections = (lease.token, Vec::new());
+                progress = RepairState { sent_corrections, next_pass, ..RepairState::default() };
             }
             if self.now() < progress.next_pass {
                 continue;
@@ -98,7 +98,7 @@ impl CoverageTracker {
             if self.repair_pass(id, holes, Destination::Tier(scope), &mut progress).await {
                 progress.next_pass = self.now() + scope.grace;
             }
-            self.send_corrections(scope, &mut progress.corrected.1).await;
+            self.send_corrections(scope, &mut progress.sent_corrections.1).await;
         }
     }
 
@@ -112,7 +112,7 @@ impl CoverageTracker {
     ) -> bool {
         let before = count_ids(&holes);
         if before == 0 {
-            (progress.fruitless_passes, progress.absent) = Default::default();
+            (progress.fruitless_passes, progress.ids_absent_at_venue) = Default::default();
             return false;
         }
         let absent = self.fetch(&mut holes, &mut to).await.unwrap_or_default();
@@ -136,7 +136,7 @@ impl CoverageTracker {
         &self,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
-    ) -> Result<BTreeMap<Source, UnavailableIds>, Blocked> {
+    ) -> Result<BTreeMap<Source, UnavailableIds>, DestinationBlocked> {
         if !matches!(to, Destination::EventLog) {
             let held = intersect_ids(wanted, |source| self.ledger.retained(source));
             if let Some(not_found) = self.search(None, held, wanted, to).await? {
@@ -144,12 +144,12 @@ impl CoverageTracker {
             }
         }
         let mut have_all_responded = self.config.hot.are_all_members_known();
-        for partner in self.config.hot.partners() {
+        for partner in self.config.hot.partner_workers() {
             if count_ids(wanted) == 0 {
                 break;
             }
-            let has_responded =
-                self.config.regions.is_up(&partner.0) && self.exchange(partner.clone()).await;
+            let has_responded = self.config.regions.is_up(&partner.0)
+                && self.exchange_summaries(partner.clone()).await;
             let held = intersect_ids(wanted, |source| self.ledger.available_in(&partner.0, source));
             have_all_responded &=
                 has_responded && self.search(Some(&partner), held, wanted, to).await?.is_some();
@@ -170,7 +170,7 @@ impl CoverageTracker {
         held: SourceIds,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
-    ) -> Result<Option<SourceIds>, Blocked> {
+    ) -> Result<Option<SourceIds>, DestinationBlocked> {
         let mut request = TradesRequest { wanted: held, cursor: None };
         while count_ids(&request.wanted) > 0 {
             let (page, via) = match peer {
@@ -203,7 +203,7 @@ impl CoverageTracker {
         source: &Source,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
-    ) -> Result<(IdSet, IdSet), Blocked> {
+    ) -> Result<(IdSet, IdSet), DestinationBlocked> {
         // Exclude the gaps that the feed has detected, because the feed fetches those itself.
         let mut open = wanted[source].without(&self.config.hot.gaps_of_feed(source));
         let (mut answered, mut skipped) = (IdSet::new(), IdSet::new());
@@ -213,7 +213,7 @@ impl CoverageTracker {
             let times = self.ledger.times_around(source, ids);
             let times = *times.start()..=now_us.min(*times.end());
             match self.config.history.trades_by_id(source, ids, times).await {
-                Ok(listed) if listed.covered.is_empty() => {
+                Ok(listed) if listed.covered_ids.is_empty() => {
                     // The venue's history does not include these ids yet, and never will if their series has ended.
                     if self.ledger.has_series_ended(source, ids.first) {
                         answered.insert_range(ids);
@@ -221,8 +221,8 @@ impl CoverageTracker {
                     open.remove_range(ids);
                 }
                 Ok(listed) => {
-                    answered.insert_all(&listed.covered);
-                    skipped.insert_all(&listed.skipped);
+                    answered.insert_all(&listed.covered_ids);
+                    skipped.insert_all(&listed.skipped_ids);
                     open = open.without(&answered);
                     self.deliver(listed.trades, &Via::History, wanted, to).await?;
                 }
@@ -241,7 +241,7 @@ impl CoverageTracker {
         via: &Via,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
-    ) -> Result<(), Blocked> {
+    ) -> Result<(), DestinationBlocked> {
         trades
             .retain(|trade| wanted.get_mut(&trade.source).is_some_and(|ids| ids.remove(trade.id)));
         match to {
@@ -252,7 +252,7 @@ impl CoverageTracker {
                 for trade in trades {
                     if !self.ledger.received(&trade.source).contains(trade.id) {
                         let event = FeedEvent::Trade(trade, via.clone());
-                        self.config.events.send(event).await.map_err(|_| Blocked)?;
+                        self.config.events.send(event).await.map_err(|_| DestinationBlocked)?;
                     }
                 }
             }
@@ -266,16 +266,16 @@ impl CoverageTracker {
         absent: BTreeMap<Source, UnavailableIds>,
         progress: &mut RepairState,
     ) {
-        let before = std::mem::take(&mut progress.absent);
+        let before = std::mem::take(&mut progress.ids_absent_at_venue);
         for (source, UnavailableIds { ids, skipped }) in absent {
             let again = before.get(&source).map(|(known, passes)| (ids.within(known), passes + 1));
             let (ids, passes) = again.filter(|(ids, _)| !ids.is_empty()).unwrap_or((ids, 1));
             if passes < PASSES_BEFORE_LOST {
-                progress.absent.insert(source, (ids, passes));
+                progress.ids_absent_at_venue.insert(source, (ids, passes));
                 continue;
             }
             for not_issued in ids.within(&skipped).ranges() {
-                self.ledger.record_fact(&source, Fact::NotIssued(not_issued));
+                self.ledger.record_venue_fact(&source, Fact::NotIssued(not_issued));
             }
             let ids = ids.without(&skipped);
             if ids.is_empty() {
@@ -303,7 +303,8 @@ impl CoverageTracker {
             if !stored.get(source).is_some_and(|ids| ids.contains(*id)) {
                 continue;
             }
-            let Ok(Some(mut needed)) = scope.store.needed_to_correct(&conflict).await else {
+            let Ok(Some(mut needed)) = scope.store.ids_needed_for_correction(&conflict).await
+            else {
                 continue;
             };
             needed.remove(*id);
@@ -321,8 +322,12 @@ impl CoverageTracker {
 
 /// Sends missing or corrected trades to the scope's writer. The send has a timeout, because the writer accepts them
 /// only between batches, and only while it holds the lease.
-async fn send_refill(scope: &CoveredScope, refill: Refill) -> Result<(), Blocked> {
-    timeout(scope.grace, scope.refills.send(refill)).await.ok().and_then(Result::ok).ok_or(Blocked)
+async fn send_refill(scope: &CoveredScope, refill: Refill) -> Result<(), DestinationBlocked> {
+    timeout(scope.grace, scope.refills.send(refill))
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .ok_or(DestinationBlocked)
 }
 
 fn holes_by_source(coverages: Vec<IdCoverage>) -> SourceIds {

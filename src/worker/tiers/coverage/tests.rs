@@ -22,13 +22,13 @@ async fn coverage(
     rows.into_iter().find(|row| row.scope == *scope && row.symbol == symbol).unwrap()
 }
 
-fn hot(region: &str) -> ScopeId {
+fn hot_scope(region: &str) -> ScopeId {
     ScopeId::new(Tier::Hot, region)
 }
 
 #[tokio::test(start_paused = true)]
 async fn holder_with_an_empty_disk_refills_from_other_regions() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.state().is_history_down = true;
     lab.run(90, &[BTC]).await;
     lab.kill(EAST);
@@ -46,12 +46,12 @@ async fn holder_with_an_empty_disk_refills_from_other_regions() {
     lab.state().is_history_down = false;
     lab.run(60, &[]).await;
     lab.assert_matches_venue(BTC).await;
-    assert_eq!(coverage(&lab, EAST, &hot(EAST), BTC).await.state, CoverageState::Complete);
+    assert_eq!(coverage(&lab, EAST, &hot_scope(EAST), BTC).await.state, CoverageState::Complete);
 }
 
 #[tokio::test(start_paused = true)]
 async fn backfill_of_earlier_trades_is_not_reported_as_a_gap() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(60, &[BTC]).await;
     lab.start(EU, BTC);
     let watch = async {
@@ -70,39 +70,41 @@ async fn backfill_of_earlier_trades_is_not_reported_as_a_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn quiet_pairs_earlier_trades_reach_the_holder_in_time() {
-    let lab = TestWorkers::three(["BTC/USD, ETH/USD"; 3]);
+    let lab = TestWorkers::start_three(["BTC/USD, ETH/USD"; 3]);
     lab.run(5, &[BTC]).await;
     let long_ago_us = lab.now().0 * 1000 - 3_600_000_000;
     let trades: Vec<Trade> =
-        (0..5).map(|n| lab.state().issue(source(ETH), long_ago_us + n)).collect();
+        (0..5).map(|n| lab.state().issue_trade(source(ETH), long_ago_us + n)).collect();
     REGIONS.iter().for_each(|region| lab.state().deliver(region, &trades[4..]));
     lab.run(5, &[BTC]).await;
     lab.state().deliver(EU, &trades[..4]);
     lab.run(10, &[BTC]).await;
     assert_eq!(lab.site(EAST).shared.hot.ledger().received(&source(ETH)).count(), 5);
     lab.run(200, &[BTC]).await;
-    assert_eq!(REGIONS.map(|region| lab.errors(region, "coverage")), [0; 3]);
+    assert_eq!(REGIONS.map(|region| lab.consistency_error_count(region, "coverage")), [0; 3]);
     lab.assert_matches_venue(ETH).await;
 }
 
 #[test]
 fn earlier_trades_become_overdue_after_the_backfill_grace() {
     let (ledger, btc) = (Ledger::default(), source(BTC));
-    let trade = Trade { id: 50, ..TestWorkersState::default().issue(btc.clone(), 1) };
+    let trade = Trade { id: 50, ..TestWorkersState::default().issue_trade(btc.clone(), 1) };
     ledger.record_events(&[FeedEvent::Trade(trade, Via::Feed)]);
     let (available, lost) = (IdSet::span(10, 50), IdSet::new());
     let theirs = exchange::SourceSummary { source: btc.clone(), available, lost, ends: None };
     let (worker, conflicts, resident) = Default::default();
     let summary = exchange::CoverageSummary { worker, sources: vec![theirs], conflicts, resident };
     ledger.record_summary(&WEST.into(), summary, WallTime(0));
-    let at = |seconds| ledger.advance(BootTime(0) + Duration::from_secs(seconds))[&btc].first;
-    assert_eq!((at(0), at(14), ledger.overdue(&btc).count()), (50, 50, 0));
-    assert_eq!((at(15), ledger.overdue(&btc)), (10, IdSet::span(10, 49)));
+    let at = |seconds| {
+        ledger.advance_expected_ranges(BootTime(0) + Duration::from_secs(seconds))[&btc].first
+    };
+    assert_eq!((at(0), at(14), ledger.overdue_ids(&btc).count()), (50, 50, 0));
+    assert_eq!((at(15), ledger.overdue_ids(&btc)), (10, IdSet::span(10, 49)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn symbol_omitted_by_the_holder_is_an_unacknowledged_hole() {
-    let lab = TestWorkers::three([BTC, BOTH, BOTH]);
+    let lab = TestWorkers::start_three([BTC, BOTH, BOTH]);
     lab.run(400, &[BTC, ETH]).await;
     for scope in [warm(), cold()] {
         let found = coverage(&lab, WEST, &scope, ETH).await;
@@ -121,25 +123,25 @@ async fn symbol_omitted_by_the_holder_is_an_unacknowledged_hole() {
 
 #[tokio::test(start_paused = true)]
 async fn trades_missed_everywhere_are_refetched_or_marked_lost() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(70, &[BTC]).await;
-    lab.state().cut_off = REGIONS.into();
+    lab.state().cut_off_regions = REGIONS.into();
     lab.run(40, &[BTC]).await;
-    assert_eq!(coverage(&lab, WEST, &hot(WEST), BTC).await.state, CoverageState::Unknown);
+    assert_eq!(coverage(&lab, WEST, &hot_scope(WEST), BTC).await.state, CoverageState::Unknown);
     assert!(lab.site(WEST).shared.hot.lag(&source(BTC)) > Duration::from_secs(30));
     lab.state().venue_trades.retain(|trade| !(180..=184).contains(&trade.id));
-    lab.state().cut_off.clear();
+    lab.state().cut_off_regions.clear();
     lab.state().is_history_down = true;
     lab.run(120, &[BTC]).await;
     assert_eq!(lab.site(WEST).shared.hot.lag(&source(BTC)), Duration::ZERO);
-    let found = coverage(&lab, WEST, &hot(WEST), BTC).await;
+    let found = coverage(&lab, WEST, &hot_scope(WEST), BTC).await;
     assert_eq!(found.state, CoverageState::Repairing);
     assert_eq!(found.holes[0].ids, IdSpan { first: 171, last: 210 });
     assert_eq!(lab.incomplete_candles(EU, BTC).await, 1);
 
     lab.state().is_history_down = false;
     lab.run(150, &[]).await;
-    for scope in [hot(EU), warm(), cold()] {
+    for scope in [hot_scope(EU), warm(), cold()] {
         let found = coverage(&lab, EU, &scope, BTC).await;
         assert_eq!((found.state, found.holes.len()), (CoverageState::Lost, 0), "{found:?}");
         let MissingTrades { ids, from, to } = found.lost[0];
@@ -150,7 +152,7 @@ async fn trades_missed_everywhere_are_refetched_or_marked_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn trades_of_a_lost_file_are_stored_again() {
-    let lab = TestWorkers::three([BOTH; 3]);
+    let lab = TestWorkers::start_three([BOTH; 3]);
     lab.run(30, &[BTC, ETH]).await;
     let east = lab.site(EAST);
     let file = east.tables().copier.live_files("trades").await.unwrap().remove(1);
@@ -164,7 +166,7 @@ async fn trades_of_a_lost_file_are_stored_again() {
 }
 
 /// Starts three regions, of which `us-east-1` stores trade 170 with a price that differs from the venue's.
-async fn with_a_wrong_trade(lab: &TestWorkers) {
+async fn start_with_a_wrong_trade(lab: &TestWorkers) {
     lab.state().scrub_every = Some("1h");
     REGIONS.iter().for_each(|region| lab.start(region, BTC));
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
@@ -172,20 +174,24 @@ async fn with_a_wrong_trade(lab: &TestWorkers) {
     let at_us = lab.now().0 * 1000;
     let wrong = Trade { id: 170, price: 99_999, at_us, ..lab.state().venue_trades[0].clone() };
     let (east, wrong) = (lab.site(EAST).shared, [FeedEvent::Trade(wrong, Via::Feed)]);
-    lab.state().cut_off.insert(EAST);
+    lab.state().cut_off_regions.insert(EAST);
     east.log.append(&wrong).await.unwrap();
     east.hot.on_stored(&wrong);
     lab.run(1, &[BTC]).await;
-    lab.state().cut_off.clear();
+    lab.state().cut_off_regions.clear();
     lab.run(70, &[BTC]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_correction_reaches_the_candles_and_tables_of_every_region() {
     let lab = TestWorkers::new();
-    with_a_wrong_trade(&lab).await;
+    start_with_a_wrong_trade(&lab).await;
     lab.run(120, &[]).await;
-    assert_eq!(lab.errors(WEST, "recompute"), 1, "the replica had the trades compared");
+    assert_eq!(
+        lab.consistency_error_count(WEST, "recompute"),
+        1,
+        "the replica had the trades compared"
+    );
     lab.assert_matches_venue(BTC).await;
     assert_eq!(lab.check(WEST, &warm(), Check::Recompute), CheckResult::Pass);
     let [conflict] = &lab.site(EU).shared.coverage.conflicts()[..] else { panic!("one conflict") };
@@ -204,10 +210,10 @@ async fn conflict_policy_applies_when_venue_history_is_down() {
         std::fs::write(&file, format!("cold: {{ streaming: {{ {replication} }} }}")).unwrap();
         lab.state().yaml = format!("data_sources: {}", file.path().display());
         lab.state().is_history_down = true;
-        with_a_wrong_trade(&lab).await;
+        start_with_a_wrong_trade(&lab).await;
         lab.run(120, &[]).await;
         assert_eq!(lab.site(EU).shared.coverage.conflicts()[0].decided_by, decider);
-        assert_eq!(lab.read(WEST, BTC).await.0[1].high == 99_999, is_kept, "{rule}");
+        assert_eq!(lab.read_candles(WEST, BTC).await.0[1].high == 99_999, is_kept, "{rule}");
     }
 }
 
@@ -218,22 +224,22 @@ async fn standby_region_follows_symbols_unique_to_the_lost_region() {
     [(EAST, "BTC/USD, ETH/USD, SOL/USD"), (WEST, BTC), (EU, BOTH)]
         .iter()
         .for_each(|(region, it)| lab.start(region, it));
-    [warm(), cold(), hot(EAST)].iter().for_each(|scope| lab.grant(scope, EAST));
+    [warm(), cold(), hot_scope(EAST)].iter().for_each(|scope| lab.grant(scope, EAST));
     lab.run(10, &[BTC, ETH, "SOL/USD"]).await;
     lab.kill(EAST);
-    lab.grant(&hot(EAST), WEST);
+    lab.grant(&hot_scope(EAST), WEST);
     lab.run(10, &[BTC, ETH, "SOL/USD"]).await;
     let west = lab.site(WEST).shared.hot;
-    assert_eq!(west.read(&source("SOL/USD"), None, 1).unwrap().last, Some(120));
+    assert_eq!(west.read(&source("SOL/USD"), None, 1).unwrap().last_id, Some(120));
     assert!(west.read(&source(ETH), None, 1).is_none(), "the third region still has it");
-    lab.grant(&hot(EAST), EU);
+    lab.grant(&hot_scope(EAST), EU);
     lab.run(15, &[]).await;
     assert!(west.read(&source("SOL/USD"), None, 1).is_none());
 }
 
 #[tokio::test(start_paused = true)]
 async fn reopened_ledger_keeps_lost_ids_and_never_exceeds_its_log() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(10, &[BTC]).await;
     let east = lab.site(EAST);
     east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(50, 60));

@@ -127,7 +127,7 @@ impl Fixture {
 }
 
 fn no_directive_error() -> Denied {
-    Denied::NoDirective { scope: "warm/global".parse().unwrap(), from: "us-east-1".into() }
+    Denied::ResidencyNotKnownYet { scope: "warm/global".parse().unwrap(), from: "us-east-1".into() }
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,7 +211,7 @@ async fn lag_stays_low_while_a_distant_broker_keeps_up() {
 
 #[test]
 fn message_headers_identify_the_trades_origin() {
-    let message = message(&trade(7), &Via::Feed, &"us-east-1".into(), "3.1".parse().ok());
+    let message = build_message(&trade(7), &Via::Feed, &"us-east-1".into(), "3.1".parse().ok());
     assert_eq!((&*message.id, &*message.subject), ("kraken:BTC/USD:7", "kraken.BTC-USD"));
     let headers = [("Region", "us-east-1"), ("Via", "feed"), ("Token", "3.1")];
     let headers = headers.map(|(name, value)| (format!("Cryptorun-{name}"), value.to_owned()));

@@ -76,12 +76,12 @@ impl HotTier {
     }
 
     /// Returns, by source, the last id in deleted segments, if segments were deleted since the last call.
-    pub(crate) async fn newly_deleted(&self) -> Option<BTreeMap<Source, u64>> {
+    pub(crate) async fn take_newly_deleted_ids(&self) -> Option<BTreeMap<Source, u64>> {
         let first = self.log.as_ref()?.first_segment();
         if self.first_segment.swap(first, Ordering::Relaxed) == first {
             return None;
         }
-        self.with_log(|log| log.complete_after()).await
+        self.with_log(|log| log.retained_after_ids()).await
     }
 
     /// Returns the ids that the feed knows to be missing and fetches by itself.

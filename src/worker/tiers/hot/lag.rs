@@ -14,7 +14,7 @@ const AWAITED_RANGES_MAX: usize = 10_000;
 #[derive(Default)]
 pub struct LagTracker {
     /// Announced id ranges that have not arrived yet, with the time of the announcement.
-    waiting: VecDeque<(BootTime, Source, IdRange)>,
+    awaited_ranges: VecDeque<(BootTime, Source, IdRange)>,
     /// Arrival times and delays by source, in decreasing order of delay (a sliding-window maximum).
     arrivals: BTreeMap<Source, VecDeque<(BootTime, Duration)>>,
     /// For each venue, when this region lost both the venue's feed and its links to all other regions. No announcements
@@ -39,16 +39,16 @@ impl LagTracker {
         now: BootTime,
     ) {
         for missing in recent.missing(source, ids) {
-            if self.waiting.len() < AWAITED_RANGES_MAX {
-                self.waiting.push_back((now, source.clone(), missing));
+            if self.awaited_ranges.len() < AWAITED_RANGES_MAX {
+                self.awaited_ranges.push_back((now, source.clone(), missing));
             }
         }
     }
 
     /// Records the delay of each awaited range that has arrived.
     pub fn update(&mut self, recent: &RecentTrades, now: BootTime) {
-        let Self { waiting, arrivals, .. } = self;
-        waiting.retain(|(since, source, ids)| {
+        let Self { awaited_ranges, arrivals, .. } = self;
+        awaited_ranges.retain(|(since, source, ids)| {
             let is_here = recent.missing(source, *ids).is_empty();
             if is_here {
                 let (arrivals, took) = (arrivals.entry(source.clone()).or_default(), now - *since);
@@ -60,11 +60,11 @@ impl LagTracker {
     }
 
     /// Returns a source's longest recent delay, including trades that are still awaited.
-    pub fn longest(&self, source: &Source, now: BootTime) -> Duration {
+    pub fn longest_delay(&self, source: &Source, now: BootTime) -> Duration {
         let arrivals = self.arrivals.get(source).into_iter().flatten();
         let arrivals =
             arrivals.filter(|(at, _)| now - *at < LAG_WINDOW).map(|(_, took)| *took).max();
-        let waiting = self.waiting.iter().filter(|(_, of, _)| of == source);
+        let waiting = self.awaited_ranges.iter().filter(|(_, of, _)| of == source);
         let since = waiting.map(|(since, ..)| since).chain(self.silent_since.get(&source.venue));
         arrivals.max(since.map(|since| now - *since).max()).unwrap_or_default()
     }

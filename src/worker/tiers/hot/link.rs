@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A change of the push delay smaller than this does not trigger a new `State` message.
 const PUSH_DELAY_TOLERANCE_MS: u32 = 50;
 /// Maximum trades per message.
-const TRADES_MAX: usize = 2_000;
+const TRADES_PER_MESSAGE_MAX: usize = 2_000;
 
 /// Runs the link until either end closes it.
 pub async fn run(hot: &HotTier, venue: VenueId, region: &RegionName, duplex: Duplex) {
@@ -91,7 +91,7 @@ async fn send_updates(
         let mut out = Vec::new();
         if polled_at.is_none_or(|at| now - at >= POLL_INTERVAL) {
             polled_at = Some(now);
-            let state = hot.state_for(venue, region);
+            let state = hot.link_state_for(venue, region);
             out.extend(own.state_to_send(state, hot.recent().first()).map(LinkMessage::State));
         }
         let cursor = *lock(peer).catch_up();
@@ -115,7 +115,9 @@ async fn send_updates(
             }
             due.extend(peer.take_due(&recent, now));
             due.retain(|trade| may_share(&trade.source));
-            out.extend(due.chunks(TRADES_MAX).map(|some| LinkMessage::Trades(some.to_vec())));
+            out.extend(
+                due.chunks(TRADES_PER_MESSAGE_MAX).map(|some| LinkMessage::Trades(some.to_vec())),
+            );
             let complete = peer.take_new_watermarks(&recent).into_iter();
             let complete = complete.filter(|(source, _)| may_share(source));
             out.extend(complete.map(|(source, at_us)| LinkMessage::Complete { source, at_us }));
@@ -154,8 +156,8 @@ struct Announced {
     state: Option<LinkState>,
     last_ids: LastIds,
     /// The offset of the first trade not yet announced.
-    next: u64,
-    at: BootTime,
+    next_offset: u64,
+    announced_at: BootTime,
 }
 
 impl Announced {
@@ -171,10 +173,10 @@ impl Announced {
                 && known.first == state.first
                 && sources(known) == sources(&state)
         };
-        if self.next >= first && self.state.as_ref().is_some_and(is_same) {
+        if self.next_offset >= first && self.state.as_ref().is_some_and(is_same) {
             return None;
         }
-        self.next = end;
+        self.next_offset = end;
         self.last_ids = LastIds::of(&state);
         self.state = Some(state.clone());
         Some(state)
@@ -189,18 +191,19 @@ impl Announced {
         let indexes: BTreeMap<&Source, u16> =
             sources.iter().map(|held| &held.source).zip(0..).collect();
         let mut gained: BTreeMap<u16, IdSet> = BTreeMap::new();
-        for offset in self.next..recent.end() {
+        for offset in self.next_offset..recent.end_offset() {
             let Some(received) = recent.get(offset) else { continue };
             if let Some(index) = indexes.get(&received.trade.source) {
                 gained.entry(*index).or_default().insert(received.trade.id);
             }
         }
-        (self.next, self.at) = (recent.end(), now);
+        (self.next_offset, self.announced_at) = (recent.end_offset(), now);
         let gained = Vec::from_iter(gained.into_iter().map(|(index, ids)| (index, ids.into())));
         (!gained.is_empty()).then(|| self.last_ids.encode(gained))
     }
 
     fn next_due(&self, recent: &RecentTrades) -> Option<BootTime> {
-        (self.state.is_some() && self.next < recent.end()).then(|| self.at + ANNOUNCE_EVERY)
+        (self.state.is_some() && self.next_offset < recent.end_offset())
+            .then(|| self.announced_at + ANNOUNCE_EVERY)
     }
 }

@@ -5,7 +5,7 @@ use crate::ingest::model::{IdRange, Quote, Source, Trade, VenueId};
 use serde::{Deserialize, Serialize};
 
 /// The stream kind for event log comparisons. It must differ from the call numbers in `replication/protocol.rs`.
-pub const COMPARE: u8 = 14;
+pub const COMPARE_STREAM_KIND: u8 = 14;
 /// A venue's stream kind is this number plus the venue's code.
 const VENUE_STREAM_BASE: u8 = 15;
 
@@ -49,7 +49,7 @@ pub fn venue_stream_kind(venue: VenueId) -> u8 {
 
 /// Returns all stream kinds that the hot tier serves.
 pub fn stream_kinds() -> impl Iterator<Item = u8> {
-    VenueId::ALL.map(venue_stream_kind).into_iter().chain([COMPARE])
+    VenueId::ALL.map(venue_stream_kind).into_iter().chain([COMPARE_STREAM_KIND])
 }
 
 /// Returns the venue of a stream kind.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 impl HotTier {
     /// Returns whether a scope ingests a source.
-    pub fn is_part_of(&self, source: &Source, scope: &ScopeId) -> bool {
+    pub fn is_source_in_scope(&self, source: &Source, scope: &ScopeId) -> bool {
         self.config.scopes.get(scope).is_some_and(|sources| sources.contains(source))
     }
 
@@ -17,12 +17,14 @@ impl HotTier {
     /// enough.
     pub fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
         let mut result = Ok(());
-        for scope in self.config.scopes.keys().filter(|scope| self.is_part_of(source, scope)) {
+        for scope in
+            self.config.scopes.keys().filter(|scope| self.is_source_in_scope(source, scope))
+        {
             match self.config.access.check_residency(scope, to) {
                 Ok(()) => return Ok(()),
                 // Keep an earlier "no directive yet" error: the residency rule of that scope is still unknown, and may
                 // allow the source.
-                Err(_) if matches!(result, Err(Denied::NoDirective { .. })) => {}
+                Err(_) if matches!(result, Err(Denied::ResidencyNotKnownYet { .. })) => {}
                 Err(denied) => result = Err(denied),
             }
         }
@@ -36,7 +38,7 @@ impl HotTier {
 
     /// Returns the workers in other regions that serve one of this worker's scopes. Scopes without sources do not
     /// count.
-    pub(crate) fn partners(&self) -> BTreeSet<(RegionName, u64)> {
+    pub(crate) fn partner_workers(&self) -> BTreeSet<(RegionName, u64)> {
         let follows =
             |scope: &ScopeId| self.config.scopes.get(scope).is_some_and(|it| !it.is_empty());
         let mut partners = self.config.regions.workers(follows);
@@ -46,8 +48,9 @@ impl HotTier {
 
     /// Returns the region that a source's data must stay in, if every scope that has the source is restricted to one
     /// region.
-    pub fn home_of(&self, source: &Source) -> Option<RegionName> {
-        let scopes = self.config.scopes.keys().filter(|scope| self.is_part_of(source, scope));
+    pub fn home_region_of(&self, source: &Source) -> Option<RegionName> {
+        let scopes =
+            self.config.scopes.keys().filter(|scope| self.is_source_in_scope(source, scope));
         let homes: Option<Vec<_>> = scopes.map(|it| self.config.access.residency(it)).collect();
         homes?.pop()
     }
@@ -61,7 +64,7 @@ impl HotTier {
     /// Returns whether a worker is known in every other member region of this worker's scopes.
     pub(crate) fn are_all_members_known(&self) -> bool {
         let known: BTreeSet<RegionName> =
-            self.partners().into_iter().map(|(region, _)| region).collect();
+            self.partner_workers().into_iter().map(|(region, _)| region).collect();
         let directives =
             self.data_scopes().filter_map(|scope| self.config.session.directive(scope));
         let mut members = directives.flat_map(|directive| directive.members);

@@ -15,42 +15,42 @@ pub struct PeerProgress {
     /// The peer's sources, in the order of its last `State` message.
     sources: Vec<Source>,
     last_ids: LastIds,
-    has: BTreeMap<Source, IdSet>,
+    peer_ids: BTreeMap<Source, IdSet>,
     push_after: Duration,
     /// The offset of the first local trade not yet checked against the peer's ids.
-    next: u64,
+    next_offset: u64,
     /// The trades that will be pushed unless the peer announces them first, as `(push deadline, offset of the trade)`.
     pending_pushes: VecDeque<(BootTime, u64)>,
     /// Position in the event log while sending evicted trades that the peer lacks.
     catch_up: Option<CatchUpCursor>,
     /// By source, the time in the last `Complete` message sent to the peer.
-    complete_us: BTreeMap<Source, u64>,
+    sent_watermarks_us: BTreeMap<Source, u64>,
 }
 
 impl PeerProgress {
     /// Replaces what is known about the peer with its new `State` message. If the peer wants missing trades from this
     /// region first, returns for each source the first trade that the peer lacks and that is no longer in memory here.
     pub fn reset(&mut self, state: LinkState, recent: &RecentTrades) -> Vec<(Source, u64)> {
-        let has = state.sources.iter().map(|held| {
+        let peer_ids = state.sources.iter().map(|held| {
             let mut ids: IdSet = held.ids.iter().copied().collect();
             if ids.is_empty() {
-                let last = recent.held(&held.source).last().map_or(0, |range| range.last);
+                let last = recent.received_ids(&held.source).last().map_or(0, |range| range.last);
                 ids.insert_range(IdRange { first: 0, last });
             }
             (held.source.clone(), ids)
         });
-        let has: BTreeMap<Source, IdSet> = has.collect();
+        let peer_ids: BTreeMap<Source, IdSet> = peer_ids.collect();
         // Resume checking at the first trade that the peer lacks instead of at the oldest buffered trade, because
         // `State` messages may arrive every second.
         let lacking =
-            has.iter().filter_map(|(source, ids)| recent.first_offset_not_in(source, ids));
-        let evicted = has.iter().filter(|_| state.first).filter_map(|(source, ids)| {
+            peer_ids.iter().filter_map(|(source, ids)| recent.first_offset_not_in(source, ids));
+        let evicted = peer_ids.iter().filter(|_| state.first).filter_map(|(source, ids)| {
             Some((source.clone(), recent.first_evicted_not_in(source, ids)?))
         });
         let evicted = evicted.collect();
         *self = Self {
-            next: lacking.min().unwrap_or(recent.end()),
-            has,
+            next_offset: lacking.min().unwrap_or(recent.end_offset()),
+            peer_ids,
             push_after: Duration::from_millis(state.after_ms.into()),
             last_ids: LastIds::of(&state),
             sources: state.sources.into_iter().map(|held| held.source).collect(),
@@ -65,8 +65,9 @@ impl PeerProgress {
 
     /// Returns the trades that the peer lacks, and marks them as sent.
     pub fn take_missing(&mut self, trades: Vec<Trade>) -> Vec<Trade> {
-        let lacks =
-            |trade: &Trade| self.has.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id));
+        let lacks = |trade: &Trade| {
+            self.peer_ids.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id))
+        };
         trades.into_iter().filter(lacks).collect()
     }
 
@@ -75,7 +76,7 @@ impl PeerProgress {
         let mut all = Vec::new();
         for (at, gained) in self.last_ids.decode(updates) {
             let Some(source) = self.sources.get(usize::from(at)) else { continue };
-            let Some(ids) = self.has.get_mut(source) else { continue };
+            let Some(ids) = self.peer_ids.get_mut(source) else { continue };
             gained.iter().for_each(|range| ids.insert_range(*range));
             all.extend(gained.into_iter().map(|range| (source.clone(), range)));
         }
@@ -84,18 +85,18 @@ impl PeerProgress {
 
     /// Returns the trades that the peer has not announced in time, and marks them as sent.
     pub fn take_due(&mut self, recent: &RecentTrades, now: BootTime) -> Vec<Trade> {
-        for offset in self.next.max(recent.first())..recent.end() {
+        for offset in self.next_offset.max(recent.first())..recent.end_offset() {
             let Some(received) = recent.get(offset) else { continue };
             if self.lacks(&received.trade) {
                 self.pending_pushes.push_back((received.at + self.push_after, offset));
             }
         }
-        self.next = recent.end();
+        self.next_offset = recent.end_offset();
         let mut due = Vec::new();
         while let Some((_, offset)) = self.pending_pushes.pop_front_if(|(at, _)| *at <= now) {
             let Some(trade) = recent.get(offset).map(|received| &received.trade) else { continue };
             // Mark the trade as sent: the stream either delivers it or closes.
-            if self.has.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
+            if self.peer_ids.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
                 due.push(trade.clone());
             }
         }
@@ -115,8 +116,10 @@ impl PeerProgress {
         }
         let mut updates = Vec::new();
         for source in &self.sources {
-            let (sent_us, at_us) =
-                (self.complete_us.entry(source.clone()).or_default(), recent.watermark_us(source));
+            let (sent_us, at_us) = (
+                self.sent_watermarks_us.entry(source.clone()).or_default(),
+                recent.watermark_us(source),
+            );
             if at_us > *sent_us {
                 *sent_us = at_us;
                 updates.push((source.clone(), at_us));
@@ -130,6 +133,6 @@ impl PeerProgress {
     }
 
     fn lacks(&self, trade: &Trade) -> bool {
-        self.has.get(&trade.source).is_some_and(|ids| !ids.contains(trade.id))
+        self.peer_ids.get(&trade.source).is_some_and(|ids| !ids.contains(trade.id))
     }
 }

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 
 impl HotTier {
     /// Returns the id and time up to which the event log is known to have every trade of a source.
-    pub fn proof(&self, source: &Source) -> SourceProof {
+    pub fn completeness_proof(&self, source: &Source) -> SourceProof {
         let (received, now) = (self.ledger.received(source), self.config.session.reader_time());
-        self.ledger.evidence(source).extend(SourceProof::default(), &received, None, now)
+        self.ledger.id_evidence(source).extend_proof(SourceProof::default(), &received, None, now)
     }
 
     /// Returns how far the time up to which one of a venue's pairs is known to be complete may fall behind before the
@@ -33,17 +33,17 @@ impl HotTier {
 
     /// Records what a venue told this or another region: a source's latest trade, skipped ids or a numbering restart.
     /// Ignores a time that is too far in the future. Returns whether the information was new.
-    pub(crate) fn record_fact(&self, source: &Source, fact: Fact) -> bool {
+    pub(crate) fn record_venue_fact(&self, source: &Source, fact: Fact) -> bool {
         let is_plausible = match fact {
             Fact::Latest(latest) => {
-                quality::is_plausible(latest.to_us, self.config.session.cluster_time())
+                quality::is_plausible_time(latest.to_us, self.config.session.cluster_time())
             }
             Fact::NotIssued(_) | Fact::SeriesBegan(_) => true,
         };
-        is_plausible && self.ledger.record_fact(source, fact)
+        is_plausible && self.ledger.record_venue_fact(source, fact)
     }
 
-    pub(crate) async fn send_fact_to_feed(&self, source: Source, fact: Fact) {
+    pub(crate) async fn send_venue_fact_to_feed(&self, source: Source, fact: Fact) {
         self.send_to_feed(source.venue, self.region(), Update::Evidence { source, fact }).await;
     }
 

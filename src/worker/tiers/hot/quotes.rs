@@ -50,7 +50,7 @@ pub enum StaleReason {
     Unavailable(String),
     /// The local clock is off by this much, so the quote's age is unknown.
     #[error("this region's clock is {} s off: see its worker", .0.as_secs())]
-    Clock(Duration),
+    ClockError(Duration),
 }
 
 /// By source, the last quote from another region, with its arrival time and sender.
@@ -79,7 +79,7 @@ impl HotTier {
         let delay = delay.map(|delay_us| micros(delay_us.saturating_sub(error_us)));
         let Some((quote, via)) = self.quote(source) else {
             let quote = reported?.1.last_quote?;
-            let reason = self.unavailable(source).map(StaleReason::Unavailable);
+            let reason = self.unavailable_reason(source).map(StaleReason::Unavailable);
             let (stale, via) = (reason.or(Some(StaleReason::Unverified)), Via::Feed);
             return Some(SourcedQuote { quote, via, stale, is_idle: true, unverified_for, delay });
         };
@@ -87,13 +87,13 @@ impl HotTier {
         let age =
             micros((now_us.cast_signed() - quote.at_us.cast_signed()).saturating_sub(error_us));
         let off = Duration::from_micros(error_us.unsigned_abs());
-        let stale = (off > CLOCK_ERROR_MAX).then_some(StaleReason::Clock(off));
+        let stale = (off > CLOCK_ERROR_MAX).then_some(StaleReason::ClockError(off));
         let is_idle = quote.at_us > 0 && age > IDLE_AFTER;
         Some(SourcedQuote { quote, via, stale, is_idle, unverified_for, delay })
     }
 
     /// Returns why the venue supplies no book of a source now, if that is known.
-    pub fn unavailable(&self, source: &Source) -> Option<String> {
+    pub fn unavailable_reason(&self, source: &Source) -> Option<String> {
         let feed = self.feed_report(source)?;
         if let Some(status) = &feed.maintenance {
             return Some(format!("{} is in maintenance (status {status})", source.venue));
@@ -121,13 +121,13 @@ impl HotTier {
         let followed = quotes.into_iter().filter(|(source, _)| sources.contains(source));
         let reported = followed.map(|(source, quote)| (source, (now, region.clone(), quote)));
         lock(&self.peer_quotes).extend(reported);
-        self.end.send_modify(|_| {}); // Wake subscribers, because quotes have changed.
+        self.end_offset.send_modify(|_| {}); // Wake subscribers, because quotes have changed.
     }
 
     /// Subscribes to new trades, and to changes of a venue's quotes.
     pub fn changes(&self, venue: VenueId) -> HotChanges {
         let report = self.config.feeds.get(&venue).map(|feed| feed.report.clone());
-        HotChanges { trades: self.end.subscribe(), report }
+        HotChanges { trades: self.end_offset.subscribe(), report }
     }
 }
 

@@ -79,7 +79,7 @@ impl RecentTrades {
     }
 
     fn push(&mut self, received: ReceivedTrade) {
-        let offset = self.end();
+        let offset = self.end_offset();
         if let Some(stream) = self.streams.get_mut(&received.trade.source) {
             stream.offsets.insert(received.trade.id, offset);
         }
@@ -124,7 +124,7 @@ impl RecentTrades {
     }
 
     /// Returns the offset after the newest trade.
-    pub fn end(&self) -> u64 {
+    pub fn end_offset(&self) -> u64 {
         self.first + self.trades.len() as u64
     }
 
@@ -134,7 +134,7 @@ impl RecentTrades {
     }
 
     /// Returns all received ids of a source, including evicted ones.
-    pub fn held(&self, source: &Source) -> Vec<IdRange> {
+    pub fn received_ids(&self, source: &Source) -> Vec<IdRange> {
         self.streams.get(source).map(|stream| stream.ids.ranges().collect()).unwrap_or_default()
     }
 
@@ -180,8 +180,8 @@ impl RecentTrades {
             }
         };
         let (source, watermark_us) = (source.clone(), stream.watermark_us);
-        let (last, count) = (stream.ids.last(), stream.offsets.len());
+        let (last_id, count) = (stream.ids.last(), stream.offsets.len());
         let (missing, lost) = Default::default();
-        StreamView { source, last, watermark_us, missing, lost, count, trades }
+        StreamView { source, last_id, watermark_us, missing, lost, count, trades }
     }
 }

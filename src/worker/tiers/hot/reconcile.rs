@@ -28,7 +28,7 @@ pub use conflict::ConflictPolicy;
 pub use session::CompareProgress;
 
 /// Time between comparisons with the same region, whichever side started the last one.
-pub const EVERY: Duration = Duration::from_secs(4 * 60 * 60);
+pub const COMPARISON_INTERVAL: Duration = Duration::from_secs(4 * 60 * 60);
 /// Regions stagger their comparisons by the comparison interval divided by this number, so that they do not start
 /// together.
 const STAGGER_DIVISOR: u32 = 16;
@@ -36,7 +36,7 @@ const STAGGER_DIVISOR: u32 = 16;
 /// The state of the running or most recent comparison run.
 #[derive(Default)]
 pub struct Comparisons {
-    last: Mutex<ComparisonRun>,
+    last_run: Mutex<ComparisonRun>,
     /// When each region was last compared successfully.
     last_compared: Mutex<BTreeMap<RegionName, BootTime>>,
 }
@@ -55,7 +55,7 @@ pub struct Comparison {
     pub region: RegionName,
     pub progress: watch::Receiver<CompareProgress>,
     /// The error that ended the comparison early.
-    pub failed: Option<String>,
+    pub error: Option<String>,
 }
 
 impl ComparisonRun {
@@ -66,13 +66,13 @@ impl ComparisonRun {
     /// Returns the result to report to the cluster, or `None` if no comparison succeeded.
     fn summary(&self) -> Option<ComparedTrades> {
         let mut all = ComparedTrades::default();
-        for comparison in self.comparisons.iter().filter(|it| it.failed.is_none()) {
-            let CompareProgress { compared, received, sent, bytes, conflicts } =
+        for comparison in self.comparisons.iter().filter(|it| it.error.is_none()) {
+            let CompareProgress { compared_trades, received, sent, bytes, conflicts } =
                 &*comparison.progress.borrow();
             if !all.with.contains(&comparison.region) {
                 all.with.push(comparison.region.clone());
             }
-            all.compared = all.compared.max(*compared);
+            all.compared = all.compared.max(*compared_trades);
             all.received += received;
             all.sent += sent;
             all.bytes += bytes;
@@ -85,13 +85,13 @@ impl ComparisonRun {
 impl HotTier {
     /// Returns the running or most recent comparison run.
     pub fn comparison(&self) -> ComparisonRun {
-        lock(&self.comparisons.last).clone()
+        lock(&self.comparisons.last_run).clone()
     }
 
     /// Starts comparing with every other region, unless a run is in progress.
     pub fn begin_comparing(self: &Arc<Self>) {
         if self.begin_run() {
-            let (hot, others) = (Arc::clone(self), self.partners());
+            let (hot, others) = (Arc::clone(self), self.partner_workers());
             let run = async move { hot.compare_with_all(others).await };
             drop(self.config.platform.spawn.spawn("compare", Box::pin(run)));
         }
@@ -102,7 +102,7 @@ impl HotTier {
         let (began, every) = (self.now(), self.config.compare_every);
         let poll_interval = POLL_INTERVAL.max(every / 1_000);
         while stop.run_until_cancelled(tokio::time::sleep(poll_interval)).await.is_some() {
-            let mut due = self.partners();
+            let mut due = self.partner_workers();
             let before = due.iter().filter(|(region, _)| *region < self.config.region).count();
             let wait = every + every / STAGGER_DIVISOR * u32::try_from(before).unwrap_or_default();
             due.retain(|(region, _)| {
@@ -127,7 +127,7 @@ impl HotTier {
     }
 
     fn begin_run(&self) -> bool {
-        let mut run = lock(&self.comparisons.last);
+        let mut run = lock(&self.comparisons.last_run);
         let begins = !run.is_running();
         if begins {
             let began = Some(self.config.platform.clock.wall());
@@ -149,14 +149,14 @@ impl HotTier {
             self.compare(&region, peer_id).await;
         }
         let summary = {
-            let mut run = lock(&self.comparisons.last);
+            let mut run = lock(&self.comparisons.last_run);
             run.ended = Some(self.config.platform.clock.wall());
             run.summary()
         };
         if let Some(summary) = summary {
             tracing::info!("{summary}");
             // Ignore a send error: the channel is closed if this worker does not report comparison results.
-            let _ = self.config.compared.send(summary);
+            let _ = self.config.comparison_results.send(summary);
         }
     }
 
@@ -164,29 +164,34 @@ impl HotTier {
     async fn compare(&self, region: &RegionName, peer_id: u64) -> u64 {
         let progress = watch::Sender::new(CompareProgress::default());
         let comparison =
-            Comparison { region: region.clone(), progress: progress.subscribe(), failed: None };
-        lock(&self.comparisons.last).comparisons.push(comparison);
+            Comparison { region: region.clone(), progress: progress.subscribe(), error: None };
+        lock(&self.comparisons.last_run).comparisons.push(comparison);
         let compared = async {
-            let stream = self.config.regions.peers.stream(peer_id, super::message::COMPARE).await;
+            let stream = self
+                .config
+                .regions
+                .peers
+                .stream(peer_id, super::message::COMPARE_STREAM_KIND)
+                .await;
             let duplex = stream.map_err(|_| CompareError::Unreachable)?;
             CompareSession::new(self, region, duplex, &progress).run(true).await
         };
         let result = compared.await;
         self.record_result(region, &result);
-        if let Some(this) = lock(&self.comparisons.last).comparisons.last_mut() {
-            this.failed = result.err().map(|error| error.to_string());
+        if let Some(this) = lock(&self.comparisons.last_run).comparisons.last_mut() {
+            this.error = result.err().map(|error| error.to_string());
         }
         progress.borrow().received
     }
 
     /// Returns the id range to compare for each source that `region` may see. Each range starts after the event log's
     /// deleted segments, and ends at the last trade that arrived here at least the duration `settled` ago.
-    async fn spans_for(
+    async fn id_ranges_to_compare(
         &self,
         region: &RegionName,
         settled: Duration,
     ) -> Option<Vec<(Source, IdRange)>> {
-        let deleted = self.with_log(|log| log.complete_after()).await?;
+        let deleted = self.with_log(|log| log.retained_after_ids()).await?;
         let then = BootTime(self.now().0.saturating_sub(settled.as_nanos() as u64));
         let recent = self.recent();
         let span = |source: &Source| {
@@ -201,7 +206,7 @@ impl HotTier {
 
     /// Waits until a trade is on disk. Returns false after the timeout `within`.
     async fn wait_until_stored(&self, trade: Option<&Trade>, within: Duration) -> bool {
-        let mut grown = self.end.subscribe();
+        let mut grown = self.end_offset.subscribe();
         let is_here = |_: &u64| {
             let recent = self.recent();
             let received = trade.and_then(|it| recent.get(recent.offset(&it.source, it.id)?));

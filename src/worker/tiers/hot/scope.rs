@@ -90,6 +90,13 @@ impl TierWriter for ServedFeed {
 
 pub(crate) fn assemble(context: &TierContext<'_>) -> AssembledScope {
     let reports = context.hot.config.feeds.values().map(|feed| feed.report.clone());
-    let scope = context.scope_job(ServedFeed(reports.collect()), context.settings.seal_every, None);
-    AssembledScope { scope, rows: ScopeData::None, validator: None, coverage: None, jobs: vec![] }
+    let scope_job =
+        context.scope_job(ServedFeed(reports.collect()), context.settings.seal_every, None);
+    AssembledScope {
+        scope_job,
+        rows: ScopeData::None,
+        validator: None,
+        coverage: None,
+        jobs: vec![],
+    }
 }

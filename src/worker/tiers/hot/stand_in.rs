@@ -6,7 +6,7 @@
 use super::{HotTier, POLL_INTERVAL, lock};
 use crate::ingest::feed::{FeedEvent, FeedReport};
 use crate::ingest::model::{Source, VenueId};
-use crate::ingest::sequence::{ResumePoint, ResumePoints, TradeMark};
+use crate::ingest::sequence::{ResumePoint, ResumePoints, TradeIdAndTime};
 use crate::ingest::session::Feed;
 use crate::ingest::settings::VenueSettings;
 use crate::tiers::venues::Venues;
@@ -47,7 +47,7 @@ impl StandIn {
                 tracing::info!(symbols = sources.len(), "standby subscriptions changed");
                 let venues = self.settings.iter();
                 let feeds = venues.filter_map(|it| self.subscribe(it, &sources, &connections));
-                *lock(&self.hot.stand_in) =
+                *lock(&self.hot.stand_in_feeds) =
                     StandInFeeds { feeds: feeds.collect(), sources: sources.clone() };
             }
         }
@@ -63,13 +63,17 @@ impl StandIn {
         sources().next()?;
         let resume = |source: &Source| {
             let (id, at_us) = self.hot.ledger.last_trade(source)?;
-            let point = ResumePoint { last: TradeMark { id, at_us }, missing: Vec::new() };
+            let point = ResumePoint { last: TradeIdAndTime { id, at_us }, missing: Vec::new() };
             Some((source.symbol.clone(), point))
         };
         let resume: ResumePoints = sources().filter_map(resume).collect();
         let symbols = sources().map(|source| source.symbol.clone()).collect();
         // Venue rate limits apply per IP address, so leave the regular connections their share.
-        let settings = VenueSettings { symbols, clients: own.clients.max(1) * 2, ..own.clone() };
+        let settings = VenueSettings {
+            symbols,
+            processes_sharing_ip: own.processes_sharing_ip.max(1) * 2,
+            ..own.clone()
+        };
         match self.venues.open(&settings, &resume, self.events.clone()) {
             Ok(opened) => {
                 drop(self.hot.config.platform.spawn.spawn("venue", (opened.run)(stop.clone())));
@@ -88,16 +92,16 @@ impl HotTier {
     /// Returns whether this worker subscribes to a source, either for one of its own scopes or on behalf of another
     /// region.
     pub(super) fn follows(&self, source: &Source) -> bool {
-        self.sources.contains(source) || lock(&self.stand_in).sources.contains(source)
+        self.sources.contains(source) || lock(&self.stand_in_feeds).sources.contains(source)
     }
 
     pub(super) fn stand_in_sources(&self) -> BTreeSet<Source> {
-        lock(&self.stand_in).sources.clone()
+        lock(&self.stand_in_feeds).sources.clone()
     }
 
     /// Returns the state of the feed that carries a source.
     pub(super) fn feed_report(&self, source: &Source) -> Option<Arc<FeedReport>> {
-        let stand_in = lock(&self.stand_in);
+        let stand_in = lock(&self.stand_in_feeds);
         let feeds =
             if stand_in.sources.contains(source) { &stand_in.feeds } else { &self.config.feeds };
         feeds.get(&source.venue).map(|feed| feed.report.borrow().clone())
@@ -112,12 +116,12 @@ impl HotTier {
         });
         let replaced: Vec<RegionName> = held.map(|scope| scope.group.as_str().into()).collect();
         let mut sources: BTreeSet<Source> =
-            replaced.iter().flat_map(|it| self.ledger.followed_in(it)).collect();
+            replaced.iter().flat_map(|it| self.ledger.sources_followed_in(it)).collect();
         sources.retain(|source| !self.sources.contains(source));
-        for (region, _) in self.partners() {
+        for (region, _) in self.partner_workers() {
             let is_up = || self.config.regions.is_up(&region);
             if !sources.is_empty() && !replaced.contains(&region) && is_up() {
-                sources = &sources - &self.ledger.followed_in(&region);
+                sources = &sources - &self.ledger.sources_followed_in(&region);
             }
         }
         sources

@@ -7,7 +7,7 @@ use crate::ingest::model::{Level, Quote, Side, Trade, VenueId};
 use crate::ingest::test_util::source;
 use crate::replication::access::tests::{directive, session};
 use crate::replication::peers::tests::peer;
-use crate::storage::event_log::{EventLogSettings, MakeDriver};
+use crate::storage::event_log::{EventLogSettings, MakeWriterMode};
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{Clock, TokioClock};
@@ -68,7 +68,7 @@ pub(super) fn hot_config(
     let (no_peers, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
     let regions = Regions::new(no_peers, clock.clone(), BTreeMap::new(), locate);
     HotTierConfig {
-        conflicts: ConflictPolicy::default(),
+        conflict_policy: ConflictPolicy::default(),
         symbol_map: Arc::default(),
         region: region.into(),
         platform,
@@ -79,7 +79,7 @@ pub(super) fn hot_config(
         feeds,
         history: Arc::new(VenueHistories(BTreeMap::new())),
         compare_every: COMPARE_EVERY,
-        compared: mpsc::unbounded_channel().0,
+        comparison_results: mpsc::unbounded_channel().0,
     }
 }
 
@@ -141,7 +141,7 @@ impl Site {
     }
 }
 
-fn join(a: &Site, b: &Site) {
+fn link_sites(a: &Site, b: &Site) {
     let (one, other) = Duplex::pair(64);
     for (here, there, end) in [(a, b, one), (b, a, other)] {
         let (hot, region) = (here.hot.clone(), there.hot.config.region.clone());
@@ -165,7 +165,7 @@ async fn three_regions(home: Option<&str>) -> [Site; 3] {
         }
     }
     for (a, b) in [(0, 1), (0, 2), (1, 2)] {
-        join(&sites[a], &sites[b]);
+        link_sites(&sites[a], &sites[b]);
     }
     sites
 }
@@ -206,7 +206,7 @@ async fn region_without_a_feed_gets_trades_and_watermarks_immediately() {
         let at_us = id * 10_000;
         east.hot.on_stored(&[FeedEvent::Watermark { source: source(), at_us }]);
         tokio::time::sleep(Duration::from_millis(10)).await;
-        assert_eq!(west.view().last, Some(id), "the nearest does not wait");
+        assert_eq!(west.view().last_id, Some(id), "the nearest does not wait");
     }
     assert_eq!(west.view().trades.len(), 500);
     assert!(west.view().trades.iter().all(|heard| heard.via == Via::Region("us-east-1".into())));
@@ -325,7 +325,7 @@ async fn resident_trades_are_not_replicated() {
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
     for site in [&east, &west] {
-        assert!(site.view().last.is_none(), "{}", site.hot.config.region);
+        assert!(site.view().last_id.is_none(), "{}", site.hot.config.region);
         assert!(site.pushed_ids.lock().unwrap().is_empty());
     }
     assert!(eu.hot.check_residency(&source(), "eu-west-1").is_ok());
@@ -337,7 +337,7 @@ async fn log_of(count: u64) -> EventLog {
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 4096, ..usual };
     let clock = new_clock();
-    let driver: MakeDriver = Arc::new(|| WriterMode::Thread);
+    let driver: MakeWriterMode = Arc::new(|| WriterMode::Thread);
     let event_log = EventLog::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
     for id in 1..=count {
         event_log.append(&[FeedEvent::Trade(trade(id), Via::Feed)]).await.unwrap();
@@ -365,9 +365,9 @@ async fn evicted_trades_are_read_from_the_event_log() {
     for site in [&east, &west] {
         site.set_feed_live(true);
     }
-    join(&east, &west);
+    link_sites(&east, &west);
     let caught_up = async {
-        while west.view().last != Some(600) || !west.view().missing.is_empty() {
+        while west.view().last_id != Some(600) || !west.view().missing.is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

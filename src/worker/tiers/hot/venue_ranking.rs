@@ -20,7 +20,7 @@ const VENUE_PRIORITY: [VenueId; 4] =
     [VenueId::Kraken, VenueId::Okx, VenueId::Binance, VenueId::Coinbase];
 
 /// A clock error above this is reported as uncertain timing, because no network delay is this long.
-pub const UNCERTAIN_US: u64 = 1_000_000;
+pub const UNCERTAIN_CLOCK_ERROR_US: u64 = 1_000_000;
 
 /// The most recently preferred venue of each pair.
 pub type PreferredVenues = BTreeMap<Symbol, VenueId>;
@@ -66,7 +66,9 @@ impl HotTier {
         let feeds = self.config.feeds.values();
         let venues: Vec<i64> = feeds.filter_map(|feed| feed.report.borrow().delay_us).collect();
         match venues.iter().min_by_key(|off| off.unsigned_abs()) {
-            Some(least) if venues.len() > 1 && least.unsigned_abs() > UNCERTAIN_US => *least,
+            Some(least) if venues.len() > 1 && least.unsigned_abs() > UNCERTAIN_CLOCK_ERROR_US => {
+                *least
+            }
             _ => self.config.session.clock_offset().ms.saturating_mul(1_000),
         }
     }

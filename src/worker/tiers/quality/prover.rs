@@ -4,7 +4,7 @@
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::Source;
-use crate::ingest::sequence::TradeMark;
+use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::event_log::LoggedEvent;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
@@ -22,12 +22,12 @@ pub struct Prover {
     /// record.
     proofs: Arc<Proofs>,
     /// The newest trade and watermark of each source in the events read so far.
-    observed: BTreeMap<Source, Observed>,
+    observed: BTreeMap<Source, ObservedProgress>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Observed {
-    newest: Option<TradeMark>,
+struct ObservedProgress {
+    newest: Option<TradeIdAndTime>,
     watermark: WallTime,
 }
 
@@ -50,7 +50,7 @@ impl Prover {
             match event {
                 FeedEvent::Trade(trade, _) => {
                     let newest = &mut self.observed.entry(trade.source.clone()).or_default().newest;
-                    *newest = newest.filter(|it| it.id > trade.id).or(Some(trade.mark()));
+                    *newest = newest.filter(|it| it.id > trade.id).or(Some(trade.id_and_time()));
                 }
                 FeedEvent::Watermark { source, at_us } => {
                     let watermark = &mut self.observed.entry(source.clone()).or_default().watermark;
@@ -70,14 +70,14 @@ impl Prover {
     ) -> Arc<Proofs> {
         let now = self.session.cluster_time();
         let prove = |source: &Source| {
-            let (evidence, held) = (self.ledger.evidence(source), held(source));
+            let (evidence, held) = (self.ledger.id_evidence(source), held(source));
             let before = self.proofs.get(source).unwrap_or_default();
             // Start a new source's `proven_to` at the current time, so that its age counts from now. This is safe,
             // because a proof says nothing about the time before the scope started recording the source.
-            let is_new = before == SourceProof::default() && evidence.live(&held).is_empty();
+            let is_new = before == SourceProof::default() && evidence.live_ids(&held).is_empty();
             let before = if is_new { SourceProof { proven_to: now, ..before } } else { before };
             let observed = self.observed.get(source).copied().unwrap_or_default();
-            let proof = evidence.extend(before, &held, observed.newest, now);
+            let proof = evidence.extend_proof(before, &held, observed.newest, now);
             (
                 source.clone(),
                 SourceProof { watermark: proof.watermark.max(observed.watermark), ..proof },
@@ -92,7 +92,7 @@ impl Prover {
     ///
     /// The cutoff counts back from the earlier of cluster time and venue time, so one wrong clock cannot expire data
     /// early.
-    pub fn retained_from(&self) -> Option<WallTime> {
+    pub fn retention_cutoff(&self) -> Option<WallTime> {
         let retention = self.session.directive(self.sink.scope())?.retention?;
         let traded = self.proofs.sources().filter(|(_, it)| it.last_id.is_some());
         let proven = traded.map(|(_, it)| it.proven_to).max()?;
@@ -108,11 +108,11 @@ impl Prover {
 
     /// Returns `stored`, the ids in this region's replica, together with the ids that the scope's retention has
     /// removed.
-    pub fn with_expired(&self, mut stored: SourceIds, sources: &BTreeSet<Source>) -> SourceIds {
+    pub fn with_expired_ids(&self, mut stored: SourceIds, sources: &BTreeSet<Source>) -> SourceIds {
         let before = self.sink.view().proofs.expired_before();
         for source in sources.iter().filter(|_| before.0 > 0) {
             let ids = stored.entry(source.clone()).or_default();
-            if let Some(last) = self.ledger.last_expired(source, ids, before) {
+            if let Some(last) = self.ledger.last_expired_id(source, ids, before) {
                 ids.insert_all(&IdSet::span(0, last));
             }
         }

@@ -8,15 +8,18 @@ fn ids(ranges: &[(u64, u64)]) -> IdSet {
 }
 
 /// Returns an `IdEvidence` in which the time of each trade, in milliseconds, equals its id.
-fn evidence(latest: Option<(u64, u64)>) -> IdEvidence {
-    let latest =
-        latest.map(|(id, ms)| Latest { last_id: Some(id), to_us: ms * 1000, is_halted: false });
+fn evidence(venue_latest: Option<(u64, u64)>) -> IdEvidence {
+    let venue_latest = venue_latest.map(|(id, ms)| Latest {
+        last_id: Some(id),
+        to_us: ms * 1000,
+        is_halted: false,
+    });
     let times_us = [10, 20, 30, 40].map(|id| (id, id * 1000)).into();
-    IdEvidence { latest, times_us, ..IdEvidence::default() }
+    IdEvidence { venue_latest, times_us, ..IdEvidence::default() }
 }
 
 fn proven_to(evidence: &IdEvidence, held: &[(u64, u64)]) -> u64 {
-    evidence.extend(SourceProof::default(), &ids(held), None, NOW).proven_to.0
+    evidence.extend_proof(SourceProof::default(), &ids(held), None, NOW).proven_to.0
 }
 
 #[test]
@@ -35,10 +38,10 @@ fn venue_fact_with_missing_trade_or_future_time_is_ignored() {
 }
 
 #[test]
-fn first_held_ids_replace_an_unproven_time() {
+fn first_stored_trades_replace_the_initial_time_of_a_proof() {
     let extended = |last_id, held: &[(u64, u64)]| {
         let before = SourceProof { last_id, proven_to: WallTime(900), ..SourceProof::default() };
-        evidence(None).extend(before, &ids(held), None, NOW).proven_to.0
+        evidence(None).extend_proof(before, &ids(held), None, NOW).proven_to.0
     };
     assert_eq!(extended(None, &[]), 900);
     assert_eq!(extended(None, &[(10, 20)]), 20);
@@ -48,8 +51,8 @@ fn first_held_ids_replace_an_unproven_time() {
 #[test]
 fn proof_without_an_id_ends_at_the_newest_held_trade() {
     let before = SourceProof { proven_to: WallTime(900), ..SourceProof::default() };
-    let newest = Some(TradeMark { id: 3, at_us: 3_000 });
-    let proof = evidence(None).extend(before, &ids(&[(1, 3)]), newest, NOW);
+    let newest = Some(TradeIdAndTime { id: 3, at_us: 3_000 });
+    let proof = evidence(None).extend_proof(before, &ids(&[(1, 3)]), newest, NOW);
     assert_eq!((proof.last_id, proof.proven_to), (None, WallTime(3)));
 }
 
@@ -59,7 +62,7 @@ fn gaps_in_imported_history_do_not_stop_a_proof() {
 }
 
 #[test]
-fn a_candle_needs_both_neighbours_or_the_proof_of_its_end() {
+fn candle_is_complete_only_with_both_adjacent_trades_or_a_confirmed_end() {
     let complete = |held: &[(u64, u64)], not_issued: &[(u64, u64)], proven_to| {
         let candle = IdRange { first: 10, last: 20 };
         is_complete(candle, 60_000, &ids(held), &ids(not_issued), WallTime(proven_to))
@@ -76,7 +79,7 @@ fn minutes_awaiting_a_rebuild_are_not_proven() {
     let minutes = |first: u64, end: u64| first * 60_000_000..end * 60_000_000;
     let timeline = Timeline::new(None, minutes(90, 90).start, u64::MAX, false);
     assert_eq!(timeline.unproven_reason(minutes(10, 80), true), None);
-    let timeline = timeline.with_stale(Some(&ids(&[(20, 100)])));
+    let timeline = timeline.with_minutes_awaiting_rebuild(Some(&ids(&[(20, 100)])));
     assert_eq!(timeline.unproven_reason(minutes(10, 80), true), Some(UnprovenReason::Repairing));
     // The minutes that await a rebuild affect neither the time before them nor the period of live recording.
     assert_eq!(

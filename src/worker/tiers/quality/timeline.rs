@@ -35,11 +35,11 @@ pub struct Timeline {
     live_from_us: u64,
     /// The time ranges since live recording began in which trades may be missing, each with the reason. The first entry
     /// is the open-ended range after the time up to which the data is known to be complete.
-    unproven: Vec<(Range<u64>, UnprovenReason)>,
+    unproven_ranges: Vec<(Range<u64>, UnprovenReason)>,
     /// The time ranges of imported files without trade ids, before the live period.
-    imported: Vec<Range<u64>>,
+    imported_ranges: Vec<Range<u64>>,
     /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
-    stale: IdSet,
+    minutes_awaiting_rebuild: IdSet,
     /// Data before this time has expired.
     expired_before_us: u64,
 }
@@ -53,7 +53,7 @@ pub fn overdue_after(pairs: usize) -> Millis {
 impl Timeline {
     /// Returns the timeline of a source that was never recorded live.
     pub fn without_live_record() -> Self {
-        Self { unproven: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
+        Self { unproven_ranges: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
     }
 
     /// Returns a timeline in which trades may be missing only after both the time in `proof` and `linked_to_us`. Before
@@ -70,9 +70,17 @@ impl Timeline {
             Some(proof) => (proof.proven_to, UnprovenReason::Unconfirmed),
             None => (WallTime(0), UnprovenReason::NotRecorded),
         };
-        let unproven = vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, reason)];
-        let (imported, stale, expired_before_us) = Default::default();
-        Self { proof, live_from_us, unproven, imported, stale, expired_before_us }
+        let unproven_ranges =
+            vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, reason)];
+        let (imported_ranges, minutes_awaiting_rebuild, expired_before_us) = Default::default();
+        Self {
+            proof,
+            live_from_us,
+            unproven_ranges,
+            imported_ranges,
+            minutes_awaiting_rebuild,
+            expired_before_us,
+        }
     }
 
     /// Adds the retention cutoff `before`. A time range that crosses the cutoff counts as missing trades, unless
@@ -82,7 +90,7 @@ impl Timeline {
         self.expired_before_us = before.0.saturating_mul(1000);
         if !continues && before.0 > 0 {
             let boundary = self.expired_before_us - 1..self.expired_before_us;
-            self.unproven.push((boundary, UnprovenReason::Expired));
+            self.unproven_ranges.push((boundary, UnprovenReason::Expired));
         }
         self
     }
@@ -90,8 +98,8 @@ impl Timeline {
     /// Adds the minutes whose candles must still be rebuilt from imported trades. Those trades are stored, so an
     /// adjacent candle may be complete although its neighbour is missing. Call this before [`Self::with_holes`].
     #[must_use]
-    pub fn with_stale(self, minutes: Option<&IdSet>) -> Self {
-        Self { stale: minutes.cloned().unwrap_or_default(), ..self }
+    pub fn with_minutes_awaiting_rebuild(self, minutes: Option<&IdSet>) -> Self {
+        Self { minutes_awaiting_rebuild: minutes.cloned().unwrap_or_default(), ..self }
     }
 
     /// Adds the gaps in the stored trade ids, except ids that the venue skipped. `replaced` holds imported ids; a lost
@@ -107,10 +115,10 @@ impl Timeline {
             let missing = IdSet::span(ids.first, ids.last).without(&evidence.not_issued);
             let lost = missing.within(&evidence.lost);
             if !replaced.map_or(lost.is_empty(), |replaced| lost.without(replaced).is_empty()) {
-                self.unproven.push((times.clone(), UnprovenReason::Lost));
+                self.unproven_ranges.push((times.clone(), UnprovenReason::Lost));
             }
-            if missing != lost || !lost.is_empty() && self.is_stale(times) {
-                self.unproven.push((times.clone(), UnprovenReason::Repairing));
+            if missing != lost || !lost.is_empty() && self.awaits_rebuild(times) {
+                self.unproven_ranges.push((times.clone(), UnprovenReason::Repairing));
             }
         }
         self
@@ -119,9 +127,9 @@ impl Timeline {
     /// Marks minutes as missing data because their candles are not served: the candles are damaged, or were written
     /// while the writer's clock was too far off.
     #[must_use]
-    pub fn with_withheld(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
+    pub fn with_withheld_minutes(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
         let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + MINUTE_US);
-        self.unproven.extend(minutes.map(|minute| (minute, UnprovenReason::Withheld)));
+        self.unproven_ranges.extend(minutes.map(|minute| (minute, UnprovenReason::Withheld)));
         self
     }
 
@@ -130,12 +138,12 @@ impl Timeline {
     pub fn with_imported(mut self, files: impl IntoIterator<Item = Range<u64>>) -> Self {
         let live = self.live_from_us.saturating_sub(MINUTE_US)..u64::MAX;
         for times in files.into_iter().chain([live]) {
-            match self.imported.last_mut() {
+            match self.imported_ranges.last_mut() {
                 Some(last) if times.start <= last.end.saturating_add(IMPORT_GAP_MAX_US) => {
                     last.end = last.end.max(times.end)
                 }
                 _ if times.end == u64::MAX => {}
-                _ => self.imported.push(times),
+                _ => self.imported_ranges.push(times),
             }
         }
         self
@@ -148,14 +156,15 @@ impl Timeline {
     /// Returns the time up to which the live recording is known to have every trade, or `None` if the source was never
     /// recorded live.
     pub fn proven_to(&self) -> Option<WallTime> {
-        let first_unproven = self.unproven.first().map(|(times, _)| WallTime(times.start / 1000));
+        let first_unproven =
+            self.unproven_ranges.first().map(|(times, _)| WallTime(times.start / 1000));
         self.proof.map(|it| it.proven_to).or(first_unproven)
     }
 
     /// Returns the most severe reason why live trades may be missing in `times`, if there is any. For an empty range,
     /// the instant at its start is checked.
     pub fn live_unproven_reason(&self, times: &Range<u64>) -> Option<UnprovenReason> {
-        self.overlapping(times).map(|(_, reason)| *reason).max()
+        self.overlapping_unproven_ranges(times).map(|(_, reason)| *reason).max()
     }
 
     /// Returns the most severe reason why trades may be missing in `times`, or `None` if none is missing. Before live
@@ -163,13 +172,13 @@ impl Timeline {
     /// such a candle covers or adjoins the range.
     pub fn unproven_reason(&self, times: Range<u64>, is_linked: bool) -> Option<UnprovenReason> {
         let is_imported =
-            self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
+            self.imported_ranges.iter().any(|it| it.start <= times.start && times.end <= it.end);
         let history = match () {
             () if is_imported => UnprovenReason::Imported,
             () if times.start < self.expired_before_us => UnprovenReason::Expired,
             () => UnprovenReason::NotRecorded,
         };
-        let history = match self.is_stale(&(times.start..times.end.min(self.live_from_us))) {
+        let history = match self.awaits_rebuild(&(times.start..times.end.min(self.live_from_us))) {
             true => Some(UnprovenReason::Repairing),
             false => Some(history).filter(|_| !is_linked),
         };
@@ -195,19 +204,19 @@ impl Timeline {
 
     /// Returns whether the minute at `open_us` was recorded live, and overlaps a range for which this timeline has a
     /// reason why trades may be missing.
-    pub fn explains(&self, open_us: u64) -> bool {
+    pub fn has_known_unproven_reason(&self, open_us: u64) -> bool {
         open_us >= self.live_from_us
             && self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()
     }
 
     /// Moves `at_us` back to a minute boundary before any range whose data is temporarily unavailable, if `at_us` is
     /// inside or at the end of such a range. Otherwise returns `at_us` unchanged.
-    pub fn known_to(&self, mut at_us: u64) -> u64 {
+    pub fn last_time_with_known_data(&self, mut at_us: u64) -> u64 {
         let is_temporary =
             |reason: UnprovenReason| reason.voids_values() && reason != UnprovenReason::Lost;
         loop {
             let moment = at_us.saturating_sub(1)..at_us;
-            let unknown = self.overlapping(&moment).filter(|it| is_temporary(it.1));
+            let unknown = self.overlapping_unproven_ranges(&moment).filter(|it| is_temporary(it.1));
             match unknown.map(|it| it.0.start).min() {
                 Some(start) if start >= self.live_from_us => at_us = start - start % MINUTE_US,
                 _ => return at_us,
@@ -217,20 +226,24 @@ impl Timeline {
 
     /// Returns the open times of the minutes in `times` whose candles are not served, because they are damaged or were
     /// written with an untrusted clock.
-    pub fn withheld(&self, times: &Range<u64>) -> impl Iterator<Item = u64> {
-        self.overlapping(times).filter(|it| it.1 == UnprovenReason::Withheld).map(|it| it.0.start)
+    pub fn withheld_minutes(&self, times: &Range<u64>) -> impl Iterator<Item = u64> {
+        self.overlapping_unproven_ranges(times)
+            .filter(|it| it.1 == UnprovenReason::Withheld)
+            .map(|it| it.0.start)
     }
 
-    fn is_stale(&self, times: &Range<u64>) -> bool {
+    fn awaits_rebuild(&self, times: &Range<u64>) -> bool {
         let first = times.start / MINUTE_US;
         let minutes = IdRange { first, last: first.max(times.end.saturating_sub(1) / MINUTE_US) };
-        self.stale.contains_any(minutes)
+        self.minutes_awaiting_rebuild.contains_any(minutes)
     }
 
-    fn overlapping(
+    fn overlapping_unproven_ranges(
         &self,
         times: &Range<u64>,
     ) -> impl Iterator<Item = &(Range<u64>, UnprovenReason)> {
-        self.unproven.iter().filter(|(span, _)| span.start < times.end && span.end > times.start)
+        self.unproven_ranges
+            .iter()
+            .filter(|(span, _)| span.start < times.end && span.end > times.start)
     }
 }

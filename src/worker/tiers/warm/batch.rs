@@ -47,7 +47,7 @@ impl CandleBatch {
 }
 
 /// Validates that a record's rows decode as candles.
-pub fn check(record: &[u8]) -> Result<(), RecordError> {
+pub fn validate_record(record: &[u8]) -> Result<(), RecordError> {
     CandleBatch::decode(record).map(drop)
 }
 

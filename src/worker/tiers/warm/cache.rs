@@ -27,13 +27,13 @@ const STATS_BUCKET: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStats {
     /// All lookups, including misses.
-    pub all: u64,
+    pub lookups: u64,
     pub hits: u64,
 }
 
 impl CacheStats {
     fn add(&mut self, more: Self) {
-        self.all += more.all;
+        self.lookups += more.lookups;
         self.hits += more.hits;
     }
 }
@@ -91,13 +91,13 @@ impl CandleCache {
         limit: usize,
     ) -> Option<(Vec<Candle>, Position)> {
         let mut cached = lock(&self.0);
-        let (at, number) = (cached.at, cached.reads.all);
+        let (at, number) = (cached.at, cached.reads.lookups);
         let series = cached.series.get_mut(source);
         let found = series.and_then(|series| {
             series.last_read = number;
             series.latest(times, limit)
         });
-        cached.count(CacheStats { all: 1, hits: u64::from(found.is_some()) });
+        cached.record_lookups(CacheStats { lookups: 1, hits: u64::from(found.is_some()) });
         Some((found?, at))
     }
 
@@ -108,7 +108,7 @@ impl CandleCache {
         let candles = newest.iter().map(|candle| (candle.open_us, candle.clone())).collect();
         let mut cached = lock(&self.0);
         cached.at = at;
-        let last_read = cached.reads.all;
+        let last_read = cached.reads.lookups;
         cached.series.insert(source.clone(), Series { from_us, candles, last_read });
         cached.evict(source);
     }
@@ -131,7 +131,7 @@ impl CandleCache {
     }
 
     /// Returns the read counts since the process started, and within [`STATS_WINDOW`].
-    pub fn reads(&self) -> (CacheStats, CacheStats) {
+    pub fn read_stats(&self) -> (CacheStats, CacheStats) {
         let cached = lock(&self.0);
         let mut recent_stats = CacheStats::default();
         let recent = cached.recent_stats.iter().filter(|(since, _)| since.elapsed() < STATS_WINDOW);
@@ -141,7 +141,7 @@ impl CandleCache {
 }
 
 impl CacheState {
-    fn count(&mut self, reads: CacheStats) {
+    fn record_lookups(&mut self, reads: CacheStats) {
         self.reads.add(reads);
         match self.recent_stats.back_mut().filter(|(since, _)| since.elapsed() < STATS_BUCKET) {
             Some((_, step)) => step.add(reads),
@@ -274,7 +274,7 @@ mod tests {
             let found = candles.latest(&source, 0..u64::MAX, 500).await.unwrap();
             assert_eq!((found.rows.len() as u64, found.at), (minute + 1, end));
         }
-        let expected = CacheStats { all: 10, hits: 9 };
-        assert_eq!(candles.cache().reads(), (expected, expected));
+        let expected = CacheStats { lookups: 10, hits: 9 };
+        assert_eq!(candles.cache().read_stats(), (expected, expected));
     }
 }

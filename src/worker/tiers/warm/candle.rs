@@ -22,7 +22,7 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub use union::{UnionResult, merge_candles, of_trades};
+pub use union::{UnionResult, build_candle, merge_candles};
 
 mod union;
 
@@ -72,13 +72,17 @@ pub struct CandleSettings {
     /// How far behind the watermark a trade may be without revising a closed candle.
     pub lateness: Duration,
     /// Closed candles kept in memory for late trades, per source.
-    pub keep: usize,
+    pub closed_candles_kept: usize,
 }
 
 impl Default for CandleSettings {
     /// One-minute candles. Five seconds of lateness cover a reconnect and its backfill; three hours stay in memory.
     fn default() -> Self {
-        Self { interval: Duration::from_secs(60), lateness: Duration::from_secs(5), keep: 180 }
+        Self {
+            interval: Duration::from_secs(60),
+            lateness: Duration::from_secs(5),
+            closed_candles_kept: 180,
+        }
     }
 }
 
@@ -86,7 +90,7 @@ impl Default for CandleSettings {
 pub enum ApplyOutcome {
     Added,
     /// The trade was added to a closed candle, which will be emitted again with the next revision.
-    Revises,
+    RevisedClosedCandle,
     Duplicate,
     /// The trade's candle is no longer in memory. Nothing changed; the caller must revise the stored candle.
     Evicted {
@@ -103,27 +107,27 @@ pub enum ApplyError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SeedError {
     #[error("candle {name} says {trades} trades and its ids say {ids}")]
-    Count { name: String, trades: u64, ids: u64 },
+    TradeCountMismatch { name: String, trades: u64, ids: u64 },
     #[error("candle {name} is malformed: {what}")]
     Malformed { name: String, what: &'static str },
     #[error("candle {name} holds ids that another candle holds too")]
     Overlap { name: String },
     #[error("candle {name} is in memory already")]
-    Known { name: String },
+    AlreadyInMemory { name: String },
 }
 
 #[derive(Debug)]
 pub struct Aggregator {
     interval_us: u64,
     lateness_us: u64,
-    keep: usize,
+    closed_candles_kept: usize,
     series: BTreeMap<Source, Series>,
 }
 
 #[derive(Debug, Default)]
 struct Series {
     /// Every trade id that is counted in any candle, including the candles loaded from the store.
-    seen: IdSet,
+    counted_ids: IdSet,
     not_issued: IdSet,
     proven_to: WallTime,
     /// The open time of the newest candle at the last call to `drain`. No later trade follows that candle, so only its
@@ -145,7 +149,7 @@ struct Bucket {
     /// Whether the candle has changed since it was last drained.
     dirty: bool,
     /// Whether readers have seen this interval as closed, either with this candle or as empty.
-    published: bool,
+    was_seen_closed: bool,
 }
 
 impl Aggregator {
@@ -153,7 +157,7 @@ impl Aggregator {
         Self {
             interval_us: micros(settings.interval).max(1),
             lateness_us: micros(settings.lateness),
-            keep: settings.keep.max(1),
+            closed_candles_kept: settings.closed_candles_kept.max(1),
             series: BTreeMap::new(),
         }
     }
@@ -168,12 +172,12 @@ impl Aggregator {
         }
         for (source, candles) in &seeded {
             let known = self.series.get(source);
-            let mut held = known.map(Series::held).unwrap_or_default();
+            let mut held = known.map(Series::ids_in_memory).unwrap_or_default();
             let mut opens = BTreeSet::new();
             for (candle, ids) in candles {
                 let in_memory = known.is_some_and(|s| s.buckets.contains_key(&candle.open_us));
                 if in_memory || !opens.insert(candle.open_us) {
-                    return Err(SeedError::Known { name: describe_candle(candle) });
+                    return Err(SeedError::AlreadyInMemory { name: describe_candle(candle) });
                 }
                 for range in ids.ranges() {
                     if held.missing_in(range) != [range] {
@@ -185,16 +189,16 @@ impl Aggregator {
         }
         for (source, candles) in seeded {
             let series = self.series.entry(source).or_default();
-            if series.seen.is_empty() {
+            if series.counted_ids.is_empty() {
                 series.floor_us =
                     candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(0);
             } // If the series already has trades, an evicted candle is being reloaded, and `floor_us` must not change.
             for (candle, ids) in candles {
-                series.seen.insert_all(&ids);
-                let published = candle.state != CandleState::Open;
+                series.counted_ids.insert_all(&ids);
+                let was_seen_closed = candle.state != CandleState::Open;
                 series
                     .buckets
-                    .insert(candle.open_us, Bucket { candle, ids, dirty: false, published });
+                    .insert(candle.open_us, Bucket { candle, ids, dirty: false, was_seen_closed });
             }
             series.newest_us = series.buckets.last_key_value().map(|(open_us, _)| *open_us);
         }
@@ -206,7 +210,7 @@ impl Aggregator {
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
         let series = self.series.entry(trade.source.clone()).or_default();
         series.recheck(open_us);
-        if series.seen.contains(trade.id) {
+        if series.counted_ids.contains(trade.id) {
             return Ok(ApplyOutcome::Duplicate);
         }
         if open_us < series.floor_us && !series.buckets.contains_key(&open_us) {
@@ -221,17 +225,21 @@ impl Aggregator {
                     ids: IdSet::new(),
                     dirty: true,
                     // The interval closed without a candle, which readers took to mean "no trades".
-                    published: late,
+                    was_seen_closed: late,
                 };
                 series.buckets.insert(open_us, bucket);
             }
         }
-        series.seen.insert(trade.id);
-        series.seen.forget_oldest(SEEN_SPANS_MAX);
+        series.counted_ids.insert(trade.id);
+        series.counted_ids.forget_oldest(SEEN_SPANS_MAX);
         let Some(bucket) = series.buckets.get_mut(&open_us) else { return Ok(ApplyOutcome::Added) };
         bucket.ids.insert(trade.id);
         bucket.dirty = true;
-        Ok(if bucket.published { ApplyOutcome::Revises } else { ApplyOutcome::Added })
+        Ok(if bucket.was_seen_closed {
+            ApplyOutcome::RevisedClosedCandle
+        } else {
+            ApplyOutcome::Added
+        })
     }
 
     /// Applies a trade that the store was found to lack, even if it was counted before.
@@ -243,15 +251,15 @@ impl Aggregator {
             bucket.dirty = true;
             return Ok(ApplyOutcome::Duplicate);
         }
-        series.seen.remove(trade.id);
+        series.counted_ids.remove(trade.id);
         self.apply(trade)
     }
 
     /// Marks stored ids below the in-memory candles as counted. They determine whether the oldest candle is complete.
     pub fn seed_older_ids(&mut self, source: &Source, stored: &IdSet) {
         let Some(series) = self.series.get_mut(source) else { return };
-        if let Some(before) = series.seen.first().and_then(|first| first.checked_sub(1)) {
-            series.seen.insert_all(&stored.within(&IdSet::span(0, before)));
+        if let Some(before) = series.counted_ids.first().and_then(|first| first.checked_sub(1)) {
+            series.counted_ids.insert_all(&stored.within(&IdSet::span(0, before)));
         }
     }
 
@@ -267,15 +275,15 @@ impl Aggregator {
 
     /// Returns the ids that were counted.
     pub fn ids(&self, source: &Source) -> IdSet {
-        self.series.get(source).map(|series| series.seen.clone()).unwrap_or_default()
+        self.series.get(source).map(|series| series.counted_ids.clone()).unwrap_or_default()
     }
 
     /// Marks ids held by older candles as counted, and returns all counted ids.
     pub fn extend_ids(&mut self, source: &Source, ids: &IdSet) -> IdSet {
         let series = self.series.entry(source.clone()).or_default();
-        series.seen.insert_all(ids);
+        series.counted_ids.insert_all(ids);
         series.recheck(0);
-        series.seen.clone()
+        series.counted_ids.clone()
     }
 
     /// Marks a candle to be emitted by the next drain. Returns whether the candle is in memory.
@@ -285,7 +293,7 @@ impl Aggregator {
     }
 
     /// Advances a source's watermark, which never moves back, and closes the candles that it has passed.
-    pub fn advance(&mut self, source: &Source, at_us: u64) {
+    pub fn advance_watermark(&mut self, source: &Source, at_us: u64) {
         let series = self.series.entry(source.clone()).or_default();
         series.watermark_us = series.watermark_us.max(at_us);
         let span = self.interval_us.saturating_add(self.lateness_us);
@@ -305,22 +313,25 @@ impl Aggregator {
         for series in self.series.values_mut() {
             series.recheck_completeness();
             for bucket in series.buckets.values_mut().filter(|bucket| bucket.dirty) {
-                let open = bucket.candle.state == CandleState::Open && !bucket.published;
+                let open = bucket.candle.state == CandleState::Open && !bucket.was_seen_closed;
                 if open && !with_open {
                     continue;
                 }
-                if bucket.published {
+                if bucket.was_seen_closed {
                     bucket.candle.state = CandleState::Revised;
                     bucket.candle.revision += 1;
                 }
-                bucket.published = !open;
+                bucket.was_seen_closed = !open;
                 bucket.dirty = false;
                 bucket.candle.holes = bucket.ids.missing_in(bucket.candle.id_span());
-                bucket.candle.complete =
-                    bucket.candle.is_proven(&series.seen, &series.not_issued, series.proven_to);
+                bucket.candle.complete = bucket.candle.has_all_trades(
+                    &series.counted_ids,
+                    &series.not_issued,
+                    series.proven_to,
+                );
                 changed.push(bucket.candle.clone());
             }
-            series.evict_oldest(self.keep, self.interval_us);
+            series.evict_oldest(self.closed_candles_kept, self.interval_us);
         }
         changed
     }
@@ -342,15 +353,15 @@ impl Aggregator {
         if known.is_none() && open_us < series.floor_us {
             return Ok(Some(candle));
         }
-        series.seen.insert_all(&ids);
+        series.counted_ids.insert_all(&ids);
         series.recheck_from_us = Some(0);
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
         let closed = series.watermark_us >= closes_at;
         let state = if closed { CandleState::Closed } else { CandleState::Open };
         let (state, revision) = known.map_or((state, 0), |b| (b.candle.state, b.candle.revision));
-        let published = known.is_some_and(|bucket| bucket.published);
+        let was_seen_closed = known.is_some_and(|bucket| bucket.was_seen_closed);
         let candle = Candle { state, revision, ..candle };
-        series.buckets.insert(open_us, Bucket { candle, ids, dirty: true, published });
+        series.buckets.insert(open_us, Bucket { candle, ids, dirty: true, was_seen_closed });
         Ok(None)
     }
 
@@ -376,13 +387,17 @@ impl Series {
         for (open_us, bucket) in self.buckets.range_mut(from..) {
             if !bucket.candle.complete || Some(*open_us) == newest_us {
                 bucket.dirty |= bucket.candle.complete
-                    != bucket.candle.is_proven(&self.seen, &self.not_issued, self.proven_to);
+                    != bucket.candle.has_all_trades(
+                        &self.counted_ids,
+                        &self.not_issued,
+                        self.proven_to,
+                    );
             }
         }
     }
 
     /// Returns the trade ids of the candles in memory.
-    fn held(&self) -> IdSet {
+    fn ids_in_memory(&self) -> IdSet {
         self.buckets.values().flat_map(|bucket| bucket.ids.ranges()).collect()
     }
 
@@ -390,7 +405,7 @@ impl Series {
     fn evict_oldest(&mut self, keep: usize, interval_us: u64) {
         while self.buckets.len() > keep {
             let Some(oldest) = self.buckets.first_entry() else { return };
-            if oldest.get().dirty || !oldest.get().published {
+            if oldest.get().dirty || !oldest.get().was_seen_closed {
                 return;
             }
             let end = oldest.key().saturating_add(interval_us);
@@ -415,7 +430,7 @@ impl Candle {
     }
 
     /// Returns whether this candle has every trade of its interval, as [`quality::is_complete`] defines it.
-    pub fn is_proven(&self, held: &IdSet, not_issued: &IdSet, proven_to: WallTime) -> bool {
+    pub fn has_all_trades(&self, held: &IdSet, not_issued: &IdSet, proven_to: WallTime) -> bool {
         quality::is_complete(self.id_span(), self.end_us(), held, not_issued, proven_to)
     }
 
@@ -509,7 +524,7 @@ impl Candle {
         }
         if ids.count() != self.trades {
             let (trades, ids) = (self.trades, ids.count());
-            return Err(SeedError::Count { name: describe_candle(self), trades, ids });
+            return Err(SeedError::TradeCountMismatch { name: describe_candle(self), trades, ids });
         }
         Ok(ids)
     }

@@ -25,25 +25,25 @@ use std::sync::{Arc, Mutex};
 #[derive(Clone)]
 pub struct CandleStoreHandle {
     shared: SharedStore<CandleTable>,
-    isolated: Arc<IsolatedRows>,
+    isolated_rows: Arc<IsolatedRows>,
     /// The time range and id gaps of each source's candles, as most recently read from the store.
     extents: Arc<Mutex<Arc<Extents>>>,
 }
 
 /// One source's candles as of a position in the scope's chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CandlesAt {
+pub struct CandlesAtPosition {
     pub rows: Vec<Candle>,
     pub at: Position,
     /// The sources that do have candles. Filled only if the requested source has none.
-    pub others: Vec<Source>,
+    pub other_sources: Vec<Source>,
 }
 
 impl CandleStoreHandle {
     /// Opens the SQLite store in `file`, or an in-memory store if `file` is `None`.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
         let shared = SharedStore::open(spawn, file)?;
-        Ok(Self { shared, isolated: Arc::default(), extents: Arc::default() })
+        Ok(Self { shared, isolated_rows: Arc::default(), extents: Arc::default() })
     }
 
     /// Returns the store to which the sink applies records.
@@ -52,8 +52,8 @@ impl CandleStoreHandle {
     }
 
     /// Returns the candles that were written while the cluster was unreachable. Only this region's readers see them.
-    pub fn isolated(&self) -> &IsolatedRows {
-        &self.isolated
+    pub fn isolated_rows(&self) -> &IsolatedRows {
+        &self.isolated_rows
     }
 
     pub fn cache(&self) -> &CandleCache {
@@ -93,7 +93,7 @@ impl CandleStoreHandle {
     /// Filters stored rows for a reader. Returns the rows to serve, and the open times of the rows that are withheld
     /// because they are damaged or were written with an untrusted clock. A row keeps its `complete` flag only if there
     /// is no id gap between it and its neighbours, because rows can be deleted from outside this program.
-    pub fn for_reader(
+    pub fn filter_for_reader(
         &self,
         mut rows: Vec<Candle>,
         source: &Source,
@@ -122,9 +122,9 @@ impl CandleStoreHandle {
         source: &Source,
         times: Range<u64>,
         limit: usize,
-    ) -> Result<CandlesAt, StoreError> {
+    ) -> Result<CandlesAtPosition, StoreError> {
         if let Some((rows, at)) = self.cache().latest(source, &times, limit) {
-            return Ok(CandlesAt { rows, at, others: Vec::new() });
+            return Ok(CandlesAtPosition { rows, at, other_sources: Vec::new() });
         }
         let source = source.clone();
         self.query(move |store| {
@@ -136,7 +136,11 @@ impl CandleStoreHandle {
                     store.observer().damage.open_times(&source, &(0..u64::MAX)).is_empty();
                 if newest.is_empty() && is_intact {
                     let others = store.newest(1)?.into_iter().map(|candle| candle.source);
-                    return Ok(CandlesAt { at, others: others.collect(), ..CandlesAt::default() });
+                    return Ok(CandlesAtPosition {
+                        at,
+                        other_sources: others.collect(),
+                        ..CandlesAtPosition::default()
+                    });
                 }
                 // Do not cache a source with a damaged row: the cache would treat the remaining rows as complete.
                 if is_intact {
@@ -144,7 +148,7 @@ impl CandleStoreHandle {
                 }
             }
             let rows = store.candles_latest(&source, times.start, times.end, limit)?;
-            Ok(CandlesAt { rows, at, others: Vec::new() })
+            Ok(CandlesAtPosition { rows, at, other_sources: Vec::new() })
         })
         .await
     }
@@ -183,7 +187,10 @@ impl StoredIds for CandleStoreHandle {
 
     /// Returns all trade ids of the closed candle that contains the conflicting trade. The candle's high and low can
     /// only be recomputed from all of its trades.
-    async fn needed_to_correct(&self, conflict: &Conflict) -> Result<Option<IdSet>, StoreError> {
+    async fn ids_needed_for_correction(
+        &self,
+        conflict: &Conflict,
+    ) -> Result<Option<IdSet>, StoreError> {
         let conflict = conflict.clone();
         let found = self.query(move |store| store.candle_of_conflict(&conflict)).await?;
         Ok(found.filter(|candle| candle.state != CandleState::Open).map(|candle| candle.ids()))

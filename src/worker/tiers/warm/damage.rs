@@ -13,11 +13,11 @@ pub enum Flaw {
     #[error("cannot be decoded")]
     Undecodable,
     #[error("does not match its checksum")]
-    Checksum,
+    ChecksumMismatch,
     #[error("is not a possible candle")]
     Malformed,
     #[error("is gone")]
-    Gone,
+    Missing,
 }
 
 #[derive(Clone, Debug)]

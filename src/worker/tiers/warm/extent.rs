@@ -3,7 +3,7 @@
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
-use crate::ingest::sequence::TradeMark;
+use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::coverage::Ledger;
@@ -31,12 +31,12 @@ pub struct Extent {
     /// The start of the first candle if it is complete; otherwise its end, because recording began within it.
     pub live_from_us: u64,
     /// Before this time, any missing trade shows as a gap between the stored trade ids.
-    pub linked_to_us: u64,
+    pub gaps_detectable_to_us: u64,
     /// The end of the last closed candle.
     pub closed_to_us: u64,
     pub ids: IdSet,
     /// The last trade's id, with the open time of its candle.
-    pub newest: Option<TradeMark>,
+    pub newest_trade: Option<TradeIdAndTime>,
     pub holes: Vec<Hole>,
     pub quarantined_us: Vec<u64>,
 }
@@ -62,10 +62,11 @@ impl Extents {
             let extent = Extent {
                 first_us: first.open_us,
                 live_from_us: if first.complete { first.open_us } else { first.end_us() },
-                linked_to_us: linked.map_or(0, |it| it.open_us),
+                gaps_detectable_to_us: linked.map_or(0, |it| it.open_us),
                 closed_to_us: closed.filter(|_| quarantined.is_empty()).map_or(0, Candle::end_us),
                 ids,
-                newest: last.map(|it| TradeMark { id: it.last_trade_id, at_us: it.open_us }),
+                newest_trade: last
+                    .map(|it| TradeIdAndTime { id: it.last_trade_id, at_us: it.open_us }),
                 holes,
                 quarantined_us: Vec::new(),
             };
@@ -74,7 +75,7 @@ impl Extents {
         for row in quarantined {
             sources.entry(row.source).and_modify(|it| it.quarantined_us.push(row.open_us));
         }
-        Ok(Self { position, proofs: Proofs::stored(store, position.seq)?, sources })
+        Ok(Self { position, proofs: Proofs::read_from_store(store, position.seq)?, sources })
     }
 }
 

@@ -89,11 +89,11 @@ pub struct Feeder {
 }
 
 /// Candles that are ready to be written.
-pub struct Drained {
+pub struct DrainedCandles {
     pub rows: Vec<Candle>,
     pub watermark: WallTime,
     /// The event log offset to acknowledge once the rows are visible.
-    pub upto: LogOffset,
+    pub acknowledge_up_to: LogOffset,
 }
 
 impl Feeder {
@@ -138,12 +138,14 @@ impl Feeder {
                     old.extend(self.add_trade(trade, Aggregator::apply)?);
                 }
                 FeedEvent::Watermark { source, at_us } if self.sources.contains(&source) => {
-                    self.candles.iter_mut().for_each(|candles| candles.advance(&source, at_us));
+                    self.candles
+                        .iter_mut()
+                        .for_each(|candles| candles.advance_watermark(&source, at_us));
                 }
                 _ => {}
             }
         }
-        self.add_old(old).await
+        self.add_to_evicted_candles(old).await
     }
 
     /// Adds a trade to its candle, or holds it back until that candle is repaired. Returns the trade if its candle is
@@ -166,10 +168,10 @@ impl Feeder {
         let Some(candles) = &mut self.candles else { return Ok(ForkMergeResult::default()) };
         let in_memory = |(source, open_us): &(Source, u64)| candles.current(source, *open_us);
         let mut totals = ForkMergeResult::default();
-        let minutes = reconcile::compare(&self.stored, forked, in_memory).await?;
+        let minutes = reconcile::plan_minute_merges(&self.stored, forked, in_memory).await?;
         for MinuteMerge { current, outcome } in minutes {
-            totals.fates += outcome.fates;
-            totals.gained += outcome.gained;
+            totals.row_counts += outcome.outcome_counts;
+            totals.recovered_events += outcome.gained_trades;
             let Some(candle) = outcome.merged else { continue };
             if let Some(old) = candles.put(candle)? {
                 let (state, revision) = match &current {
@@ -184,7 +186,7 @@ impl Feeder {
 
     /// Computes and returns how far each source is known to be complete, counting the candles that
     /// [`Feeder::drain_candles`] returns next.
-    pub async fn prove(&mut self) -> Result<Arc<Proofs>, FeederError> {
+    pub async fn update_completeness_proofs(&mut self) -> Result<Arc<Proofs>, FeederError> {
         // Candles written while this host's clock is too far off (quarantined) are withheld from readers, so the time
         // up to which the data counts as complete must not advance.
         if (self.clock)() == ClockState::Quarantined {
@@ -208,13 +210,13 @@ impl Feeder {
             skipped.extend(passed.within(&not_issued).ranges().map(|ids| (source.clone(), ids)));
             candles.set_proof(source, not_issued, proof.proven_to);
         }
-        self.complete_old_neighbours(skipped, &held).await?;
+        self.complete_evicted_neighbours(skipped, &held).await?;
         Ok(proofs)
     }
 
     /// Advances the next record's expiry time by one step, if the retention allows it.
     async fn advance_expiry(&mut self) -> Result<(), FeederError> {
-        let Some(due) = self.prover.retained_from() else { return Ok(()) };
+        let Some(due) = self.prover.retention_cutoff() else { return Ok(()) };
         let done = match self.prover.proofs().expired_before().0 {
             0 => {
                 self.stored.query(|store| store.time_span()).await?.map_or(due.0, |it| it.0 / 1000)
@@ -229,10 +231,10 @@ impl Feeder {
     }
 
     /// Returns the candles changed since the last call, and the watermark that they have reached.
-    pub fn drain_candles(&mut self, before: WallTime) -> Drained {
-        let upto = self.consumer.position();
+    pub fn drain_candles(&mut self, before: WallTime) -> DrainedCandles {
+        let acknowledge_up_to = self.consumer.position();
         let Some(candles) = &mut self.candles else {
-            return Drained { rows: Vec::new(), watermark: before, upto };
+            return DrainedCandles { rows: Vec::new(), watermark: before, acknowledge_up_to };
         };
         let mut rows = candles.drain(true);
         let room = ROWS_MAX.saturating_sub(rows.len());
@@ -243,7 +245,7 @@ impl Feeder {
         let marks: Option<Vec<u64>> =
             self.sources.iter().map(|source| candles.watermark(source)).collect();
         let watermark = marks.and_then(|marks| marks.into_iter().min()).unwrap_or(0) / 1000;
-        Drained { rows, watermark: before.max(WallTime(watermark)), upto }
+        DrainedCandles { rows, watermark: before.max(WallTime(watermark)), acknowledge_up_to }
     }
 }
 
@@ -252,7 +254,7 @@ impl TierWriter for Feeder {
     type ForkData = CandleMergeInput;
 
     async fn begin(&mut self) -> Result<(), TierError> {
-        let keep = self.settings.keep;
+        let keep = self.settings.closed_candles_kept;
         let stored = self.stored.query(move |store| {
             Ok((store.newest(keep)?, store.ids()?, store.observer().damage.all()))
         });
@@ -283,7 +285,7 @@ impl TierWriter for Feeder {
         self.reload_repaired().await?;
         self.release_quarantined().await?;
         self.advance_expiry().await?;
-        let proofs = Some(self.prove().await?);
+        let proofs = Some(self.update_completeness_proofs().await?);
         Ok(PendingWrite { proofs, ..self.pending_rows(before).unwrap_or_default() })
     }
 
@@ -336,10 +338,10 @@ impl EventReader for Feeder {
     }
 
     fn pending_rows(&mut self, before: WallTime) -> Option<PendingWrite> {
-        let Drained { rows, watermark, upto: acknowledge_up_to } = self.drain_candles(before);
-        let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
+        let DrainedCandles { rows, watermark, acknowledge_up_to } = self.drain_candles(before);
+        let row_count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
         let rows = encode_rows(&rows);
-        Some(PendingWrite { rows, count, watermark, proofs: None, acknowledge_up_to })
+        Some(PendingWrite { rows, row_count, watermark, proofs: None, acknowledge_up_to })
     }
 
     fn acknowledge_written(&mut self, upto: LogOffset) {
@@ -350,7 +352,7 @@ impl EventReader for Feeder {
 
     async fn acknowledge_replicated(&mut self) -> Result<(), TierError> {
         let stored = self.stored.stored_ids().await.map_err(FeederError::from)?;
-        self.consumer.confirm(&self.prover.with_expired(stored, &self.sources));
+        self.consumer.confirm(&self.prover.with_expired_ids(stored, &self.sources));
         Ok(())
     }
 }
@@ -368,7 +370,14 @@ impl ForkMerger<CandleMergeInput> for Feeder {
         let clock = Arc::clone(&context.platform.clock);
         Box::pin(async move {
             let gathered = forks::gather(&sink, &regions, &others).await;
-            reconcile::prepare(gathered, &stored, reviewed_digest, &*history, clock.wall()).await
+            reconcile::prepare_merge_input(
+                gathered,
+                &stored,
+                reviewed_digest,
+                &*history,
+                clock.wall(),
+            )
+            .await
         })
     }
 

@@ -32,14 +32,14 @@ pub struct FollowedSymbols {
     configured: BTreeSet<Source>,
     symbol_map: Arc<SymbolMap>,
     /// Whether the symbol list comes from the cluster. If so, a symbol that is not on it was removed on purpose.
-    is_replicated: bool,
+    symbols_come_from_cluster: bool,
     activity: Mutex<SymbolActivity>,
 }
 
 #[derive(Default)]
 struct SymbolActivity {
     /// The sources with a stored candle within the last day.
-    written: BTreeSet<Source>,
+    recently_written: BTreeSet<Source>,
     refreshed_at: Option<BootTime>,
     /// When each silent source was first seen silent.
     silent_since: BTreeMap<Source, BootTime>,
@@ -47,18 +47,25 @@ struct SymbolActivity {
 
 impl FollowedSymbols {
     pub fn new(configured: BTreeSet<Source>, symbol_map: Arc<SymbolMap>) -> Self {
-        Self { configured, symbol_map, is_replicated: false, activity: Mutex::default() }
+        Self {
+            configured,
+            symbol_map,
+            symbols_come_from_cluster: false,
+            activity: Mutex::default(),
+        }
     }
 
-    pub fn replicated(self, is_replicated: bool) -> Self {
-        Self { is_replicated, ..self }
+    pub fn with_symbols_from_cluster(self, symbols_come_from_cluster: bool) -> Self {
+        Self { symbols_come_from_cluster, ..self }
     }
 
     /// Rereads the store's sources if that is due. Runs in the background, so that lease renewals never wait for the
     /// disk.
     pub fn refresh(self: &Arc<Self>, store: &CandleStoreHandle, spawn: &dyn Spawn, now: BootTime) {
         let mut activity = lock(&self.activity);
-        if self.is_replicated || activity.refreshed_at.is_some_and(|at| now - at < POLL_INTERVAL) {
+        if self.symbols_come_from_cluster
+            || activity.refreshed_at.is_some_and(|at| now - at < POLL_INTERVAL)
+        {
             return;
         }
         activity.refreshed_at = Some(now);
@@ -72,7 +79,8 @@ impl FollowedSymbols {
             let day = u64::try_from(WRITTEN_WITHIN.as_micros()).unwrap_or(u64::MAX);
             let recent =
                 newest.into_iter().filter(|candle| candle.open_us.saturating_add(day) > last);
-            lock(&followed.activity).written = recent.map(|candle| candle.source).collect();
+            lock(&followed.activity).recently_written =
+                recent.map(|candle| candle.source).collect();
         });
         drop(spawn.spawn("coverage", task));
     }
@@ -95,11 +103,12 @@ impl FollowedSymbols {
 
     fn missing(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<Source> {
         let mut activity = lock(&self.activity);
-        let all: BTreeSet<Source> = self.configured.union(&activity.written).cloned().collect();
+        let all: BTreeSet<Source> =
+            self.configured.union(&activity.recently_written).cloned().collect();
         let SymbolActivity { silent_since, .. } = &mut *activity;
         silent_since.retain(|source, _| all.contains(source));
         let is_traded = |source: &&Source| {
-            let aside = report(source, feeds).and_then(|it| it.set_aside.as_ref());
+            let aside = find_symbol_report(source, feeds).and_then(|it| it.set_aside.as_ref());
             !aside.is_some_and(|aside| aside.cause.is_venue_wide())
         };
         let traded = || self.configured.iter().filter(is_traded);
@@ -111,7 +120,8 @@ impl FollowedSymbols {
                 && venues.contains(&source.venue)
         };
         let is_missing = |source: &Source| {
-            let report = report(source, feeds).filter(|_| self.configured.contains(source));
+            let report =
+                find_symbol_report(source, feeds).filter(|_| self.configured.contains(source));
             match report.map(|report| report.state) {
                 None | Some(SymbolState::Refused) => true,
                 Some(SymbolState::Live | SymbolState::Gap { .. }) => {
@@ -128,7 +138,10 @@ impl FollowedSymbols {
 }
 
 /// Returns a source's feed report, or `None` if this worker has not subscribed to the source.
-fn report<'a>(source: &Source, feeds: &'a [Arc<FeedReport>]) -> Option<&'a SymbolReport> {
+fn find_symbol_report<'a>(
+    source: &Source,
+    feeds: &'a [Arc<FeedReport>],
+) -> Option<&'a SymbolReport> {
     let feed = feeds.iter().find(|feed| feed.venue == Some(source.venue))?;
     feed.symbols.get(&source.symbol)
 }
@@ -165,7 +178,7 @@ mod tests {
     fn rejected_or_unconfigured_symbol_is_not_covered() {
         let followed =
             FollowedSymbols::new([source("BTC/USD"), source("XYZ/USD")].into(), Arc::default());
-        lock(&followed.activity).written = [source("BTC/USD"), source("ETH/USD")].into();
+        lock(&followed.activity).recently_written = [source("BTC/USD"), source("ETH/USD")].into();
         let feeds = feed(&[("BTC/USD", SymbolState::Live), ("XYZ/USD", SymbolState::Refused)]);
         let now = BootTime(1);
         assert_eq!(uncovered(&followed, &feeds, now), ["covers ETH/USD", "covers XYZ/USD"]);

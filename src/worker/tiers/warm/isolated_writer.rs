@@ -18,7 +18,7 @@ use crate::storage::fenced_log::record::{BatchHeader, BatchKind, ROWS_MAX};
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::candles::CandleStoreHandle;
-use crate::tiers::warm::feeder::{Drained, Feeder};
+use crate::tiers::warm::feeder::{DrainedCandles, Feeder};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
@@ -38,10 +38,10 @@ type Minutes = BTreeMap<(Source, u64), Candle>;
 
 /// The candles written while the cluster is unreachable. This region's readers see them on top of the stored candles.
 #[derive(Default)]
-pub struct IsolatedRows(Mutex<Option<Published>>);
+pub struct IsolatedRows(Mutex<Option<IsolatedCandles>>);
 
 #[derive(Default)]
-struct Published {
+struct IsolatedCandles {
     minutes: Minutes,
     proofs: Arc<Proofs>,
     watermark: WallTime,
@@ -97,7 +97,7 @@ pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &Cancellatio
     tracing::warn!(%scope, "cluster unreachable; writing in isolation for this region's readers only");
     let ended = writer.run(feeder, stop).await;
     feeder.end();
-    *lock(&served.isolated().0) = None;
+    *lock(&served.isolated_rows().0) = None;
     match ended {
         Ok(()) => tracing::warn!(%scope, "no longer writing in isolation"),
         Err(error) => tracing::error!(%scope, %error, "cannot write in isolation"),
@@ -128,10 +128,11 @@ impl IsolatedWriter<'_> {
         let mut flushed_at = Instant::now();
         loop {
             feeder.drain_input().await?;
-            let proofs = feeder.prove().await?;
-            let before = self.served.isolated().freshness().map(|(_, watermark)| watermark);
-            let Drained { rows, watermark, .. } = feeder.drain_candles(before.unwrap_or_default());
-            self.served.isolated().publish(&rows, proofs, watermark);
+            let proofs = feeder.update_completeness_proofs().await?;
+            let before = self.served.isolated_rows().freshness().map(|(_, watermark)| watermark);
+            let DrainedCandles { rows, watermark, .. } =
+                feeder.drain_candles(before.unwrap_or_default());
+            self.served.isolated_rows().publish(&rows, proofs, watermark);
             self.pending.extend(rows.into_iter().map(|row| (row.key(), row)));
             let next = timeout(self.context.seal_every, self.context.session.heard());
             let (kind, is_done) = match stop.run_until_cancelled(next).await {
@@ -156,7 +157,7 @@ impl IsolatedWriter<'_> {
         }
         let rows: Vec<Candle> = pending.values().take(ROWS_MAX).cloned().collect();
         let (opened_at, sealed_at) = (self.opened_at, self.context.platform.clock.wall());
-        let freshness = self.served.isolated().freshness();
+        let freshness = self.served.isolated_rows().freshness();
         let watermark = freshness.map(|(_, watermark)| watermark).unwrap_or_default();
         let make = move |prev| {
             let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);

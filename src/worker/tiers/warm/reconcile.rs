@@ -11,7 +11,7 @@ use crate::replication::forks::FetchedForks;
 use crate::scope::tier::TierError;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::batch::CandleBatch;
-use crate::tiers::warm::candle::{Candle, UnionResult, merge_candles, of_trades};
+use crate::tiers::warm::candle::{Candle, UnionResult, build_candle, merge_candles};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::feeder::FeederError;
 use bytes::Bytes;
@@ -30,13 +30,13 @@ const VENUE_HISTORY_DELAY: Duration = Duration::from_secs(5);
 const VENUE_MINUTES_MAX: usize = 120;
 
 impl From<Vec<Candle>> for CandleMergeInput {
-    fn from(rows: Vec<Candle>) -> Self {
-        Self { rows, from_venue: BTreeMap::new() }
+    fn from(decode_fork_candles: Vec<Candle>) -> Self {
+        Self { decode_fork_candles, from_venue: BTreeMap::new() }
     }
 }
 
 /// Decodes the candles in fork records.
-pub fn rows(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
+pub fn decode_fork_candles(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
     let batches = records.iter().filter_map(|(_, record)| CandleBatch::decode(record).ok());
     batches.flat_map(|batch| batch.rows).collect()
 }
@@ -48,7 +48,7 @@ type CandleKey = (Source, u64);
 /// for the minutes in which they conflict.
 #[derive(Clone, Debug, Default)]
 pub struct CandleMergeInput {
-    rows: Vec<Candle>,
+    decode_fork_candles: Vec<Candle>,
     from_venue: BTreeMap<CandleKey, Candle>,
 }
 
@@ -57,15 +57,18 @@ pub struct CandleMergeInput {
 ///
 /// # Errors
 /// Fails if the forks have changed since they were reviewed, or cannot be read.
-pub async fn prepare(
+pub async fn prepare_merge_input(
     gathered: FetchedForks,
     stored: &CandleStoreHandle,
     reviewed_digest: Hash,
     history: &dyn TradeHistory,
     now: WallTime,
 ) -> Result<CandleMergeInput, TierError> {
-    let prepared = CandleMergeInput::from(rows(&gathered.into_reviewed_records(reviewed_digest)?));
-    let minutes = compare(stored, &prepared, |_| None).await.map_err(FeederError::from)?;
+    let prepared = CandleMergeInput::from(decode_fork_candles(
+        &gathered.into_reviewed_records(reviewed_digest)?,
+    ));
+    let minutes =
+        plan_minute_merges(stored, &prepared, |_| None).await.map_err(FeederError::from)?;
     let open = minutes.iter().filter_map(|minute| minute.outcome.quarantined.first());
     let open: Vec<&Candle> = open.take(VENUE_MINUTES_MAX).collect();
     if let Some(end_us) = open.iter().map(|row| row.end_us()).max() {
@@ -89,7 +92,7 @@ async fn fetch_venue_candle(history: &dyn TradeHistory, row: &Candle) -> Option<
     match history.trades(source, *open_us, row.end_us()).await {
         Ok(trades) => {
             let stored = |trade| in_series_of(row.first_trade_id, trade);
-            of_trades(&trades.into_iter().map(stored).collect::<Vec<_>>())
+            build_candle(&trades.into_iter().map(stored).collect::<Vec<_>>())
         }
         Err(why) => {
             let why = why.to_string();
@@ -107,13 +110,13 @@ pub struct MinuteMerge {
 
 /// Computes the result of merging each minute's fork rows into that minute's current candle. The current candle is the
 /// one that the function `now` returns, or else the stored one.
-pub async fn compare(
+pub async fn plan_minute_merges(
     stored: &CandleStoreHandle,
     prepared: &CandleMergeInput,
     now: impl Fn(&CandleKey) -> Option<Candle>,
 ) -> Result<Vec<MinuteMerge>, StoreError> {
     let mut minutes: BTreeMap<CandleKey, Vec<Candle>> = BTreeMap::new();
-    for row in &prepared.rows {
+    for row in &prepared.decode_fork_candles {
         minutes.entry(row.key()).or_default().push(row.clone());
     }
     let mut found = Vec::new();

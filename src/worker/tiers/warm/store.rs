@@ -71,7 +71,7 @@ const DELETE: &str = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND op
 
 /// The query for one page of candles. It filters on the whole primary key, so SQLite needs one seek and then a
 /// sequential scan.
-const PAGE: &str =
+const SELECT_PAGE: &str =
     select!("WHERE (venue, symbol, open_us) > (?1, ?2, ?3) ORDER BY venue, symbol, open_us");
 
 /// Finds the next source with one seek per query, regardless of the number of candles. A single query that compared
@@ -80,11 +80,12 @@ const NEXT_SYMBOL: &str =
     "SELECT venue, symbol FROM candle WHERE venue = ?1 AND symbol > ?2 ORDER BY symbol LIMIT 1";
 const NEXT_VENUE: &str =
     "SELECT venue, symbol FROM candle WHERE venue > ?1 ORDER BY venue, symbol LIMIT 1";
-const NEWEST_OF: &str = select!("WHERE venue = ?1 AND symbol = ?2 ORDER BY open_us DESC LIMIT ?3");
-const EARLIEST: &str = select!(
+const SELECT_NEWEST_OF_SOURCE: &str =
+    select!("WHERE venue = ?1 AND symbol = ?2 ORDER BY open_us DESC LIMIT ?3");
+const SELECT_EARLIEST_IN_RANGE: &str = select!(
     "WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us LIMIT ?5"
 );
-const LATEST: &str = select!(
+const SELECT_LATEST_IN_RANGE: &str = select!(
     "WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us DESC LIMIT ?5"
 );
 
@@ -130,7 +131,12 @@ impl SqliteStore<CandleTable> {
         to_us: u64,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
-        Ok(self.intact_candles(self.range(EARLIEST, source, from_us..to_us, limit)?))
+        Ok(self.intact_candles(self.range(
+            SELECT_EARLIEST_IN_RANGE,
+            source,
+            from_us..to_us,
+            limit,
+        )?))
     }
 
     /// Like [`CandleStore::candles`], but returns the last `limit` candles.
@@ -141,7 +147,12 @@ impl SqliteStore<CandleTable> {
         to_us: u64,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
-        let mut rows = self.intact_candles(self.range(LATEST, source, from_us..to_us, limit)?);
+        let mut rows = self.intact_candles(self.range(
+            SELECT_LATEST_IN_RANGE,
+            source,
+            from_us..to_us,
+            limit,
+        )?);
         rows.reverse();
         Ok(rows)
     }
@@ -171,14 +182,18 @@ impl SqliteStore<CandleTable> {
     pub fn newest(&self, keep: usize) -> Result<Vec<Candle>, StoreError> {
         let keep = i64::try_from(keep).unwrap_or(i64::MAX);
         let mut found = Vec::new();
-        for (venue, symbol) in self.keys()? {
-            found.extend(self.intact_candles(self.read(NEWEST_OF, params![venue, symbol, keep])?));
+        for (venue, symbol) in self.source_keys()? {
+            found.extend(
+                self.intact_candles(
+                    self.read(SELECT_NEWEST_OF_SOURCE, params![venue, symbol, keep])?,
+                ),
+            );
         }
         Ok(found)
     }
 
     /// Returns the venue code and symbol of each source that has rows.
-    fn keys(&self) -> Result<Vec<(i64, String)>, StoreError> {
+    fn source_keys(&self) -> Result<Vec<(i64, String)>, StoreError> {
         let key = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?));
         let mut keys = Vec::new();
         loop {
@@ -234,7 +249,7 @@ fn verify_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
     let sum = checksum(bytes);
     let flaw = match batch::decode_row(bytes) {
         Err(_) => Flaw::Undecodable,
-        Ok(_) if stored.is_some_and(|stored| stored != sum) => Flaw::Checksum,
+        Ok(_) if stored.is_some_and(|stored| stored != sum) => Flaw::ChecksumMismatch,
         Ok(candle) if Some(&candle.source) != source.as_ref() || candle.open_us != open_us => {
             Flaw::Malformed
         }
@@ -290,7 +305,7 @@ impl TierTables for CandleTable {
         quarantined_index!()
     );
 
-    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
+    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED_TABLES;
 
     /// Adds the checksum and quarantine columns and the id table. Earlier releases ignore them and do not update them.
     fn migrate(db: &mut Connection) -> rusqlite::Result<()> {
@@ -308,7 +323,7 @@ impl TierTables for CandleTable {
     }
 
     fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
-        recovery::examine(db)
+        recovery::describe_key_damage(db)
     }
 
     fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
@@ -350,7 +365,7 @@ impl TierTables for CandleTable {
     }
 
     fn put_staged(tx: &Transaction<'_>, row: &Candle) -> rusqlite::Result<()> {
-        ids::change(tx, ids::STAGED, &row.source, &IdSet::new(), &row.ids())?;
+        ids::update_ids(tx, ids::STAGED_IDS_TABLE_NAME, &row.source, &IdSet::new(), &row.ids())?;
         insert(tx, PUT_STAGED, 0, row)
     }
 
@@ -388,7 +403,7 @@ impl TierTables for CandleTable {
         let venue: i64 = key.next().and_then(|venue| venue.parse().ok()).unwrap_or(-1);
         let symbol = key.next().unwrap_or_default();
         let open_us: i64 = key.next().and_then(|open| open.parse().ok()).unwrap_or(-1);
-        let mut query = db.prepare_cached(PAGE)?;
+        let mut query = db.prepare_cached(SELECT_PAGE)?;
         let mut found = query.query(params![venue, symbol, open_us])?;
         let (mut rows, mut size, mut last) = (Vec::<Vec<u8>>::new(), 0, None);
         while let Some(row) = found.next()? {
@@ -422,7 +437,7 @@ fn replace(
     let old = old.query_row(key, verify_row).optional()?.and_then(Result::ok);
     let removed = old.map(|(old, _)| old.ids()).unwrap_or_default();
     let added = new.map(|(_, new)| new.ids()).unwrap_or_default();
-    ids::change(tx, ids::CURRENT, source, &removed, &added)?;
+    ids::update_ids(tx, ids::IDS_TABLE_NAME, source, &removed, &added)?;
     match new {
         Some((seq, row)) => insert(tx, PUT, seq, row),
         None => tx.prepare_cached(DELETE)?.execute(key).map(drop),
@@ -536,7 +551,7 @@ mod tests {
             assert_eq!(newest.len(), 30);
             assert!(newest.iter().all(|candle| candle.open_us > (minutes - 10) * 60_000_000));
             // Count the virtual machine steps that SQLite ran for each query.
-            [NEXT_SYMBOL, NEXT_VENUE, NEWEST_OF]
+            [NEXT_SYMBOL, NEXT_VENUE, SELECT_NEWEST_OF_SOURCE]
                 .map(|sql| store.connection().prepare_cached(sql).unwrap())
                 .map(|query| query.get_status(rusqlite::StatementStatus::VmStep))
         };

@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex};
 /// 15 ms with 300 symbols.
 const BUCKET_US: u64 = 3_600_000_000;
 /// The maximum number of time buckets with unrepaired problems that one validation checks again.
-const RECHECKED_MAX: usize = 4;
+const RECHECKED_BUCKETS_MAX: usize = 4;
 
 pub struct CandleValidator {
     platform: Platform,
@@ -43,10 +43,10 @@ pub struct CandleValidator {
     followed: Arc<FollowedSymbols>,
     results: Arc<CheckResults>,
     /// The results of the time buckets that still have unrepaired problems, by start time.
-    unresolved: Mutex<BTreeMap<u64, BucketResult>>,
+    unresolved_buckets: Mutex<BTreeMap<u64, BucketResult>>,
     /// Counts validations, so that each one samples different candles.
     validation_count: AtomicUsize,
-    suspects: Mutex<samples::Suspects>,
+    suspect_candles: Mutex<samples::SuspectCandles>,
 }
 
 impl CandleValidator {
@@ -57,7 +57,7 @@ impl CandleValidator {
     ) -> Self {
         let (platform, peers) = (context.platform.clone(), context.peer_replicas());
         let (hot, results) = (Arc::clone(context.hot), Arc::clone(&context.results));
-        let (unresolved, validation_count, suspects) = Default::default();
+        let (unresolved_buckets, validation_count, suspect_candles) = Default::default();
         Self {
             platform,
             candles,
@@ -65,32 +65,39 @@ impl CandleValidator {
             hot,
             followed,
             results,
-            unresolved,
+            unresolved_buckets,
             validation_count,
-            suspects,
+            suspect_candles,
         }
     }
 
     async fn validate_recent(&self) -> Result<bool, StoreError> {
         let (span, schema) =
             self.candles.query(|store| Ok((store.time_span()?, store.schema_fault()?))).await?;
-        let newest =
-            bucket(span.map_or(self.peers.session.cluster_time().0 * 1000, |(_, newest)| newest));
-        let mut older: BTreeSet<u64> =
-            self.candles.damage().all().into_iter().map(|(_, open_us)| bucket(open_us)).collect();
-        older.extend(lock(&self.unresolved).keys());
-        let mut buckets: BTreeSet<u64> = older.into_iter().rev().take(RECHECKED_MAX).collect();
+        let newest = bucket_start(
+            span.map_or(self.peers.session.cluster_time().0 * 1000, |(_, newest)| newest),
+        );
+        let mut older: BTreeSet<u64> = self
+            .candles
+            .damage()
+            .all()
+            .into_iter()
+            .map(|(_, open_us)| bucket_start(open_us))
+            .collect();
+        older.extend(lock(&self.unresolved_buckets).keys());
+        let mut buckets: BTreeSet<u64> =
+            older.into_iter().rev().take(RECHECKED_BUCKETS_MAX).collect();
         buckets.extend([newest.saturating_sub(BUCKET_US), newest]);
         let checked = join_all(buckets.into_iter().map(|from| self.check(from))).await;
         let checked = checked.into_iter().collect::<Result<Vec<_>, _>>()?;
         let is_compared = checked.iter().all(|it| !it.is_catching_up);
         let unequal = checked.into_iter().map(|it| it.digest).find(|it| *it != CheckResult::Pass);
-        let unresolved = lock(&self.unresolved).clone();
+        let unresolved = lock(&self.unresolved_buckets).clone();
         let first =
             |cause: fn(&BucketResult) -> Option<String>| unresolved.values().find_map(cause);
         let result = |cause: Option<String>| cause.map_or(CheckResult::Pass, CheckResult::Fail);
-        self.results.set(Check::Schema, result(schema.or(first(|it| it.schema.clone()))));
-        self.results.set(Check::Structure, result(first(|it| it.structure.clone())));
+        self.results.set(Check::Schema, result(schema.or(first(|it| it.schema_fault.clone()))));
+        self.results.set(Check::Structure, result(first(|it| it.structure_fault.clone())));
         let differs = unresolved.values().map(|it| it.digest.clone()).find(CheckResult::is_failure);
         self.results.set(Check::Digest, differs.or(unequal).unwrap_or(CheckResult::Pass));
         self.check_samples().await?;
@@ -99,14 +106,15 @@ impl CandleValidator {
 
     async fn check(&self, from: u64) -> Result<BucketResult, StoreError> {
         let result = self.check_bucket(from..from + BUCKET_US).await?;
-        let mut unresolved = lock(&self.unresolved);
+        let mut unresolved = lock(&self.unresolved_buckets);
         // Keep a digest mismatch until a later comparison shows that it is resolved.
         let differed = unresolved.remove(&from).map(|it| it.digest).filter(CheckResult::is_failure);
         let mut kept = result.clone();
         if let (CheckResult::Inconclusive(_), Some(differed)) = (&result.digest, differed) {
             kept.digest = differed;
         }
-        if kept.schema.is_some() || kept.structure.is_some() || kept.digest.is_failure() {
+        if kept.schema_fault.is_some() || kept.structure_fault.is_some() || kept.digest.is_failure()
+        {
             unresolved.insert(from, kept);
         }
         Ok(result)
@@ -161,6 +169,6 @@ impl Validator for CandleValidator {
     }
 }
 
-fn bucket(at_us: u64) -> u64 {
+fn bucket_start(at_us: u64) -> u64 {
     at_us - at_us % BUCKET_US
 }

@@ -34,7 +34,8 @@ pub struct InputFilter {
 
 impl InputFilter {
     fn selects(&self, part: &ImportFile) -> bool {
-        let Some(path) = part.member.as_deref().filter(|_| !self.members.is_empty()) else {
+        let Some(path) = part.path_in_archive.as_deref().filter(|_| !self.members.is_empty())
+        else {
             return true;
         };
         let name = path.rsplit('/').next().unwrap_or(path);
@@ -88,7 +89,7 @@ pub struct RowPreview {
 #[derive(Clone, Debug)]
 pub struct ValidatedInput {
     path: PathBuf,
-    part: ImportFile,
+    import_file: ImportFile,
     order: Option<RowOrder>,
 }
 
@@ -118,7 +119,7 @@ impl FileReport {
 }
 
 /// Validates a file or its selected archive members, and collects the ranges of trade ids.
-pub fn check(
+pub fn validate_file(
     path: &Path,
     options: &ImportOptions,
     filter: &InputFilter,
@@ -128,7 +129,7 @@ pub fn check(
     let report = |file: String| FileReport { file, ..FileReport::default() };
     let selected = list_import_files(path).and_then(|mut all| {
         let is_by_pair = is_by_pair(&all, options);
-        all.retain(|part| filter.selects(part));
+        all.retain(|import_file| filter.selects(import_file));
         if all.is_empty() && !filter.members.is_empty() {
             let hint = Some("list its members with unzip -l".to_owned());
             let reason = "no member matches --member".to_owned();
@@ -145,18 +146,18 @@ pub fn check(
         }
     };
     let is_one_of_many = all.len() > 1;
-    let of = |part: ImportFile| {
-        let mut report = report(part.name.clone());
-        let read = part.read(done, |body| {
-            let rows = ImportReader::open(body, &part.name, options)?;
-            if !rows.has_pairs() {
-                part.check_pair(options, is_by_pair)?;
+    let of = |import_file: ImportFile| {
+        let mut report = report(import_file.name.clone());
+        let read = import_file.read(done, |body| {
+            let rows = ImportReader::open(body, &import_file.name, options)?;
+            if !rows.has_pair_column() {
+                import_file.check_pair(options, is_by_pair)?;
             }
             scan_rows(rows, filter, &mut report, &mut runs)
         });
         match read {
             Ok(order) => {
-                report.source = Some(ValidatedInput { path: path.to_owned(), part, order })
+                report.source = Some(ValidatedInput { path: path.to_owned(), import_file, order })
             }
             Err(mut refused) => {
                 report.is_empty = refused.is_empty_file();
@@ -218,7 +219,7 @@ fn scan_rows(
     match numbers {
         Some(mut numbers) => numbers.finish().map(|batches| {
             batches.iter().flatten().for_each(|group| runs.add(group));
-            report.repeated = numbers.repeated;
+            report.repeated = numbers.repeated_rows;
             None
         }),
         None => order_detector.order().map(Some),
@@ -228,17 +229,17 @@ fn scan_rows(
 
 /// Reads a validated file again and passes its rows in batches to the callback `to`. Stops early if the callback
 /// returns false.
-pub fn send(
+pub fn send_batches(
     source: &ValidatedInput,
     options: &ImportOptions,
     done: &AtomicU64,
     to: &dyn Fn(Bytes) -> bool,
 ) -> Result<(), Failure> {
-    let ValidatedInput { part, order, .. } = source;
+    let ValidatedInput { import_file, order, .. } = source;
     let out = |batches: Vec<Vec<Group>>| batches.iter().all(|batch| to(encode(batch).into()));
-    let read = part.read(done, |body| {
+    let read = import_file.read(done, |body| {
         let mut collector = Collector::new(*order);
-        for row in ImportReader::open(body, &part.name, options)? {
+        for row in ImportReader::open(body, &import_file.name, options)? {
             let trade = match row {
                 Ok(ImportRow { trade, .. }) => trade,
                 Err(refused) if refused.line.is_none() => return Err(refused),
@@ -251,7 +252,7 @@ pub fn send(
         out(collector.finish().map_err(to_import_error)?);
         Ok(())
     });
-    read.map_err(|refused| Failure::usage(format!("{}: {refused}", part.name)))
+    read.map_err(|refused| Failure::usage(format!("{}: {refused}", import_file.name)))
 }
 
 fn to_import_error(reason: CollectError) -> ImportError {

@@ -13,7 +13,7 @@ use std::fmt::Write;
 pub fn report(report: &Report, screen: &Screen) -> String {
     let mut text = String::new();
     if report.dry_run {
-        report.files.iter().for_each(|it| file(&mut text, it));
+        report.files.iter().for_each(|it| append_file_summary(&mut text, it));
     }
     if !report.sources.is_empty() {
         let mut table = Table::new(&["SOURCE", "NEW", "KNOWN", "LEFT OUT"]);
@@ -41,7 +41,7 @@ pub fn report(report: &Report, screen: &Screen) -> String {
         }
     }
     for file in report.files.iter().filter(|it| it.refused > 0 && !report.dry_run) {
-        let first = file.refusals.first().map(refusal).unwrap_or_default();
+        let first = file.refusals.first().map(format_import_problem).unwrap_or_default();
         let _ = writeln!(
             text,
             "{}: {} unreadable rows left out, such as {first}",
@@ -58,7 +58,7 @@ pub fn report(report: &Report, screen: &Screen) -> String {
     text
 }
 
-fn file(text: &mut String, file: &FileReport) {
+fn append_file_summary(text: &mut String, file: &FileReport) {
     let _ = writeln!(text, "{}: {} rows", one_line(&file.file), file.rows);
     if let Some(DetectedFormat { separator, decimal, columns, unit }) = &file.understood {
         let decimal = match decimal {
@@ -91,12 +91,12 @@ fn file(text: &mut String, file: &FileReport) {
         let _ = writeln!(text, "  refused  {} rows", file.refused);
     }
     for it in &file.refusals {
-        let _ = writeln!(text, "  {}", refusal(it));
+        let _ = writeln!(text, "  {}", format_import_problem(it));
     }
     text.push('\n');
 }
 
-fn refusal(ImportProblem { line, why, hint }: &ImportProblem) -> String {
+fn format_import_problem(ImportProblem { line, why, hint }: &ImportProblem) -> String {
     let line = line.map(|line| format!("line {line}: ")).unwrap_or_default();
     let hint = hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
     one_line(&format!("{line}{why}{hint}"))

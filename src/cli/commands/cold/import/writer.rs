@@ -19,12 +19,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub struct ColdHolderClient {
     scope: ScopeId,
     worker: Option<String>,
-    has_answered: bool,
+    has_received_response: bool,
 }
 
 impl ColdHolderClient {
     pub fn new(scope: ScopeId) -> Self {
-        Self { scope, worker: None, has_answered: false }
+        Self { scope, worker: None, has_received_response: false }
     }
 
     /// Posts to `/v1/cold/ROUTE` repeatedly until the worker reports that the work is done.
@@ -54,7 +54,7 @@ impl ColdHolderClient {
             };
             let is_transient = match &failure {
                 Failure::Refused(problem) => problem.name() == "not_the_writer",
-                Failure::Unreachable { .. } => self.has_answered,
+                Failure::Unreachable { .. } => self.has_received_response,
                 // A `Check` failure means that the scope has no holder at the moment, so retry.
                 Failure::Check { .. } => true,
                 _ => false,
@@ -95,7 +95,7 @@ impl ColdHolderClient {
         };
         let path = format!("/v1/cold/{route}?scope={}{parameters}", query(&self.scope.to_string()));
         let response = context.client.at(&worker).within(REQUEST_TIMEOUT).send(&path, body).await?;
-        (self.worker, self.has_answered) = (Some(worker), true);
+        (self.worker, self.has_received_response) = (Some(worker), true);
         Ok(response)
     }
 }

@@ -4,19 +4,19 @@
 //! resumed stream may repeat the candles of one record.
 
 use super::cursor::{CursorAdvance, RecordCursor};
-use super::{Step, reset};
+use super::{Step, reset_event};
 use crate::api::WorkerApi;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
-use crate::query::candles::{LiveSource, selects};
+use crate::query::candles::{LiveSource, is_source_selected};
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::storage::fenced_log::store::{Store, StoreError};
-use crate::tiers::cold::closed::closed_to;
+use crate::tiers::cold::closed::first_unclosed_minute;
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::CandleState;
 use crate::tiers::warm::store::CandleStore;
 use axum::response::sse::Event;
-use cryptorun_archive::export::text::{TimeWriter, json_row};
+use cryptorun_archive::export::text::{TimeWriter, write_json_row};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
 use cryptorun_core::types::position::Position;
@@ -38,14 +38,14 @@ pub struct CandleWatch {
     pub group: Option<String>,
     pub selection: Selection,
     pub interval: Interval,
-    pub sent: RecordCursor,
+    pub last_sent: RecordCursor,
 }
 
 /// The warm log records after the client's cursor. `proofs_before` and `proofs_after` say how far each source's trades
 /// were known to be complete before and after those records.
 #[derive(Default)]
 struct Changes {
-    before: Proofs,
+    proofs_before: Proofs,
     after: Proofs,
     batches: Vec<CandleBatch>,
 }
@@ -57,23 +57,23 @@ impl CandleWatch {
     /// Waits for new records and returns their events. Returns `None` once the caller may no longer read the scope.
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
         let handle = self.api.scope_for_rows(&self.peer, None, self.group.as_deref()).ok()?.clone();
-        let (sent, mut view) = (self.sent, handle.sink.watch());
+        let (sent, mut view) = (self.last_sent, handle.sink.watch());
         drop(timeout(CATCH_UP_MAX, view.wait_for(|view| view.end.seq >= sent.seq)).await.map(drop));
         view.wait_for(|view| RecordCursor::of(view.end) != sent).await.ok()?;
         let (end, changes) =
             handle.candles().ok()?.query(move |store| Changes::after(store, sent)).await.ok()?;
-        self.sent = RecordCursor::of(end);
+        self.last_sent = RecordCursor::of(end);
         let events = match changes {
-            Some(changes) => self.read(changes.due(&self.selection, self.interval)).await?,
-            None => vec![reset()],
+            Some(changes) => self.read(changes.due_candles(&self.selection, self.interval)).await?,
+            None => vec![reset_event()],
         };
-        if self.sent == sent {
+        if self.last_sent == sent {
             sleep(STORE_RETRY).await;
         }
         // Only the last event advances the cursor, so a client that disconnects midway misses no candle.
         let mut steps: Vec<Step> = events.into_iter().map(|event| (Some(event), None)).collect();
         let last = steps.pop().and_then(|(event, _)| event);
-        steps.push((last, Some(CursorAdvance::Record(self.sent))));
+        steps.push((last, Some(CursorAdvance::Record(self.last_sent))));
         Some((steps, self))
     }
 
@@ -81,14 +81,18 @@ impl CandleWatch {
         if due.is_empty() {
             return Some(Vec::new());
         }
-        let scopes = self.api.scopes(&self.peer, self.group.as_deref(), true).ok()?;
+        let scopes =
+            self.api.readable_group_scopes(&self.peer, self.group.as_deref(), true).ok()?;
         let (reader, _) = self.api.candle_reader(&scopes, &self.selection, None).await.ok()?;
         let (interval, now) = (self.interval, self.api.session.reader_time());
         let read = move || {
             let (mut events, mut times) = (Vec::new(), TimeWriter::default());
             let proven_to = |it: &LiveSource| it.timeline.proven_to().unwrap_or_default();
-            let proven: BTreeMap<_, _> =
-                reader.live.iter().map(|it| (it.source.to_string(), proven_to(it))).collect();
+            let proven: BTreeMap<_, _> = reader
+                .live_sources
+                .iter()
+                .map(|it| (it.source.to_string(), proven_to(it)))
+                .collect();
             for (start, sources) in due {
                 let span = start..start + interval.micros();
                 let rows = reader.read(interval, &Selection::of_sources(&sources).during(span))?;
@@ -98,7 +102,7 @@ impl CandleWatch {
                     let staleness =
                         now.since(proven.get(&row.candle.source()).copied().unwrap_or_default());
                     let mut json = Vec::new();
-                    json_row(&mut json, row, &mut times);
+                    write_json_row(&mut json, row, &mut times);
                     json.pop();
                     json.extend(format!(",\"staleness\":{}}}", staleness.0).as_bytes());
                     let json = String::from_utf8_lossy(&json);
@@ -107,7 +111,7 @@ impl CandleWatch {
             }
             Ok::<_, QueryError>(events)
         };
-        self.api.offload(read).await.ok()
+        self.api.run_on_read_pool(read).await.ok()
     }
 }
 
@@ -130,15 +134,20 @@ impl Changes {
         let follows = batches.first().is_some_and(|it| RecordCursor::of(it.header.prev) == sent);
         let reached = position_at(sent.seq.saturating_add(batches.len() as u64).min(end.seq))?;
         let Some(reached) = reached.filter(|_| follows) else { return Ok((end, None)) };
-        let (before, after) =
-            (Proofs::stored(store, sent.seq)?, Proofs::stored(store, reached.seq)?);
-        Ok((reached, Some(Self { before, after, batches })))
+        let (proofs_before, after) = (
+            Proofs::read_from_store(store, sent.seq)?,
+            Proofs::read_from_store(store, reached.seq)?,
+        );
+        Ok((reached, Some(Self { proofs_before, after, batches })))
     }
 
-    fn due(&self, selection: &Selection, interval: Interval) -> DueCandles {
+    fn due_candles(&self, selection: &Selection, interval: Interval) -> DueCandles {
         let mut due = DueCandles::new();
-        let rows =
-            self.batches.iter().flat_map(|it| &it.rows).filter(|it| selects(selection, &it.source));
+        let rows = self
+            .batches
+            .iter()
+            .flat_map(|it| &it.rows)
+            .filter(|it| is_source_selected(selection, &it.source));
         let mut sources: BTreeSet<&Source> =
             self.after.sources().map(|(source, _)| source).collect();
         for row in rows {
@@ -149,12 +158,16 @@ impl Changes {
         }
         // A candle longer than a minute can close, or become known to be complete, without a change to any one-minute
         // candle.
-        let ends: [fn(SourceProof) -> u64; 2] =
-            [|it| closed_to(it.watermark) * MINUTE_US, |it| it.proven_to.0.saturating_mul(1000)];
-        for source in
-            sources.into_iter().filter(|it| interval != Interval::Minute && selects(selection, it))
+        let ends: [fn(SourceProof) -> u64; 2] = [
+            |it| first_unclosed_minute(it.watermark) * MINUTE_US,
+            |it| it.proven_to.0.saturating_mul(1000),
+        ];
+        for source in sources
+            .into_iter()
+            .filter(|it| interval != Interval::Minute && is_source_selected(selection, it))
         {
-            let Some((before, after)) = self.before.get(source).zip(self.after.get(source)) else {
+            let Some((before, after)) = self.proofs_before.get(source).zip(self.after.get(source))
+            else {
                 continue;
             };
             for end in ends.into_iter().filter(|end| end(before) > 0) {

@@ -1,15 +1,15 @@
 //! The trade events of `/v1/data/stream`, read from the event log in arrival order.
 
 use super::cursor::{CursorAdvance, TradeCursor};
-use super::{Step, reset};
+use super::{Step, reset_event};
 use crate::api::WorkerApi;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
-use crate::query::candles::selects;
+use crate::query::candles::is_source_selected;
 use crate::storage::event_log::{LoggedTrade, TradeTail};
 use crate::tiers::cold::writer::to_table_trade;
 use axum::response::sse::Event;
-use cryptorun_archive::export::text::{TimeWriter, json_row};
+use cryptorun_archive::export::text::{TimeWriter, write_json_row};
 use cryptorun_archive::scan::Selection;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::net::Peer;
@@ -26,7 +26,7 @@ pub struct TradeWatch {
     tail: TradeTail,
     /// The trade ids already sent, for each selected source. They are used to skip duplicates, because the event log
     /// may hold a trade twice.
-    sent: BTreeMap<Source, IdSet>,
+    sent_ids: BTreeMap<Source, IdSet>,
     /// While the stream catches up from a time instead of a log offset, this holds the earliest trade time to send and
     /// the log offset at which catching up ends.
     replay: Option<(u64, LogOffset)>,
@@ -41,9 +41,9 @@ impl TradeWatch {
         selection: &Selection,
         after: Option<TradeCursor>,
     ) -> Self {
-        let is_served = |it: &&Source| selects(selection, it) && api.may_send(it, peer);
+        let is_served = |it: &&Source| is_source_selected(selection, it) && api.may_send(it, peer);
         let served = api.hot.sources().iter().filter(is_served);
-        let sent = served.map(|it| (it.clone(), IdSet::new())).collect();
+        let sent_ids = served.map(|it| (it.clone(), IdSet::new())).collect();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
         if let Some(TradeCursor { at, at_us }) = after {
             match api.log.tail_after(at, at_us) {
@@ -56,13 +56,13 @@ impl TradeWatch {
                 }
             }
         }
-        Self { api: api.clone(), peer: peer.clone(), tail, sent, replay, needs_reset }
+        Self { api: api.clone(), peer: peer.clone(), tail, sent_ids, replay, needs_reset }
     }
 
     /// Waits for new trades and returns their events. Returns `None` once the caller may no longer read them.
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
         if std::mem::take(&mut self.needs_reset) {
-            return Some((vec![(Some(reset()), None)], self));
+            return Some((vec![(Some(reset_event()), None)], self));
         }
         let trades = self.tail.next().await.ok()?;
         self.api.check_tier(&self.peer, Tier::Hot).ok()?;
@@ -72,10 +72,10 @@ impl TradeWatch {
                 continue;
             }
             let mut event = None;
-            if self.sent.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
+            if self.sent_ids.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
                 self.api.hot.check_residency(&trade.source, &self.peer.id.region).ok()?;
                 let mut json = Vec::new();
-                json_row(&mut json, &to_table_trade(&trade), &mut times);
+                write_json_row(&mut json, &to_table_trade(&trade), &mut times);
                 event = Some(Event::default().event("trade").data(String::from_utf8_lossy(&json)));
             }
             steps.push((event, Some(CursorAdvance::Trade(TradeCursor { at, at_us: trade.at_us }))));

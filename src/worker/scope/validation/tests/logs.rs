@@ -6,7 +6,7 @@ use crate::ingest::ids::IdSet;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::segments::LogOffset;
 
-fn segment(folder: &str, number: u64) -> PathBuf {
+fn segment_path(folder: &str, number: u64) -> PathBuf {
     Path::new(folder).join(format!("{number:020}.seg"))
 }
 
@@ -15,7 +15,7 @@ fn zero_bytes(disk: &SimDisk, path: &Path) {
 }
 
 fn event_log_repairs(lab: &TestWorkers, region: &str, part: StoredPart) -> u64 {
-    repairs(lab, region, &ScopeId::new(Tier::Hot, region), part)
+    repair_count(lab, region, &ScopeId::new(Tier::Hot, region), part)
 }
 
 fn assert_event_log_is_complete(lab: &TestWorkers, region: &str) {
@@ -35,14 +35,14 @@ fn assert_event_log_is_complete(lab: &TestWorkers, region: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn lost_trades_are_refetched_from_another_region() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(60, &[BTC]).await;
     lab.state().is_history_down = true;
-    zero_bytes(&lab.site(WEST).disk, &segment("queue", 0));
+    zero_bytes(&lab.site(WEST).disk, &segment_path("queue", 0));
     lab.run(20, &[BTC]).await;
     assert_event_log_is_complete(&lab, WEST);
     assert_eq!(event_log_repairs(&lab, WEST, StoredPart::EventLog), 1);
-    let set_aside = segment("queue", 0).with_extension("seg.damaged");
+    let set_aside = segment_path("queue", 0).with_extension("seg.damaged");
     assert!(lab.site(WEST).disk.exists(&set_aside).unwrap());
     lab.state().is_history_down = false;
     assert_recovered(&lab).await;
@@ -50,10 +50,10 @@ async fn lost_trades_are_refetched_from_another_region() {
 
 #[tokio::test(start_paused = true)]
 async fn damaged_only_copy_fails_its_check_until_the_venue_refills_it() {
-    let lab = start_file_backed_lab(&[EU], "2s");
+    let lab = start_file_backed_workers(&[EU], "2s");
     lab.run(60, &[BTC]).await;
     lab.state().is_history_down = true;
-    lab.restart(EU, BTC, |disk| zero_bytes(disk, &segment("queue", 0))).await;
+    lab.restart(EU, BTC, |disk| zero_bytes(disk, &segment_path("queue", 0))).await;
     lab.run(20, &[BTC]).await;
     for _ in 0..2 {
         assert!(lab.check(EU, &warm(), Check::EventLog).cause().contains("00.seg was damaged"));
@@ -67,12 +67,12 @@ async fn damaged_only_copy_fails_its_check_until_the_venue_refills_it() {
 
 #[tokio::test(start_paused = true)]
 async fn consumer_continues_when_its_position_is_in_damaged_data() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     let site = lab.site(WEST);
     let mut consumer = site.shared.log.consumer("test").unwrap();
     lab.run(5, &[BTC]).await;
     assert!(!consumer.poll(1).unwrap().is_empty());
-    flip_bit(&site.disk, segment("queue", 0), consumer.position().offset as usize + 5);
+    flip_bit(&site.disk, segment_path("queue", 0), consumer.position().offset as usize + 5);
     let is_trade = |event: &FeedEvent| matches!(event, FeedEvent::Trade(..));
     let events = consumer.poll(usize::MAX).unwrap();
     assert_eq!(events.iter().filter(|it| is_trade(&it.event)).count(), 4);
@@ -81,7 +81,7 @@ async fn consumer_continues_when_its_position_is_in_damaged_data() {
 
 #[tokio::test(start_paused = true)]
 async fn corrupted_coverage_record_is_rejected() {
-    let lab = start_file_backed_lab(&REGIONS, "2s");
+    let lab = start_file_backed_workers(&REGIONS, "2s");
     lab.run(20, &[BTC]).await;
     let change = |bytes: &mut Vec<u8>| {
         let text = String::from_utf8(bytes.clone()).unwrap();
@@ -96,11 +96,11 @@ async fn corrupted_coverage_record_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn batch_log_is_rewritten_after_scrub_or_startup_finds_damage() {
     const LOG: &str = "warm-global/log";
-    fn newest(disk: &SimDisk) -> PathBuf {
+    fn newest_segment(disk: &SimDisk) -> PathBuf {
         let names = disk.list(Path::new(LOG)).unwrap();
         Path::new(LOG).join(names.iter().rfind(|name| name.ends_with(".seg")).unwrap())
     }
-    let lab = start_file_backed_lab(&[EU], "2s");
+    let lab = start_file_backed_workers(&[EU], "2s");
     lab.run(70, &[BTC]).await;
     let state = || {
         let view = lab.site(EU).handle(&warm()).sink.view();
@@ -108,16 +108,17 @@ async fn batch_log_is_rewritten_after_scrub_or_startup_finds_damage() {
     };
     type Corruption<'a> = &'a dyn Fn(&SimDisk);
     let harms: [(bool, Corruption<'_>); 6] = [
-        (false, &|disk| zero_bytes(disk, &newest(disk))),
+        (false, &|disk| zero_bytes(disk, &newest_segment(disk))),
         (false, &|disk| flip_bit(disk, "warm-global/log.start", 20)),
-        (true, &|disk| flip_bit(disk, newest(disk), 200)),
-        (true, &|disk| flip_bit(disk, newest(disk), 20)),
+        (true, &|disk| flip_bit(disk, newest_segment(disk), 200)),
+        (true, &|disk| flip_bit(disk, newest_segment(disk), 20)),
         (true, &|disk| flip_bit(disk, "warm-global/log.start", 20)),
-        (true, &|disk| disk.corrupt(&newest(disk), |it| it.truncate(100)).unwrap()),
+        (true, &|disk| disk.corrupt(&newest_segment(disk), |it| it.truncate(100)).unwrap()),
     ];
     for (case, (is_stopped, harm)) in harms.into_iter().enumerate() {
         let before = state();
-        let counted = if is_stopped { 0 } else { repairs(&lab, EU, &warm(), StoredPart::BatchLog) };
+        let counted =
+            if is_stopped { 0 } else { repair_count(&lab, EU, &warm(), StoredPart::BatchLog) };
         match is_stopped {
             true => lab.restart(EU, BTC, harm).await,
             false => harm(&lab.site(EU).disk),
@@ -125,10 +126,18 @@ async fn batch_log_is_rewritten_after_scrub_or_startup_finds_damage() {
         assert!(state().0.seq >= before.0.seq && state().1 >= before.1, "case {case}");
         assert_eq!(state().2, before.2, "case {case}");
         lab.run(12, &[BTC]).await;
-        assert_eq!(repairs(&lab, EU, &warm(), StoredPart::BatchLog), counted + 1, "case {case}");
+        assert_eq!(
+            repair_count(&lab, EU, &warm(), StoredPart::BatchLog),
+            counted + 1,
+            "case {case}"
+        );
         lab.restart(EU, BTC, |_| {}).await;
         lab.run(3, &[BTC]).await;
-        assert_eq!(repairs(&lab, EU, &warm(), StoredPart::BatchLog), 0, "case {case} left damage");
+        assert_eq!(
+            repair_count(&lab, EU, &warm(), StoredPart::BatchLog),
+            0,
+            "case {case} left damage"
+        );
     }
     assert_recovered(&lab).await;
 }

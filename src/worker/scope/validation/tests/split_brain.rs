@@ -4,7 +4,7 @@
 use super::*;
 use crate::replication::forks;
 use crate::tiers::cold::import::{ImportJob, ImportJobResult};
-use crate::tiers::cold::tests::imports::{batch, group_with_ids, note};
+use crate::tiers::cold::tests::imports::{batch, group_with_ids, import_note};
 use cryptorun_archive::version::ImportNote;
 use cryptorun_client::session::client::Reporter as _;
 use cryptorun_core::model::reconcile::{End, ForksByRegion, Order, digest};
@@ -23,7 +23,7 @@ async fn run_import_job(lab: &TestWorkers, region: &str, work: ImportJob) -> Imp
 }
 
 /// Returns the number of trades in a region's table, and the number that its candles count.
-async fn counts(lab: &TestWorkers, region: &str) -> (u64, u64) {
+async fn count_trades(lab: &TestWorkers, region: &str) -> (u64, u64) {
     use cryptorun_archive::{intervals::Interval, scan::Scanner, scan::Selection};
     let copier = lab.site(region).tables().copier.clone();
     let files = |table| {
@@ -37,24 +37,24 @@ async fn counts(lab: &TestWorkers, region: &str) -> (u64, u64) {
     (files("trades").map(|kept| kept.file.rows).sum(), candles.map(|it| it.trades).sum())
 }
 
-fn is_enhanced(lab: &TestWorkers, region: &str) -> bool {
+fn has_enhanced_alerting(lab: &TestWorkers, region: &str) -> bool {
     lab.site(region).shared.metrics.enhanced_alerting.get(["cold", "global", region]) == Some(1.0)
 }
 
 #[tokio::test(start_paused = true)]
 async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
-    let lab = start_file_backed_lab(&REGIONS, "2s");
+    let lab = start_file_backed_workers(&REGIONS, "2s");
     lab.run(8, &[]).await;
-    lab.state().cut_off.insert(EAST);
+    lab.state().cut_off_regions.insert(EAST);
     for ids in [1..31, 31..51] {
         run_import_job(&lab, EAST, ImportJob::Batch(batch(1, group_with_ids(ids)))).await;
     }
     let east = lab.state().sites.remove(EAST).unwrap();
     lab.grant(&cold(), WEST);
     lab.state().sites.insert(EAST, east);
-    lab.state().cut_off.clear();
+    lab.state().cut_off_regions.clear();
     lab.run(80, &[]).await;
-    assert_eq!(counts(&lab, EAST).await, (0, 0));
+    assert_eq!(count_trades(&lab, EAST).await, (0, 0));
 
     // The forks in the status reports to the cluster, the forks fetched for the merge plan, and the forks that the
     // lease holder merges must be the same.
@@ -70,46 +70,46 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
     let (disk, folder) = (lab.site(EAST).disk, Path::new("cold-global/forks"));
     flip_bit(&disk, folder.join(&disk.list(folder).unwrap()[0]), 100);
     lab.run(12, &[]).await;
-    assert_eq!(repairs(&lab, EAST, &cold(), StoredPart::Fork), 1);
+    assert_eq!(repair_count(&lab, EAST, &cold(), StoredPart::Fork), 1);
     lab.restart(EAST, BTC, |_| {}).await;
     lab.run(3, &[]).await;
 
     for (id, gained) in [(1, 50), (2, 0)] {
-        lab.state().reconcile = Some((cold(), Order { id, forks: digest(&reported) }));
+        lab.state().merge_order = Some((cold(), Order { id, forks: digest(&reported) }));
         lab.run(15, &[]).await;
         let end = report(&lab, WEST).await.carried.unwrap().end;
         assert!(matches!(end, End::Settled { trades, .. } if trades == gained), "{end}");
         for region in REGIONS {
-            assert_eq!(counts(&lab, region).await, (50, 50), "{region}");
+            assert_eq!(count_trades(&lab, region).await, (50, 50), "{region}");
         }
     }
-    let revert = ImportJob::Revert(ImportNote { reverts: true, ..note(1) });
+    let revert = ImportJob::Revert(ImportNote { reverts: true, ..import_note(1) });
     assert!(!run_import_job(&lab, WEST, revert).await.has_more);
-    assert_eq!(counts(&lab, EU).await, (0, 0));
+    assert_eq!(count_trades(&lab, EU).await, (0, 0));
 
     // Merging the forks again does not restore the trades of the reverted import.
-    lab.state().reconcile = Some((cold(), Order { id: 3, forks: digest(&reported) }));
+    lab.state().merge_order = Some((cold(), Order { id: 3, forks: digest(&reported) }));
     lab.run(15, &[]).await;
-    assert_eq!(counts(&lab, EU).await, (0, 0));
+    assert_eq!(count_trades(&lab, EU).await, (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn persistent_failure_after_a_merge_escalates_until_checks_pass() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     let west = lab.site(WEST).disk;
     flip_bit(&west, "cold-global/trades/_delta_log/00000000000000000000.json", 300);
     west.set_capacity(Some(0));
     lab.run(60, &[]).await;
-    assert!(!is_enhanced(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
+    assert!(!has_enhanced_alerting(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
 
     lab.state().merged_at = Some(lab.now());
     lab.run(5, &[]).await;
-    assert!(REGIONS.iter().all(|region| is_enhanced(&lab, region)));
+    assert!(REGIONS.iter().all(|region| has_enhanced_alerting(&lab, region)));
     assert!(!report(&lab, WEST).await.is_escalated());
     lab.run(60, &[]).await;
-    assert!(report(&lab, WEST).await.is_escalated() && !is_enhanced(&lab, EU));
+    assert!(report(&lab, WEST).await.is_escalated() && !has_enhanced_alerting(&lab, EU));
     west.set_capacity(None);
     lab.run(90, &[]).await;
-    assert!(!is_enhanced(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
+    assert!(!has_enhanced_alerting(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
 }

@@ -9,10 +9,10 @@ const PAGE_BYTES: u64 = 4096;
 const CORRUPT_ENTRIES: &str =
     "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB)";
 
-fn store(lab: &TestWorkers, region: &str, scope: &ScopeId) -> PathBuf {
+fn store_path(lab: &TestWorkers, region: &str, scope: &ScopeId) -> PathBuf {
     let name =
         if *scope == warm() { "warm-global/candles.sqlite" } else { "cold-global/versions.sqlite" };
-    lab.state().data.as_ref().unwrap().path().join(region).join(name)
+    lab.state().data_dir.as_ref().unwrap().path().join(region).join(name)
 }
 
 fn edit(path: &Path, sql: &str) {
@@ -38,7 +38,7 @@ async fn shorten_warm_log(lab: &TestWorkers, region: &str) {
         for _ in 0..1290 {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             let (at_us, mut state) = (lab.now().0 * 1000, lab.state());
-            let trade = [state.issue(source(BTC), at_us)];
+            let trade = [state.issue_trade(source(BTC), at_us)];
             state.sites.keys().for_each(|region| state.deliver(region, &trade));
         }
     };
@@ -48,20 +48,20 @@ async fn shorten_warm_log(lab: &TestWorkers, region: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_does_not_trust_damaged_ids() {
-    let lab = start_file_backed_lab(&REGIONS, "2s");
+    let lab = start_file_backed_workers(&REGIONS, "2s");
     lab.run(20, &[BTC]).await;
     let claims_all =
         "UPDATE ids SET ids = x'6500000000000000ffffff0000000000' WHERE name = 'trades'";
-    let path = store(&lab, EAST, &cold());
+    let path = store_path(&lab, EAST, &cold());
     lab.restart(EAST, BTC, |_| edit(&path, claims_all)).await;
     lab.run(20, &[BTC]).await;
     assert_recovered(&lab).await;
-    assert_eq!(repairs(&lab, EAST, &cold(), StoredPart::Store), 1);
+    assert_eq!(repair_count(&lab, EAST, &cold(), StoredPart::Store), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn damage_to_any_table_of_a_running_store_is_repaired() {
-    let lab = start_file_backed_lab(&REGIONS, "2s");
+    let lab = start_file_backed_workers(&REGIONS, "2s");
     lab.run(130, &[BTC]).await;
     let corrupted_entry = format!("{CORRUPT_ENTRIES} WHERE number = 2");
     let edits = [
@@ -80,15 +80,19 @@ async fn damage_to_any_table_of_a_running_store_is_repaired() {
         (warm(), "UPDATE undo SET old = NULL WHERE true"),
     ];
     for (scope, sql) in edits {
-        let before = [EAST, WEST].map(|region| repairs(&lab, region, &scope, StoredPart::Store));
-        [EAST, WEST].iter().for_each(|region| edit(&store(&lab, region, &scope), sql));
+        let before =
+            [EAST, WEST].map(|region| repair_count(&lab, region, &scope, StoredPart::Store));
+        [EAST, WEST].iter().for_each(|region| edit(&store_path(&lab, region, &scope), sql));
         lab.run(14, &[BTC]).await;
         for (region, before) in [EAST, WEST].into_iter().zip(before) {
             let sink = lab.site(region).handle(&scope).sink.clone();
             assert_eq!(sink.examine_store().await.unwrap(), None, "{region}: {sql}");
             // The checksum must reveal the edit even in the `region` table, whose rows the worker itself rewrites in
             // the meantime.
-            assert!(repairs(&lab, region, &scope, StoredPart::Store) > before, "{region}: {sql}");
+            assert!(
+                repair_count(&lab, region, &scope, StoredPart::Store) > before,
+                "{region}: {sql}"
+            );
         }
     }
     assert_recovered(&lab).await;
@@ -96,9 +100,9 @@ async fn damage_to_any_table_of_a_running_store_is_repaired() {
 
 #[tokio::test(start_paused = true)]
 async fn a_damaged_record_or_version_is_never_sent_to_another_region() {
-    let lab = start_file_backed_lab(&REGIONS, "2s");
+    let lab = start_file_backed_workers(&REGIONS, "2s");
     lab.run(20, &[BTC]).await;
-    let path = store(&lab, EAST, &cold());
+    let path = store_path(&lab, EAST, &cold());
     edit(&path, &format!("{CORRUPT_ENTRIES} WHERE true"));
     edit(&path, "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 2");
     let (page, records) = lab.site(EAST).tables().copier.versions.run_query_blocking(|store| {
@@ -111,14 +115,14 @@ async fn a_damaged_record_or_version_is_never_sent_to_another_region() {
 
 #[tokio::test(start_paused = true)]
 async fn unreadable_store_is_rebuilt_from_the_log_or_another_region() {
-    let lab = start_file_backed_lab(&REGIONS, "100ms");
+    let lab = start_file_backed_workers(&REGIONS, "100ms");
     shorten_warm_log(&lab, EAST).await;
     for (region, page) in [(EAST, None), (WEST, Some("ids"))] {
-        let paths = [warm(), cold()].map(|scope| store(&lab, region, &scope));
+        let paths = [warm(), cold()].map(|scope| store_path(&lab, region, &scope));
         lab.restart(region, BTC, |_| paths.iter().for_each(|path| destroy_page(path, page))).await;
         lab.run(15, &[BTC]).await;
         for (scope, path) in [warm(), cold()].iter().zip(paths) {
-            assert_eq!(repairs(&lab, region, scope, StoredPart::Store), 1, "{region} {scope}");
+            assert_eq!(repair_count(&lab, region, scope, StoredPart::Store), 1, "{region} {scope}");
             assert!(path.with_extension("sqlite.damaged").exists());
         }
     }
@@ -127,48 +131,48 @@ async fn unreadable_store_is_rebuilt_from_the_log_or_another_region() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_store_serves_nothing_until_a_repair_source_is_reachable() {
-    let lab = start_file_backed_lab(&REGIONS, "100ms");
+    let lab = start_file_backed_workers(&REGIONS, "100ms");
     shorten_warm_log(&lab, WEST).await;
-    lab.state().cut_off.insert(WEST);
-    let path = store(&lab, WEST, &warm());
+    lab.state().cut_off_regions.insert(WEST);
+    let path = store_path(&lab, WEST, &warm());
     lab.restart(WEST, BTC, |_| std::fs::remove_file(&path).unwrap()).await;
     lab.run(10, &[BTC]).await;
     assert!(lab.site(WEST).candles().latest(&source(BTC), 0..u64::MAX, 9).await.is_err());
     for _ in 0..2 {
         assert!(lab.check(WEST, &warm(), Check::Storage).is_failure());
     }
-    lab.state().cut_off.clear();
+    lab.state().cut_off_regions.clear();
     assert_recovered(&lab).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_only_copy_is_rebuilt_from_its_readable_rows_and_from_trades() {
-    let lab = start_file_backed_lab(&[EU], "100ms");
+    let lab = start_file_backed_workers(&[EU], "100ms");
     shorten_warm_log(&lab, EU).await;
     for page in ["undo", "candle"] {
-        let path = store(&lab, EU, &warm());
+        let path = store_path(&lab, EU, &warm());
         lab.restart(EU, BTC, |_| destroy_page(&path, Some(page))).await;
         lab.run(15, &[BTC]).await;
-        assert_eq!(repairs(&lab, EU, &warm(), StoredPart::Store), 1, "{page}");
+        assert_eq!(repair_count(&lab, EU, &warm(), StoredPart::Store), 1, "{page}");
     }
     assert_recovered(&lab).await;
-    assert_eq!(lab.read(EU, BTC).await.0.len(), 3);
+    assert_eq!(lab.read_candles(EU, BTC).await.0.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_whose_store_rejects_records_is_degraded_until_it_accepts_them() {
-    let lab = start_file_backed_lab(&REGIONS, "2s");
+    let lab = start_file_backed_workers(&REGIONS, "2s");
     lab.run(12, &[BTC]).await;
     let east = lab.site(EAST);
     let authority = |scope| east.shared.provenance(east.handle(&scope)).authority;
     let reject =
         "CREATE TRIGGER fault BEFORE INSERT ON batch BEGIN SELECT RAISE(ABORT, 'injected'); END";
-    [warm(), cold()].iter().for_each(|scope| edit(&store(&lab, EAST, scope), reject));
+    [warm(), cold()].iter().for_each(|scope| edit(&store_path(&lab, EAST, scope), reject));
     lab.run(20, &[BTC]).await;
     for scope in [warm(), cold()] {
-        let cause = east.handle(&scope).read_only(east.shared.platform.clock.boot());
+        let cause = east.handle(&scope).read_only_reason(east.shared.platform.clock.boot());
         assert!(cause.unwrap().contains("injected"));
-        edit(&store(&lab, EAST, &scope), "DROP TRIGGER fault");
+        edit(&store_path(&lab, EAST, &scope), "DROP TRIGGER fault");
         assert_eq!(authority(scope), "degraded");
     }
     lab.run(3, &[BTC]).await;
@@ -178,7 +182,7 @@ async fn a_holder_whose_store_rejects_records_is_degraded_until_it_accepts_them(
 
 #[tokio::test(start_paused = true)]
 async fn no_space_for_a_store_or_a_table_is_reported_as_a_full_disk() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     let disk = async |region| lab.site(region).reporter.report().await.disk;
     use cryptorun_client::session::client::Reporter as _;

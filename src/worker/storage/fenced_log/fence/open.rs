@@ -118,17 +118,17 @@ impl Sink {
             catch_up(&mut *store, &log).and_then(|()| Ok(store.install_or_discard_staged(false)?))
         };
         if stored.is_ok() && was_set_aside {
-            findings.repaired(StoredPart::Store, "rebuilt from the log");
+            findings.record_repair(StoredPart::Store, "rebuilt from the log");
         }
         let rejected_writes = log.with_journal(|journal| {
             journal.ranges().iter().filter(|r| r.fate == Fate::Fenced).count() as u64
         });
         let view = SinkView {
             end: log.end(),
-            last: log.last(),
+            last_header: log.last(),
             proofs: stored_proofs(&*lock(&store)),
             rows: log.rows(),
-            highest_token: log.fence(),
+            highest_token: log.highest_token(),
             rejected_writes,
             forks: forks.list(),
             ..SinkView::default()
@@ -145,7 +145,7 @@ impl Sink {
             view: watch::Sender::new(view),
             store_error: Mutex::default(),
             start_path: tokio::sync::Mutex::new(start),
-            may_shorten: AtomicBool::new(false),
+            may_delete_old_segments: AtomicBool::new(false),
             findings,
             count_fork_rows: OnceLock::new(),
         };

@@ -63,7 +63,7 @@ impl Sink {
         // Record the repair while holding the store's lock, so that a concurrent read cannot report the same damage
         // again after the repair.
         let repair = move |store: &mut dyn Store| {
-            store.repair(&fault).map(|()| store.findings().repaired(StoredPart::Store, how))
+            store.repair(&fault).map(|()| store.findings().record_repair(StoredPart::Store, how))
         };
         Ok(self.0.with_store(repair).await??)
     }
@@ -112,8 +112,8 @@ impl Sink {
                 let start = inner.log.rewrite().await?;
                 start.write(disk, &path).map_err(LogError::from)?;
                 inner.log.finish_rewrite(&start);
-                inner.log.shorten(&start).map_err(LogError::from)?;
-                inner.findings.repaired(StoredPart::BatchLog, "wrote its records again");
+                inner.log.delete_segments_before(&start).map_err(LogError::from)?;
+                inner.findings.record_repair(StoredPart::BatchLog, "wrote its records again");
             }
             Ok(())
         })
@@ -159,7 +159,7 @@ impl Replacement {
             inner.run_blocking(move || catch_up(&mut *lock(&new), &log)).await??;
             let take = move |store: &mut dyn Store| {
                 store.install_replacement()?;
-                store.findings().repaired(StoredPart::Store, &how);
+                store.findings().record_repair(StoredPart::Store, &how);
                 Ok(())
             };
             inner.change_store(take).await

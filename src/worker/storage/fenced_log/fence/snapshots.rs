@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex};
 #[derive(Clone)]
 pub struct RowsCopy {
     pub at: Position,
-    pub last: BatchHeader,
+    pub last_header: BatchHeader,
     /// The total number of rows in the chain up to `at`.
-    pub count: u64,
+    pub row_count: u64,
     rows: Arc<Mutex<Box<dyn RowSnapshot>>>,
 }
 
@@ -31,10 +31,11 @@ impl Sink {
             let _gate = inner.lock_gate().await?;
             let rows = inner.with_store(|store| store.row_snapshot()).await??;
             let (at, end) = (rows.at(), inner.log.end());
-            let last = inner.log.last().filter(|_| at == end);
-            let last = last.ok_or(StoreError::Gap { at: at.seq, offered: end.seq })?;
+            let last_header = inner.log.last().filter(|_| at == end);
+            let last_header =
+                last_header.ok_or(StoreError::Gap { at: at.seq, offered: end.seq })?;
             let rows = Arc::new(Mutex::new(rows));
-            Ok(RowsCopy { at, last, count: inner.log.rows(), rows })
+            Ok(RowsCopy { at, last_header, row_count: inner.log.rows(), rows })
         })
         .await
     }
@@ -87,7 +88,8 @@ impl Inner {
         count: u64,
         epochs: &[Epoch],
     ) -> Result<(), SinkError> {
-        let (newest, current) = (epochs.last().map_or(Token::NONE, |e| e.token), self.log.fence());
+        let (newest, current) =
+            (epochs.last().map_or(Token::NONE, |e| e.token), self.log.highest_token());
         if newest < current {
             return Err(SinkError::Sealed { token: current });
         }

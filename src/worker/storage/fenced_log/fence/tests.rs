@@ -8,7 +8,7 @@ use crate::tiers::warm::store::CandleDigest;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Stamp, WallTime};
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::{Disk, DiskFault, Keep, SimDisk};
+use cryptorun_platform::disk::{CrashSurvival, Disk, DiskFault, SimDisk};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
@@ -74,7 +74,7 @@ impl Host {
         let place = SinkConfig {
             dir: Path::new("warm-global"),
             store: candles.store(),
-            validate_record: crate::tiers::warm::batch::check,
+            validate_record: crate::tiers::warm::batch::validate_record,
             owner: Owner([7; 16]),
             segment_bytes: 64 << 10,
         };
@@ -83,7 +83,7 @@ impl Host {
     }
 
     /// Simulates a crash. `keep` selects which unsynced writes survive.
-    pub(crate) fn crash(&mut self, keep: Keep) {
+    pub(crate) fn crash(&mut self, keep: CrashSurvival) {
         self.disk.crash(keep);
         self.disk = self.disk.restarted();
     }
@@ -142,13 +142,13 @@ async fn write_with_lease(
 /// Begins an epoch at the end of the sink's chain.
 pub(crate) async fn begin_epoch(sink: &Sink, epoch: u64, region: &str) -> Epoch {
     let begun = epoch_of(epoch, region, sink.view().end);
-    sink.acknowledge(vec![begun.clone()]).await.unwrap();
+    sink.apply_epochs(vec![begun.clone()]).await.unwrap();
     write(sink, epoch, EpochStart, 0).await.unwrap();
     begun
 }
 
 /// Opens a sink on the host, and begins epoch 1.
-async fn holder(host: Host) -> (Host, CandleSink) {
+async fn open_as_holder(host: Host) -> (Host, CandleSink) {
     let sink = host.open().unwrap();
     begin_epoch(&sink, 1, EAST).await;
     (host, sink)
@@ -170,7 +170,7 @@ fn ranges_with_fate(sink: &Sink, fate: Fate) -> Vec<(Token, u64, u64, u64)> {
 
 #[tokio::test(start_paused = true)]
 async fn lower_token_is_rejected_counted_and_kept_as_a_fork() {
-    let (_host, sink) = holder(Host::new(EAST)).await;
+    let (_host, sink) = open_as_holder(Host::new(EAST)).await;
     write(&sink, 1, Data, 1).await.unwrap();
     let sealed = sink.seal(token(2)).await.unwrap();
     assert_eq!(sealed.end.seq, 2);
@@ -185,18 +185,18 @@ async fn lower_token_is_rejected_counted_and_kept_as_a_fork() {
     // The token under which the sink was sealed cannot write either, until the cluster grants it.
     assert!(matches!(write(&sink, 2, EpochStart, 0).await, Err(SinkError::Sealed { .. })));
     assert!(matches!(write(&sink, 9, EpochStart, 0).await, Err(SinkError::NotGranted { .. })));
-    sink.acknowledge(vec![epoch_of(2, EAST, sealed.end)]).await.unwrap();
+    sink.apply_epochs(vec![epoch_of(2, EAST, sealed.end)]).await.unwrap();
     write(&sink, 2, EpochStart, 0).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn fork_journal_entry_lost_in_a_crash_is_restored_once() {
-    let (mut host, sink) = holder(Host::new(EAST)).await;
+    let (mut host, sink) = open_as_holder(Host::new(EAST)).await;
     write(&sink, 1, Data, 1).await.unwrap();
     sink.seal(token(2)).await.unwrap();
     assert!(write(&sink, 1, Data, 2).await.is_err());
     for _ in 0..2 {
-        host.crash(Keep::Nothing);
+        host.crash(CrashSurvival::Nothing);
         let sink = host.open().unwrap();
         assert_eq!(sink.view().forks.len(), 1);
         assert_eq!(ranges_with_fate(&sink, Fate::Forked), [(token(1), 3, 3, 1)]);
@@ -207,9 +207,9 @@ async fn fork_journal_entry_lost_in_a_crash_is_restored_once() {
 
 #[tokio::test(start_paused = true)]
 async fn the_highest_token_survives_a_power_cut() {
-    let (mut host, sink) = holder(Host::new(EAST)).await;
+    let (mut host, sink) = open_as_holder(Host::new(EAST)).await;
     sink.seal(token(5)).await.unwrap();
-    host.crash(Keep::Nothing);
+    host.crash(CrashSurvival::Nothing);
     let sink = host.open().unwrap();
     assert_eq!(sink.view().highest_token, token(5));
     assert!(matches!(write(&sink, 1, Data, 1).await, Err(SinkError::Fenced { .. })));
@@ -217,7 +217,7 @@ async fn the_highest_token_survives_a_power_cut() {
 
 #[tokio::test(start_paused = true)]
 async fn seal_waits_for_the_write_in_flight_and_includes_it() {
-    let (_host, sink) = holder(Host { sync_delay: SLOW_SYNC, ..Host::new(EAST) }).await;
+    let (_host, sink) = open_as_holder(Host { sync_delay: SLOW_SYNC, ..Host::new(EAST) }).await;
     let (wrote, sealed) =
         tokio::join!(write(&sink, 1, Data, 1), async { sink.seal(token(2)).await });
     assert_eq!(wrote.unwrap().position, sealed.unwrap().end);
@@ -225,7 +225,7 @@ async fn seal_waits_for_the_write_in_flight_and_includes_it() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_write_still_completes() {
-    let (_host, sink) = holder(Host { sync_delay: SLOW_SYNC, ..Host::new(EAST) }).await;
+    let (_host, sink) = open_as_holder(Host { sync_delay: SLOW_SYNC, ..Host::new(EAST) }).await;
     let impatient = write(&sink, 1, Data, 1);
     assert!(tokio::time::timeout(Duration::from_millis(10), impatient).await.is_err());
     let sealed = sink.seal(token(2)).await.unwrap();
@@ -235,7 +235,7 @@ async fn cancelled_write_still_completes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_ends_during_the_sync_leaves_a_fork_and_nothing_visible() {
-    let (mut host, sink) = holder(Host::new(EAST)).await;
+    let (mut host, sink) = open_as_holder(Host::new(EAST)).await;
     let end = write(&sink, 1, Data, 1).await.unwrap().position;
     let late = write_with_lease(&sink, 1, Data, 2, valid_for_checks(1)).await;
     assert!(matches!(late, Err(SinkError::Late { synced: true, .. })));
@@ -243,7 +243,7 @@ async fn a_lease_that_ends_during_the_sync_leaves_a_fork_and_nothing_visible() {
     assert!(matches!(early, Err(SinkError::Late { synced: false, .. })));
     for reopened in [false, true] {
         if reopened {
-            host.crash(Keep::Everything);
+            host.crash(CrashSurvival::Everything);
         }
         let sink = if reopened { host.open().unwrap() } else { sink.clone() };
         assert_eq!(sink.view().end, end, "reopened: {reopened}");
@@ -263,7 +263,7 @@ async fn late_record_on_a_full_disk_blocks_writes_and_seals() {
     let late = write_with_lease(&sink, 1, Data, 2, valid_for_checks(1)).await;
     assert!(matches!(late, Err(SinkError::Fork(_))), "{late:?}");
     assert!(matches!(write(&sink, 1, Data, 3).await, Err(SinkError::Fork(_))));
-    assert!(matches!(sink.acknowledge(vec![first]).await, Err(SinkError::Fork(_))));
+    assert!(matches!(sink.apply_epochs(vec![first]).await, Err(SinkError::Fork(_))));
     assert!(matches!(sink.seal(token(2)).await, Err(SinkError::Fork(_))));
     assert_eq!(sink.view().end, end);
 
@@ -273,13 +273,13 @@ async fn late_record_on_a_full_disk_blocks_writes_and_seals() {
     assert_eq!(sink.view().forks[0].rows, 1);
     let before = digest(&sink).await;
     drop(sink);
-    host.crash(Keep::Nothing);
+    host.crash(CrashSurvival::Nothing);
     assert_eq!(digest(&host.open().unwrap()).await, before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_a_reopen_or_higher_token_may_follow_a_barrier() {
-    let (_host, sink) = holder(Host::new(EAST)).await;
+    let (_host, sink) = open_as_holder(Host::new(EAST)).await;
     write(&sink, 1, Barrier, 0).await.unwrap();
     let behind = write(&sink, 1, Data, 1).await;
     assert!(matches!(behind, Err(SinkError::Chain(ChainError::AfterBarrier { seq: 3, .. }))));
@@ -290,48 +290,51 @@ async fn only_a_reopen_or_higher_token_may_follow_a_barrier() {
 }
 
 /// Two regions after a failover from east to west, in which the west had not received the east's last two records.
-struct Split {
+struct AfterFailover {
     east: CandleSink,
     west: CandleSink,
     epochs: Vec<Epoch>,
 }
 
-async fn split(east: &Host, west: &Host) -> Split {
+async fn set_up_failover(east: &Host, west: &Host) -> AfterFailover {
     let (east, west) = (east.open().unwrap(), west.open().unwrap());
     let first = begin_epoch(&east, 1, EAST).await;
     for minute in 1..=2 {
         write(&east, 1, Data, minute).await.unwrap();
     }
-    west.acknowledge(vec![first.clone()]).await.unwrap();
-    west.follow(records(&east, Position::START).await, vec![first.clone()]).await.unwrap();
+    west.apply_epochs(vec![first.clone()]).await.unwrap();
+    west.append_from_peer(records(&east, Position::START).await, vec![first.clone()])
+        .await
+        .unwrap();
     for minute in 2..=3 {
         write(&east, 1, Data, minute).await.unwrap();
     }
     let start = west.seal(token(2)).await.unwrap().end;
     let epochs = vec![first, epoch_of(2, WEST, start)];
-    west.acknowledge(epochs.clone()).await.unwrap();
+    west.apply_epochs(epochs.clone()).await.unwrap();
     write(&west, 2, EpochStart, 0).await.unwrap();
     write(&west, 2, Data, 7).await.unwrap();
-    Split { east, west, epochs }
+    AfterFailover { east, west, epochs }
 }
 
 #[tokio::test(start_paused = true)]
 async fn former_holder_cuts_its_fork_and_converges() {
-    let Split { east, west, epochs } = split(&Host::new(EAST), &Host::new(WEST)).await;
+    let AfterFailover { east, west, epochs } =
+        set_up_failover(&Host::new(EAST), &Host::new(WEST)).await;
     // The west rejects the two records that the east wrote under the old token, even before the east learns of the new
     // epoch.
-    let late = records(&east, west.view().last.map(|_| epochs[1].start).unwrap()).await;
-    let refused = west.follow(late, epochs.clone()).await;
+    let late = records(&east, west.view().last_header.map(|_| epochs[1].start).unwrap()).await;
+    let refused = west.append_from_peer(late, epochs.clone()).await;
     assert!(matches!(refused, Err(SinkError::Fenced { presented, .. }) if presented == token(1)));
 
-    assert!(east.acknowledge(epochs.clone()).await.unwrap(), "something was cut");
-    assert!(!east.acknowledge(epochs.clone()).await.unwrap(), "once");
+    assert!(east.apply_epochs(epochs.clone()).await.unwrap(), "something was cut");
+    assert!(!east.apply_epochs(epochs.clone()).await.unwrap(), "once");
     assert_eq!(east.view().end, epochs[1].start);
     let fork = east.view().forks[0].clone();
     assert_eq!((fork.from_seq, fork.to_seq, fork.rows), (4, 5, 2));
     assert_eq!(ranges_with_fate(&east, Fate::Forked), [(token(1), 4, 5, 2)]);
     let missing = records(&west, east.view().end).await;
-    assert_eq!(east.follow(missing, epochs).await.unwrap(), 2);
+    assert_eq!(east.append_from_peer(missing, epochs).await.unwrap(), 2);
     assert_eq!(digest(&east).await, digest(&west).await);
 }
 
@@ -339,17 +342,17 @@ async fn former_holder_cuts_its_fork_and_converges() {
 async fn cut_interrupted_by_a_crash_is_repeated_after_restart() {
     for changes in 0..40 {
         let (mut host, other) = (Host::new(EAST), Host::new(WEST));
-        let Split { east, west, epochs } = split(&host, &other).await;
+        let AfterFailover { east, west, epochs } = set_up_failover(&host, &other).await;
         host.disk.fail_after(changes, DiskFault::Io);
-        let done = east.acknowledge(epochs.clone()).await.is_ok();
+        let done = east.apply_epochs(epochs.clone()).await.is_ok();
         drop(east);
-        host.crash(Keep::Torn { bytes: 100 });
-        host.disk.heal();
+        host.crash(CrashSurvival::Torn { bytes: 100 });
+        host.disk.clear_fault();
         let east = host.open().unwrap();
-        east.acknowledge(epochs.clone()).await.unwrap();
+        east.apply_epochs(epochs.clone()).await.unwrap();
         assert_eq!(east.view().end, epochs[1].start);
         assert_eq!(east.view().forks[0].rows, 2, "after {changes} changes");
-        east.follow(records(&west, epochs[1].start).await, epochs).await.unwrap();
+        east.append_from_peer(records(&west, epochs[1].start).await, epochs).await.unwrap();
         assert_eq!(digest(&east).await, digest(&west).await);
         if done {
             return;
@@ -363,22 +366,22 @@ async fn tail_of_a_sealed_sink_is_adopted_unchanged() {
     let (east, west) = (Host::new(EAST).open().unwrap(), Host::new(WEST).open().unwrap());
     let first = begin_epoch(&east, 1, EAST).await;
     write(&east, 1, Data, 1).await.unwrap();
-    west.acknowledge(vec![first.clone()]).await.unwrap();
+    west.apply_epochs(vec![first.clone()]).await.unwrap();
     let to = east.seal(token(2)).await.unwrap().end;
     assert_eq!(west.seal(token(2)).await.unwrap().end.seq, 0);
     let tail = records(&east, Position::START).await;
     // A sealed sink rejects ordinary replication, but accepts the missing records under the token reserved for the
     // promotion.
-    let followed = west.follow(tail.clone(), vec![first.clone()]).await;
+    let followed = west.append_from_peer(tail.clone(), vec![first.clone()]).await;
     assert!(matches!(followed, Err(SinkError::Sealed { .. })));
-    let early = west.adopt(token(1), to, tail.clone()).await;
+    let early = west.adopt_tail(token(1), to, tail.clone()).await;
     assert!(matches!(early, Err(SinkError::Fenced { .. })));
-    assert_eq!(west.adopt(token(2), to, tail.clone()).await.unwrap(), 2);
-    assert_eq!(west.adopt(token(2), to, tail).await.unwrap(), 0, "twice adds nothing");
+    assert_eq!(west.adopt_tail(token(2), to, tail.clone()).await.unwrap(), 2);
+    assert_eq!(west.adopt_tail(token(2), to, tail).await.unwrap(), 0, "twice adds nothing");
     assert_eq!(west.view().end, to);
     assert_eq!(digest(&west).await, digest(&east).await);
     assert_eq!(ranges_with_fate(&west, Fate::Visible), []);
-    west.acknowledge(vec![first, epoch_of(2, WEST, to)]).await.unwrap();
+    west.apply_epochs(vec![first, epoch_of(2, WEST, to)]).await.unwrap();
     write(&west, 2, EpochStart, 0).await.unwrap();
     assert_eq!(ranges_with_fate(&west, Fate::Visible), [(token(2), 3, 3, 0)]);
 }
@@ -387,14 +390,18 @@ async fn tail_of_a_sealed_sink_is_adopted_unchanged() {
 async fn acknowledged_writes_survive_a_crash_at_any_disk_operation() {
     let mut reached_the_end = false;
     for changes in 0..60 {
-        for keep in [Keep::Nothing, Keep::Torn { bytes: 77 }, Keep::Sectors { seed: changes }] {
+        for keep in [
+            CrashSurvival::Nothing,
+            CrashSurvival::Torn { bytes: 77 },
+            CrashSurvival::Sectors { seed: changes },
+        ] {
             let mut host = Host::new(EAST);
             host.disk.fail_after(changes, DiskFault::Io);
             let mut acknowledged = Position::START;
             let mut fenced = Token::NONE;
             if let Ok(sink) = host.open() {
                 let first = epoch_of(1, EAST, Position::START);
-                if sink.acknowledge(vec![first]).await.is_ok() {
+                if sink.apply_epochs(vec![first]).await.is_ok() {
                     fenced = token(1);
                     let steps = [(EpochStart, 0), (Data, 1), (Data, 1)];
                     for (kind, minute) in steps {
@@ -406,7 +413,7 @@ async fn acknowledged_writes_survive_a_crash_at_any_disk_operation() {
                 }
             }
             host.crash(keep);
-            host.disk.heal();
+            host.disk.clear_fault();
             let sink = host.open().unwrap();
             let view = sink.view();
             assert!(view.end.seq >= acknowledged.seq, "{changes} {keep:?}");
@@ -422,7 +429,7 @@ async fn acknowledged_writes_survive_a_crash_at_any_disk_operation() {
 #[derive(Clone, Debug)]
 enum Action {
     Write(u64),
-    Late(u64),
+    LateWrite(u64),
     Seal(u64),
     Grant(u64),
     Restart,
@@ -431,7 +438,7 @@ enum Action {
 fn action_sequences() -> impl Strategy<Value = Vec<Action>> {
     let act = prop_oneof![
         4 => (1u64..6).prop_map(Action::Write),
-        1 => (1u64..6).prop_map(Action::Late),
+        1 => (1u64..6).prop_map(Action::LateWrite),
         1 => (1u64..6).prop_map(Action::Seal),
         2 => (1u64..6).prop_map(Action::Grant),
         1 => Just(Action::Restart),
@@ -455,23 +462,23 @@ proptest! {
                 host.clock.advance(Duration::from_millis(3));
                 match act {
                     Action::Write(epoch) => {
-                        let opened = sink.view().last.is_some_and(|l| l.token == token(epoch));
+                        let opened = sink.view().last_header.is_some_and(|l| l.token == token(epoch));
                         let kind = if opened { Data } else { EpochStart };
                         let _ = write(&sink, epoch, kind, 1).await;
                     }
-                    Action::Late(epoch) => {
+                    Action::LateWrite(epoch) => {
                         let _ = write_with_lease(&sink, epoch, Data, 2, valid_for_checks(1)).await;
                     }
                     Action::Seal(epoch) => drop(sink.seal(token(epoch)).await),
                     Action::Grant(epoch) => {
                         if token(epoch) >= sink.view().highest_token {
                             let begun = epoch_of(epoch, EAST, sink.view().end);
-                            sink.acknowledge(vec![begun]).await.unwrap();
+                            sink.apply_epochs(vec![begun]).await.unwrap();
                         }
                     }
                     Action::Restart => {
                         drop(sink);
-                        host.crash(Keep::Everything);
+                        host.crash(CrashSurvival::Everything);
                         sink = host.open().unwrap();
                     }
                 }
@@ -511,7 +518,7 @@ async fn full_disk_rejects_records_allows_a_seal_and_recovers() {
     assert_eq!(short.path, Path::new("warm-global/log"));
     assert!(written > 10);
     let end = sink.view().end;
-    let followed = sink.follow(records(&sink, Position::START).await, vec![]).await;
+    let followed = sink.append_from_peer(records(&sink, Position::START).await, vec![]).await;
     assert!(matches!(followed, Ok(0) | Err(_)));
     let sealed = tokio::time::timeout(Duration::from_secs(5), sink.seal(token(2))).await;
     assert_eq!(sealed.expect("a seal fits in the reserved space").unwrap().end, end);
@@ -519,18 +526,18 @@ async fn full_disk_rejects_records_allows_a_seal_and_recovers() {
     host.disk.set_capacity(None);
     tokio::time::sleep(Duration::from_secs(3)).await;
     let epoch = epoch_of(2, EAST, end);
-    sink.acknowledge(vec![epoch]).await.unwrap();
+    sink.apply_epochs(vec![epoch]).await.unwrap();
     write(&sink, 2, EpochStart, 0).await.unwrap();
     write(&sink, 2, Data, 500).await.unwrap();
     let before = digest(&sink).await;
-    host.crash(Keep::Nothing);
+    host.crash(CrashSurvival::Nothing);
     assert_eq!(digest(&host.open().unwrap()).await, before);
 }
 
 /// A record that SQLite rejected stays in the chain, and the store applies it with the next record.
 #[tokio::test(start_paused = true)]
 async fn failed_store_is_degraded_and_catches_up_on_next_write() {
-    let (_host, sink) = holder(Host::new(EAST)).await;
+    let (_host, sink) = open_as_holder(Host::new(EAST)).await;
     write(&sink, 1, Data, 1).await.unwrap();
     let rename = |from: &'static str, to: &'static str| {
         sink.candles.query(move |store| {
@@ -582,7 +589,7 @@ async fn shortening_bounds_the_log_without_losing_state() {
     let (view, journal, expected_digest) = (sink.view(), sink.journal(), digest(&sink).await);
     let all = records(&sink, Position::START).await;
     drop(sink);
-    host.crash(Keep::Nothing);
+    host.crash(CrashSurvival::Nothing);
 
     let again = host.open().unwrap();
     assert_eq!(again.view(), view);
@@ -591,7 +598,7 @@ async fn shortening_bounds_the_log_without_losing_state() {
     assert_eq!(records(&again, Position::START).await, all);
     write(&again, 1, Data, 3_000).await.unwrap();
     drop(again);
-    host.crash(Keep::Nothing);
+    host.crash(CrashSurvival::Nothing);
 
     std::fs::remove_file(host.store.as_ref().unwrap()).unwrap();
     let empty = host.open().unwrap();
@@ -602,7 +609,7 @@ async fn shortening_bounds_the_log_without_losing_state() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_store_is_rebuilt_from_the_log_on_disk() {
-    let (mut host, sink) = holder(Host::new(EAST)).await;
+    let (mut host, sink) = open_as_holder(Host::new(EAST)).await;
     // The lease ends during this write, so the record is synced and then removed. Replaying the log must not restore
     // the record.
     write_with_lease(&sink, 1, Data, 9_000, valid_for_checks(1)).await.unwrap_err();
@@ -611,7 +618,7 @@ async fn lost_store_is_rebuilt_from_the_log_on_disk() {
     }
     let expected_digest = digest(&sink).await;
     drop(sink);
-    host.crash(Keep::Nothing);
+    host.crash(CrashSurvival::Nothing);
     assert_eq!(digest(&host.open().unwrap()).await, expected_digest);
 }
 
@@ -645,7 +652,7 @@ async fn installing_copied_rows_is_atomic_across_a_crash() {
         let mut host = Host::new(WEST);
         host.store = Some(folder.path().join("candles.sqlite"));
         let sink = host.open().unwrap();
-        sink.acknowledge(vec![epoch.clone()]).await.unwrap();
+        sink.apply_epochs(vec![epoch.clone()]).await.unwrap();
         let copy = source.copy_rows().await.unwrap();
         let (mut next, mut anew) = (None, true);
         loop {
@@ -658,15 +665,15 @@ async fn installing_copied_rows_is_atomic_across_a_crash() {
             }
         }
         // Perform the steps of `install_staged` up to the crash.
-        let RowsCopy { at, last, count, .. } = copy;
+        let RowsCopy { at, last_header, row_count, .. } = copy;
         let inner = &sink.sink.0;
         inner.with_store(move |store| store.finish_staging(at)).await.unwrap().unwrap();
         if is_on_the_disk {
-            let start = inner.log.start_after(at, last, count).await.unwrap();
+            let start = inner.log.start_after(at, last_header, row_count).await.unwrap();
             start.write(inner.platform.disk.as_ref(), &inner.start_path.lock().await).unwrap();
         }
         drop(sink);
-        host.crash(Keep::Nothing);
+        host.crash(CrashSurvival::Nothing);
         let again = host.open().unwrap();
         let end = if is_on_the_disk { at } else { Position::START };
         assert_eq!((again.view().end, digest(&again).await.position), (end, end));
@@ -676,7 +683,7 @@ async fn installing_copied_rows_is_atomic_across_a_crash() {
             assert_eq!(again.view().highest_token, token(1));
             let more = write(&source, 1, Data, 9_000).await.unwrap();
             let new_records = records(&source, at).await;
-            assert_eq!(again.follow(new_records, vec![epoch.clone()]).await.unwrap(), 1);
+            assert_eq!(again.append_from_peer(new_records, vec![epoch.clone()]).await.unwrap(), 1);
             assert_eq!(again.view().end, more.position);
         }
     }

@@ -5,7 +5,7 @@
 //! fence and cuts.
 
 use super::{
-    ChainEntry, Draft, FILLER, LogError, MemoryState, Origin, RECORD, RecordLog, encode_entry,
+    ChainEntry, FILLER, LogError, MemoryState, NewRecord, Origin, RECORD, RecordLog, encode_entry,
 };
 use crate::storage::fenced_log::journal::Timestamp;
 use crate::storage::fenced_log::record::decode_header;
@@ -59,7 +59,7 @@ impl RecordLog {
     /// Makes the log begin at the [`LogStart`] returned by [`RecordLog::rewrite`], which must already be saved durably.
     pub fn finish_rewrite(&self, start: &LogStart) {
         let mut memory = self.memory();
-        (memory.from, memory.journal_from, memory.is_incomplete) =
+        (memory.replay_from, memory.journal_from, memory.is_incomplete) =
             (start.from, start.journal_from, false);
         memory.entries.iter_mut().for_each(|entry| entry.log_offset = start.from);
     }
@@ -72,16 +72,17 @@ impl MemoryState {
         if position.seq <= self.base.seq || self.position_at(position.seq) == Some(position) {
             return;
         }
-        self.fence = self.fence.max(header.token);
+        self.highest_token = self.highest_token.max(header.token);
         let follows = self.position_at(header.prev.seq) == Some(header.prev);
         self.cut(header.prev.seq);
-        entry.rows = self.rows() + u64::from(header.rows);
+        entry.total_rows = self.rows() + u64::from(header.rows);
         if follows {
             self.push(entry);
             self.trim();
         } else {
             self.cut(0);
-            (self.base, self.base_rows, self.base_last) = (position, entry.rows, Some(header));
+            (self.base, self.base_rows, self.base_header) =
+                (position, entry.total_rows, Some(header));
         }
     }
 
@@ -102,7 +103,7 @@ impl MemoryState {
                     break;
                 }
                 let (origin, at) = (Origin::Replicated, Timestamp::default());
-                let draft = Draft { bytes, origin, presented_token: header.token, at };
+                let draft = NewRecord { bytes, origin, presented_token: header.token, at };
                 self.push_recovered(ChainEntry::new(draft, header, 0, log_offset));
             }
             if self.end() == end {

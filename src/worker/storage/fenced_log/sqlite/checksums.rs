@@ -27,11 +27,11 @@ impl Checksummed {
     pub fn verify(self, db: &Connection, partition: Option<&str>) -> rusqlite::Result<()> {
         match self.is_intact(db, partition)? {
             true => Ok(()),
-            false => Err(corrupt(self.mismatch())),
+            false => Err(corrupt(self.mismatch_message())),
         }
     }
 
-    pub(super) fn mismatch(self) -> String {
+    pub(super) fn mismatch_message(self) -> String {
         format!("table {} does not match its checksum", self.table)
     }
 
@@ -42,14 +42,14 @@ impl Checksummed {
     }
 
     fn compute(self, db: &Connection, only: Option<&str>) -> rusqlite::Result<Sums> {
-        let (table, (part, sum)) = (self.table, self.expressions(db, self.table)?);
+        let (table, (part, sum)) = (self.table, self.sql_expressions(db, self.table)?);
         let filter = if only.is_some() { format!("{part} = ?1") } else { "?1 IS NULL".to_owned() };
         sums(db, &format!("SELECT CAST({part} AS BLOB), {sum} FROM {table} WHERE {filter}"), [only])
     }
 
     /// Returns two SQL expressions, for a row's partition and for its checksum. `row` is the name by which the SQL
     /// statement refers to the row.
-    fn expressions(self, db: &Connection, row: &str) -> rusqlite::Result<(String, String)> {
+    fn sql_expressions(self, db: &Connection, row: &str) -> rusqlite::Result<(String, String)> {
         let mut query = db.prepare_cached("SELECT name FROM pragma_table_info(?1)")?;
         let column = |it: &rusqlite::Row<'_>| Ok(format!("{row}.\"{}\"", it.get::<_, String>(0)?));
         let columns = query.query_map([self.table], column)?.collect::<Result<Vec<_>, _>>()?;
@@ -68,10 +68,10 @@ impl Checksummed {
     }
 
     /// Installs the triggers that update the checksums for this connection's changes.
-    pub fn track(self, db: &Connection) -> rusqlite::Result<()> {
+    pub fn install_triggers(self, db: &Connection) -> rusqlite::Result<()> {
         let table = self.table;
         let add = |row: &str, sign: char| -> rusqlite::Result<String> {
-            let (part, sum) = self.expressions(db, row)?;
+            let (part, sum) = self.sql_expressions(db, row)?;
             Ok(format!(
                 "INSERT INTO checksum (of, part, sum) VALUES ('{table}', {part}, {sign}{sum})
                  ON CONFLICT (of, part) DO UPDATE SET sum = sum + excluded.sum;"
@@ -86,14 +86,14 @@ impl Checksummed {
         Ok(())
     }
 
-    pub fn untrack(self, db: &Connection) -> rusqlite::Result<()> {
+    pub fn remove_triggers(self, db: &Connection) -> rusqlite::Result<()> {
         let drop = |event| format!("DROP TRIGGER IF EXISTS temp.{}_{event};", self.table);
         db.execute_batch(&["UPDATE", "INSERT", "DELETE"].map(drop).concat())
     }
 }
 
 /// Defines the SQL function `checksum(…)`: the CRC-32C of its arguments' types and values.
-pub(super) fn define(db: &Connection) -> rusqlite::Result<()> {
+pub(super) fn define_checksum_function(db: &Connection) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     db.create_scalar_function("checksum", -1, flags, |call| {
         let add = |crc, kind: u8, bytes: &[u8]| {

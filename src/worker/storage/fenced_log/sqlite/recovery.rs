@@ -25,12 +25,12 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
 
     fn withhold(&mut self, cause: &str) {
         self.findings.found(StoredPart::Store, format!("{}: {cause}", self.path.display()));
-        self.is_withheld = true;
+        self.rejects_reads = true;
         self.observer.on_replaced();
     }
 
     fn ensure_readable(&self) -> Result<(), StoreError> {
-        match self.is_withheld {
+        match self.rejects_reads {
             true => Err(StoreError::Withheld { path: self.path.clone() }),
             false => Ok(()),
         }
@@ -110,7 +110,7 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
                     return Err(at(&rebuilt, corrupt("it cannot be synced".to_owned())));
                 }
                 drop(new);
-                self.is_withheld = true;
+                self.rejects_reads = true;
                 self.db = Self::in_memory()?.db;
                 // An empty store only stood in for a database that failed to open. Delete the empty file instead of
                 // renaming it, so that it does not overwrite the earlier `*.damaged` file.
@@ -126,7 +126,7 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
             }
             None => new,
         };
-        (self.db, self.position, self.is_withheld) = (new.db, new.position, false);
+        (self.db, self.position, self.rejects_reads) = (new.db, new.position, false);
         self.observer.on_replaced();
         Ok(())
     }
@@ -162,13 +162,15 @@ pub(super) fn reindex<T: TierTables>(
     tx: &Transaction<'_>,
     damaged: &[&str],
 ) -> rusqlite::Result<()> {
-    T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(tx))?;
+    T::CHECKSUMMED.iter().try_for_each(|table| table.remove_triggers(tx))?;
     T::reindex(tx, damaged)?;
     reset_checksums::<T>(tx)
 }
 
 pub(super) fn reset_checksums<T: TierTables>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
-    T::CHECKSUMMED.iter().try_for_each(|table| table.reset(tx).and_then(|()| table.track(tx)))?;
+    T::CHECKSUMMED
+        .iter()
+        .try_for_each(|table| table.reset(tx).and_then(|()| table.install_triggers(tx)))?;
     super::checksums::set_position(tx, position(tx)?)
 }
 
@@ -185,7 +187,7 @@ fn examine<T: TierTables>(db: &Connection, path: &Path) -> rusqlite::Result<Opti
     }
     let mut cause = T::examine(db)?;
     for table in T::CHECKSUMMED {
-        cause = cause.or((!table.is_intact(db, None)?).then(|| table.mismatch()));
+        cause = cause.or((!table.is_intact(db, None)?).then(|| table.mismatch_message()));
     }
     Ok(cause.map(|cause| StoreFault::Tables(format!("{path}: {cause}"))))
 }

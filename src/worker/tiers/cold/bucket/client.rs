@@ -44,16 +44,16 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Name of the object that identifies the only worker allowed to write to a folder.
-const OWNER: &str = "owner";
+const OWNER_OBJECT_NAME: &str = "owner";
 /// Name of the object that holds the region of the folder's owner. The region is not in the `owner` object, because
 /// older releases compare that object byte for byte.
-const OWNER_REGION: &str = "owner-region";
+const OWNER_REGION_OBJECT_NAME: &str = "owner-region";
 
 pub struct Bucket {
     store: AmazonS3,
     address: String,
     /// Key prefix of the scope's objects.
-    root: String,
+    key_prefix: String,
     owner: String,
     owner_region: String,
     is_claimed: AtomicBool,
@@ -76,8 +76,8 @@ impl Bucket {
         let address = settings.address(folder);
         let mut runtime = Builder::new_multi_thread();
         let bucket = Self {
-            store: client(settings)?,
-            root: address.splitn(4, '/').nth(3).unwrap_or_default().to_owned(),
+            store: build_client(settings)?,
+            key_prefix: address.splitn(4, '/').nth(3).unwrap_or_default().to_owned(),
             address,
             owner: format!("{:032x}\n", u128::from_be_bytes(owner.0)),
             owner_region: format!("{}\n", settings.worker_region),
@@ -103,13 +103,18 @@ impl Bucket {
         // Try twice to create the object that names the owner: a store that honors conditional writes rejects the
         // second attempt. The bytes are the same, so an overwrite is harmless.
         for _ in 0..2 {
-            if self.put(self.owner.clone().into(), OWNER, PutMode::Create, time_limit)? {
+            if self.put(
+                self.owner.clone().into(),
+                OWNER_OBJECT_NAME,
+                PutMode::Create,
+                time_limit,
+            )? {
                 continue;
             }
-            self.verify_claim(OWNER, &self.owner, time_limit)?;
+            self.verify_claim(OWNER_OBJECT_NAME, &self.owner, time_limit)?;
             let region = self.owner_region.clone().into();
-            if !self.put(region, OWNER_REGION, PutMode::Create, time_limit)? {
-                self.verify_claim(OWNER_REGION, &self.owner_region, time_limit)?;
+            if !self.put(region, OWNER_REGION_OBJECT_NAME, PutMode::Create, time_limit)? {
+                self.verify_claim(OWNER_REGION_OBJECT_NAME, &self.owner_region, time_limit)?;
             }
             self.is_claimed.store(true, Ordering::Relaxed);
             return Ok(());
@@ -124,21 +129,21 @@ impl Bucket {
             return Ok(());
         }
         let text = format!(
-            "another worker writes to {}: give each worker its own `prefix`, or delete the objects `{OWNER}` and \
-             `{OWNER_REGION}` there if that worker is gone for good",
+            "another worker writes to {}: give each worker its own `prefix`, or delete the objects `{OWNER_OBJECT_NAME}` and \
+             `{OWNER_REGION_OBJECT_NAME}` there if that worker is gone for good",
             self.address
         );
         Err(io::Error::new(io::ErrorKind::ResourceBusy, text))
     }
 
     /// Returns the client and the key for `name`, after ensuring that the folder is claimed.
-    fn object(&self, name: &str) -> io::Result<(AmazonS3, Key)> {
+    fn client_and_key(&self, name: &str) -> io::Result<(AmazonS3, Key)> {
         self.ensure_claimed(REQUEST_TIMEOUT)?;
         Ok((self.store.clone(), self.key(name)))
     }
 
     fn key(&self, name: &str) -> Key {
-        Key::from(format!("{}/{name}", self.root))
+        Key::from(format!("{}/{name}", self.key_prefix))
     }
 
     /// Runs a request on the S3 thread, and blocks until it finishes, times out or is cancelled.
@@ -223,7 +228,7 @@ impl Bucket {
     }
 
     fn upload_parts(&self, staged: File, name: &str) -> io::Result<()> {
-        let (store, key) = self.object(name)?;
+        let (store, key) = self.client_and_key(name)?;
         let begun = async move { store.put_multipart(&key).await };
         let mut upload = self.run_request(REQUEST_TIMEOUT, begun)?;
         let mut send = || loop {
@@ -261,7 +266,7 @@ impl Storage for Bucket {
     }
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
-        let (store, key) = self.object(name)?;
+        let (store, key) = self.client_and_key(name)?;
         let head = self.run_request(REQUEST_TIMEOUT, async move { store.head(&key).await });
         Ok(none_if_not_found(head)?.map(|object| object.size))
     }
@@ -280,10 +285,11 @@ impl Storage for Bucket {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
-        let (store, key) = self.object(folder)?;
+        let (store, key) = self.client_and_key(folder)?;
         let list = async move { store.list(Some(&key)).try_collect::<Vec<ObjectMeta>>().await };
         let listed = self.run_request(LIST_TIMEOUT, list)?.into_iter().filter_map(|object| {
-            let name = object.location.as_ref().strip_prefix(&self.root)?.strip_prefix('/')?;
+            let name =
+                object.location.as_ref().strip_prefix(&self.key_prefix)?.strip_prefix('/')?;
             let at = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or_default();
             let (name, modified_at) = (name.to_owned(), WallTime(at));
             Some(ObjectInfo { name, bytes: object.size, modified_at })
@@ -300,7 +306,7 @@ impl Storage for Bucket {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let (store, key) = self.object(name)?;
+        let (store, key) = self.client_and_key(name)?;
         let deleted = self.run_request(REQUEST_TIMEOUT, async move { store.delete(&key).await });
         none_if_not_found(deleted).map(drop)
     }
@@ -312,7 +318,7 @@ impl Storage for Bucket {
 
 /// Lists the top level of the worker's prefix, which tests the credentials without writing.
 pub async fn check(settings: &BucketSettings) -> io::Result<()> {
-    let (store, prefix) = (client(settings)?, Key::from(settings.prefix.as_str()));
+    let (store, prefix) = (build_client(settings)?, Key::from(settings.prefix.as_str()));
     tokio::time::timeout(STARTUP_TIMEOUT, store.list_with_delimiter(Some(&prefix))).await??;
     Ok(())
 }
@@ -326,7 +332,7 @@ fn is_permanent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::ResourceBusy)
 }
 
-fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
+fn build_client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     // This fails only if a crypto provider is already installed, which is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let endpoint = endpoint(settings, |name| std::env::var(name).ok());
@@ -374,9 +380,9 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     }
     builder = match endpoint {
         // This configuration setting takes precedence over any endpoint that `from_env` has read from the environment.
-        Some(Endpoint { url, has_bucket }) => builder
+        Some(Endpoint { url, host_includes_bucket }) => builder
             .with_config(AmazonS3ConfigKey::S3Endpoint, url)
-            .with_virtual_hosted_style_request(has_bucket),
+            .with_virtual_hosted_style_request(host_includes_bucket),
         // Amazon's wildcard certificate does not cover bucket names that contain a dot.
         None => builder.with_virtual_hosted_style_request(!settings.bucket.contains('.')),
     };
@@ -388,7 +394,7 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
 struct Endpoint {
     url: String,
     /// Whether the host name begins with the bucket name, in which case paths must omit it.
-    has_bucket: bool,
+    host_includes_bucket: bool,
 }
 
 /// Returns the configured endpoint. Only `credentials: instance` falls back to the environment's, as the AWS SDKs do.
@@ -397,12 +403,12 @@ fn endpoint(
     variable: impl Fn(&str) -> Option<String>,
 ) -> Option<Endpoint> {
     if let Some(url) = settings.endpoint.clone() {
-        return Some(Endpoint { url, has_bucket: false });
+        return Some(Endpoint { url, host_includes_bucket: false });
     }
     let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
     let url = names.into_iter().filter_map(variable).find(|url| !url.is_empty());
     let url = url.filter(|_| matches!(settings.credentials, BucketCredentials::Instance))?;
-    Some(Endpoint { has_bucket: url.contains(&format!("://{}.", settings.bucket)), url })
+    Some(Endpoint { host_includes_bucket: url.contains(&format!("://{}.", settings.bucket)), url })
 }
 
 /// An AWS credentials file, which is reread for each request.
@@ -475,7 +481,9 @@ mod tests {
         let with = |settings: &BucketSettings, url: &str| {
             endpoint(settings, |name| (name == "AWS_ENDPOINT_URL").then(|| url.to_owned()))
         };
-        let at = |url: &str, has_bucket| Some(Endpoint { url: url.to_owned(), has_bucket });
+        let at = |url: &str, host_includes_bucket| {
+            Some(Endpoint { url: url.to_owned(), host_includes_bucket })
+        };
         assert_eq!(with(&instance, "https://s3.example"), at("https://s3.example", false));
         assert_eq!(
             with(&instance, "https://history.s3.example"),

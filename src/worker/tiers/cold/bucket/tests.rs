@@ -31,7 +31,7 @@ impl Drop for Server {
 }
 
 /// Starts `moto_server` with an empty bucket.
-fn serve() -> Server {
+fn start_server() -> Server {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mut command = Command::new("moto_server");
     command.args(["--host", "127.0.0.1", "--port", &port.to_string()]);
@@ -77,7 +77,7 @@ fn open(dir: &TempDir, port: u16, owner: Owner) -> io::Result<Folder> {
 
 /// Runs `test` on an empty folder in a bucket, for tests that apply to every storage backend.
 pub fn with_folder(test: impl Fn(&Folder)) {
-    let server = serve();
+    let server = start_server();
     let dir = tempfile::tempdir().unwrap();
     test(&open(&dir, server.port, OWN).unwrap());
 }
@@ -85,7 +85,7 @@ pub fn with_folder(test: impl Fn(&Folder)) {
 #[test]
 #[ignore = "needs moto_server on the PATH"]
 fn multipart_files_round_trip_and_other_workers_are_rejected() {
-    let server = serve();
+    let server = start_server();
     let dir = tempfile::tempdir().unwrap();
     let folder = open(&dir, server.port, OWN).unwrap();
     assert_eq!(folder.table_address("trades"), "s3://history/trial/east/cold-global/trades");
@@ -94,7 +94,7 @@ fn multipart_files_round_trip_and_other_workers_are_rejected() {
         let bytes: Vec<u8> = (0..len).map(|at: u32| (at / 3) as u8).collect();
         let file = data_file(&bytes);
         folder.put("trades", &file, &bytes).unwrap();
-        assert!(folder.has("trades", &file).unwrap());
+        assert!(folder.has_file("trades", &file).unwrap());
         assert!(folder.verify_file("trades", &file).unwrap());
         folder.put("trades", &file, &bytes).unwrap();
         let end = folder.read("trades", &file.path(), file.bytes - 2, 9).unwrap();
@@ -123,11 +123,11 @@ fn unresponsive_store_returns_errors_and_does_not_block_close() {
     let folder = open(&dir, silent.local_addr().unwrap().port(), OWN).unwrap();
     let file = data_file(b"x");
     thread::scope(|scope| {
-        let request = scope.spawn(|| folder.has("trades", &file));
+        let request = scope.spawn(|| folder.has_file("trades", &file));
         folder.close();
         assert!(request.join().unwrap().is_err());
     });
-    assert!(folder.missing("trades", vec![file]).is_err());
+    assert!(folder.find_missing_files("trades", vec![file]).is_err());
 }
 
 #[test]

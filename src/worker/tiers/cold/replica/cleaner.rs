@@ -62,7 +62,7 @@ impl TableReplica {
         let count = needed.len();
         let old =
             move |folder: &Folder, table: &str| folder.unreferenced_files(table, &needed, before);
-        let old = self.copier.in_table(table, old).await?;
+        let old = self.copier.run_on_table_files(table, old).await?;
         let sorted = self.copier.query_table(table, move |store, table| {
             let (mut replaced, mut strays) = (Vec::new(), Vec::new());
             for file in old {
@@ -78,16 +78,16 @@ impl TableReplica {
         } else {
             unneeded.extend(strays);
         }
-        if retention.first > 0 {
+        if retention.first_version > 0 {
             let _one = self.publish_lock.lock().await;
-            self.ensure_checkpoint(table, retention.first, false).await?;
+            self.ensure_checkpoint(table, retention.first_version, false).await?;
         }
         let files = unneeded.len();
         let remove = move |folder: &Folder, table: &str| {
             unneeded.iter().try_for_each(|file: &DataFile| folder.remove(table, file))?;
-            folder.prune_log(table, retention.first)
+            folder.prune_log(table, retention.first_version)
         };
-        let entries = self.copier.in_table(table, remove).await?;
+        let entries = self.copier.run_on_table_files(table, remove).await?;
         if files + entries > 0 {
             tracing::info!(%scope, table, files, entries, "cleaned up");
         }

@@ -70,7 +70,7 @@ impl DamageLog {
     }
 
     /// Returns how many files of a table were recently found damaged.
-    pub fn recent(&self, table: &str) -> u64 {
+    pub fn count_recently_damaged(&self, table: &str) -> u64 {
         let (mut state, now) = (lock(&self.state), self.clock.boot());
         state.files.retain(|_, (at, _)| now - *at < self.slo_window);
         state.files.keys().filter(|(of, _)| of == table).count() as u64

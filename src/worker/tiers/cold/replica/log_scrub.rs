@@ -25,12 +25,12 @@ const UNKNOWN_ENTRIES_READ_MAX: usize = 8;
 
 /// How much of a Delta log a scrub reads. File names and lengths are always checked for the whole log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogDepth {
+pub enum LogScrubDepth {
     /// The last checkpoint and the entries after it, which readers of the newest version open.
     Newest,
     All,
     /// The whole log, with pauses that limit CPU use.
-    Paced,
+    AllWithPauses,
 }
 
 impl TableReplica {
@@ -48,7 +48,10 @@ impl TableReplica {
             if !is_local && !is_damaged {
                 continue; // Skip tables in a bucket, because the periodic file scan already verifies their Delta logs.
             }
-            match self.scrub_logs(if is_damaged { LogDepth::All } else { LogDepth::Newest }).await {
+            match self
+                .scrub_logs(if is_damaged { LogScrubDepth::All } else { LogScrubDepth::Newest })
+                .await
+            {
                 Ok(()) if is_damaged => {
                     parts.iter().for_each(|part| self.sink.findings().dismiss(*part))
                 }
@@ -61,7 +64,7 @@ impl TableReplica {
     }
 
     /// Verifies and repairs the logs of all tables.
-    pub async fn scrub_logs(&self, depth: LogDepth) -> Result<(), ReplicaError> {
+    pub async fn scrub_logs(&self, depth: LogScrubDepth) -> Result<(), ReplicaError> {
         let tables: Vec<String> = lock(&self.inventories).keys().cloned().collect();
         for table in tables {
             self.scrub_log(&table, depth).await?;
@@ -69,20 +72,29 @@ impl TableReplica {
         Ok(())
     }
 
-    pub(super) async fn scrub_log(&self, table: &str, depth: LogDepth) -> Result<(), ReplicaError> {
+    pub(super) async fn scrub_log(
+        &self,
+        table: &str,
+        depth: LogScrubDepth,
+    ) -> Result<(), ReplicaError> {
         let (listing, shown) = {
             let _one = self.publish_lock.lock().await;
             let of = table.to_owned();
-            let listing = self.copier.in_folder(move |folder| folder.list_log(&of)).await?;
-            let Some(shown) = self.remove_strays(table, &listing).await? else { return Ok(()) };
+            let listing = self.copier.run_on_folder(move |folder| folder.list_log(&of)).await?;
+            let Some(shown) = self.remove_unexpected_log_files(table, &listing).await? else {
+                return Ok(());
+            };
             (listing, shown)
         };
         let (of, first) = (table.to_owned(), self.retained_versions(table, shown).await?.start);
-        let lengths =
-            self.copier.versions.run_query(move |store| store.lengths(&of, first, shown)).await?;
+        let lengths = self
+            .copier
+            .versions
+            .run_query(move |store| store.entry_lengths(&of, first, shown))
+            .await?;
         let compared_from = match depth {
-            LogDepth::Newest => checkpoints::latest_version(shown).unwrap_or(0),
-            LogDepth::All | LogDepth::Paced => first,
+            LogScrubDepth::Newest => checkpoints::latest_checkpoint_version(shown).unwrap_or(0),
+            LogScrubDepth::All | LogScrubDepth::AllWithPauses => first,
         };
         let is_suspect = |(number, len): &(u64, u64)| {
             *number >= compared_from || listing.entries.get(number) != Some(len)
@@ -92,11 +104,12 @@ impl TableReplica {
         for numbers in suspects.rchunks(checkpoints::CHECKPOINT_INTERVAL as usize) {
             self.run_scrub_step(depth, self.restore_entries(table, numbers, shown)).await?;
         }
-        lock(&self.skipped).remove(table);
+        lock(&self.entries_skipped_below).remove(table);
 
-        let mut numbers: BTreeSet<u64> = checkpoints::latest_version(shown).into_iter().collect();
-        if depth != LogDepth::Newest {
-            numbers.extend(checkpoints::required_versions(first, shown));
+        let mut numbers: BTreeSet<u64> =
+            checkpoints::latest_checkpoint_version(shown).into_iter().collect();
+        if depth != LogScrubDepth::Newest {
+            numbers.extend(checkpoints::required_checkpoint_versions(first, shown));
             numbers.extend(listing.checkpoints.range(first..shown.max(first)));
             let is_kept = |(of, number): &(String, u64)| {
                 of != table || *number >= shown || numbers.contains(number)
@@ -111,14 +124,14 @@ impl TableReplica {
 
     async fn run_scrub_step(
         &self,
-        depth: LogDepth,
+        depth: LogScrubDepth,
         step: impl Future<Output = Result<(), ReplicaError>>,
     ) -> Result<(), ReplicaError> {
         let one = self.publish_lock.lock().await;
         let begun = self.clock.boot();
         step.await?;
         drop(one);
-        if depth == LogDepth::Paced {
+        if depth == LogScrubDepth::AllWithPauses {
             rest_after(self.clock.boot() - begun).await;
         }
         Ok(())
@@ -131,7 +144,7 @@ impl TableReplica {
         published: u64,
     ) -> Result<Range<u64>, ReplicaError> {
         let first = self.copier.query_table(table, |store, table| match store.last(table)? {
-            Some(last) => Ok(store.retained_range(&last, last.version.at)?.first),
+            Some(last) => Ok(store.retained_range(&last, last.version.at)?.first_version),
             None => Ok(0),
         });
         Ok(first.await?
@@ -148,8 +161,10 @@ impl TableReplica {
         for number in numbers.iter().filter(|number| retained.contains(number)) {
             entries.extend(self.version(table, *number).await?);
         }
-        let (findings, skipped) =
-            (self.sink.findings().clone(), lock(&self.skipped).get(table).copied().unwrap_or(0));
+        let (findings, skipped) = (
+            self.sink.findings().clone(),
+            lock(&self.entries_skipped_below).get(table).copied().unwrap_or(0),
+        );
         let restore = move |folder: &Folder| {
             for entry in folder.filter_out(entries, |entry| folder.is_published(entry))? {
                 // A missing entry is not damage if this region was behind and skipped the entry to publish the newest
@@ -161,12 +176,12 @@ impl TableReplica {
                 }
                 folder.republish(&entry)?;
                 if is_damage {
-                    findings.repaired(StoredPart::TableLog, "written again from the store");
+                    findings.record_repair(StoredPart::TableLog, "written again from the store");
                 }
             }
             Ok(())
         };
-        Ok(self.copier.in_folder(restore).await?)
+        Ok(self.copier.run_on_folder(restore).await?)
     }
 
     async fn restore_checkpoint(
@@ -178,15 +193,16 @@ impl TableReplica {
         let retained = self.retained_versions(table, published).await?;
         let published = lock(&self.inventories).get(table).map_or(0, |seen| seen.versions);
         // An optional checkpoint may have been deleted since it was listed.
-        let is_wanted = checkpoints::required_versions(retained.start, published).contains(&number);
+        let is_wanted =
+            checkpoints::required_checkpoint_versions(retained.start, published).contains(&number);
         let exists = move |folder: &Folder, table: &str| {
             Ok(is_wanted || folder.checkpoint(table, number)?.is_some())
         };
-        if retained.contains(&number) && self.copier.in_table(table, exists).await? {
+        if retained.contains(&number) && self.copier.run_on_table_files(table, exists).await? {
             self.ensure_checkpoint(
                 table,
                 number,
-                checkpoints::latest_version(published) == Some(number),
+                checkpoints::latest_checkpoint_version(published) == Some(number),
             )
             .await?;
         }
@@ -195,7 +211,7 @@ impl TableReplica {
 
     /// Moves the files in the Delta log that belong to no version to `.stage`. Returns the number of published
     /// versions, or `None` if the log has valid entries beyond those versions.
-    async fn remove_strays(
+    async fn remove_unexpected_log_files(
         &self,
         table: &str,
         listing: &LogListing,
@@ -209,7 +225,7 @@ impl TableReplica {
             Some(number) => self.version(table, number).await?,
             None => None,
         };
-        let has_strays = listing.strays(published).next().is_some();
+        let has_strays = listing.unexpected_names(published).next().is_some();
         let (listing, findings) = (listing.clone(), self.sink.findings().clone());
         let remove = move |folder: &Folder, table: &str| {
             for (number, _) in listing.entries.range(published..).take(UNKNOWN_ENTRIES_READ_MAX) {
@@ -217,22 +233,23 @@ impl TableReplica {
                     return Ok(false);
                 }
             }
-            for name in listing.strays(published) {
+            for name in listing.unexpected_names(published) {
                 let cause =
                     format!("{} belongs to no version of the table", folder.table_address(&name));
                 findings.found(StoredPart::TableLog, cause);
-                folder.set_stray_aside(&name)?;
-                findings.repaired(StoredPart::TableLog, "moved to .stage");
+                folder.set_aside_unexpected_log_file(&name)?;
+                findings.record_repair(StoredPart::TableLog, "moved to .stage");
             }
             Ok(true)
         };
-        if !self.copier.in_table(table, remove).await? {
+        if !self.copier.run_on_table_files(table, remove).await? {
             return Ok(None);
         }
         if let Some(seen) =
             lock(&self.inventories).get_mut(table).filter(|seen| seen.versions > published)
         {
-            (seen.versions, seen.ahead, seen.at) = (published, 0, WallTime::default());
+            (seen.versions, seen.versions_ahead_of_store, seen.at) =
+                (published, 0, WallTime::default());
         }
         // A log entry that belonged to no version may have blocked the publication of a real one.
         if has_strays {
@@ -254,8 +271,8 @@ fn continues_log(
         let parsed = |bytes: Vec<u8>| Some((Version::parse(number, &bytes).ok()?, bytes));
         folder.read_entry(table, number).map(|bytes| bytes.and_then(parsed))
     };
-    let Some((Version { previous, .. }, _)) = read(number)? else { return Ok(false) };
-    let Some(before) = number.checked_sub(1) else { return Ok(previous == Hash::ZERO) };
-    Ok(known.is_some_and(|known| known.version.number == before && known.head() == previous)
-        || read(before)?.is_some_and(|(version, bytes)| version.head(&bytes) == previous))
+    let Some((Version { previous_hash, .. }, _)) = read(number)? else { return Ok(false) };
+    let Some(before) = number.checked_sub(1) else { return Ok(previous_hash == Hash::ZERO) };
+    Ok(known.is_some_and(|known| known.version.number == before && known.head() == previous_hash)
+        || read(before)?.is_some_and(|(version, bytes)| version.head_hash(&bytes) == previous_hash))
 }

@@ -49,17 +49,17 @@ impl TableReplica {
                 move |folder: &Folder, table: &str| folder.published_count(table, count);
             let mut published = match known {
                 Some(published) => published,
-                None => self.copier.in_table(&table, count_published).await?,
+                None => self.copier.run_on_table_files(&table, count_published).await?,
             };
             while published > count && self.was_rolled_back(&table, published - 1).await {
                 let (of, number) = (table.clone(), published - 1);
-                self.copier.in_folder(move |folder| folder.unpublish(&of, number)).await?;
+                self.copier.run_on_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
                 published = number;
                 lock(&self.checkpoints).retain(|(of, _), _| *of != table);
                 lock(&self.inventories).entry(table.clone()).or_default().verified_chain = None;
             }
-            self.set_ahead(&table, published.saturating_sub(count));
+            self.set_versions_ahead(&table, published.saturating_sub(count));
             let done =
                 match settled.map(|last| last.version.number).filter(|last| *last >= published) {
                     Some(last) => self.publish_new(&table, &mut published, last, upto).await,
@@ -72,7 +72,7 @@ impl TableReplica {
                 self.update_totals(&table, published).await?;
             }
             has_gaps |= done?;
-            if let Some(number) = checkpoints::latest_version(published) {
+            if let Some(number) = checkpoints::latest_checkpoint_version(published) {
                 let known = lock(&self.checkpoints).get(&(table.clone(), number)).cloned();
                 if known.is_none_or(|known| known.pointer.is_none()) {
                     self.ensure_checkpoint(&table, number, true).await?;
@@ -99,11 +99,13 @@ impl TableReplica {
         decoded.flat_map(|(_, entries)| entries).collect()
     }
 
-    fn set_ahead(&self, table: &str, versions: u64) {
+    fn set_versions_ahead(&self, table: &str, versions: u64) {
         let mut seen = lock(&self.inventories);
         if versions > 0 || seen.contains_key(table) {
-            let before =
-                std::mem::replace(&mut seen.entry(table.to_owned()).or_default().ahead, versions);
+            let before = std::mem::replace(
+                &mut seen.entry(table.to_owned()).or_default().versions_ahead_of_store,
+                versions,
+            );
             if before == 0 && versions > 0 {
                 let scope = self.sink.scope();
                 tracing::warn!(%scope, table, versions, "the table is newer than this worker's state and is left unchanged");
@@ -116,8 +118,10 @@ impl TableReplica {
         let mut ahead = BTreeMap::new();
         for table in TABLES {
             let known = self.copier.query_table(table, VersionStore::version_count).await?;
-            let published =
-                self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
+            let published = self
+                .copier
+                .run_on_folder(move |folder| folder.published_count(table, known))
+                .await?;
             ahead.extend((published > known).then_some((table, known..published)));
         }
         Ok(ahead)
@@ -130,7 +134,7 @@ impl TableReplica {
             let hide = move |folder: &Folder| {
                 versions.rev().try_for_each(|number| folder.unpublish(table, number))
             };
-            self.copier.in_folder(hide).await?;
+            self.copier.run_on_folder(hide).await?;
             lock(&self.inventories).remove(table);
             lock(&self.checkpoints).retain(|(of, _), _| of != table);
         }
@@ -147,7 +151,7 @@ impl TableReplica {
     ) -> Result<bool, ReplicaError> {
         let mut has_gaps = false;
         // When far behind, publish the newest versions first. With a checkpoint, readers need no earlier entries.
-        let begins = checkpoints::latest_version(last + 1)
+        let begins = checkpoints::latest_checkpoint_version(last + 1)
             .filter(|it| *it >= *published + checkpoints::CHECKPOINT_INTERVAL);
         if let Some(number) = begins
             && let Some(entry) = self.version(table, number).await?
@@ -156,12 +160,12 @@ impl TableReplica {
             let files = files.map(|(file, _)| MissingFile::new(table, file)).collect();
             self.copier.fetch_missing(files, None).await?;
             self.ensure_checkpoint(table, number, true).await?;
-            lock(&self.skipped).insert(table.to_owned(), number);
-            self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
+            lock(&self.entries_skipped_below).insert(table.to_owned(), number);
+            self.copier.run_on_folder(move |folder| folder.publish(&entry)).await?;
             (*published, has_gaps) = (number + 1, true);
         }
         loop {
-            let page = self.page(table, *published, upto).await?;
+            let page = self.read_version_page(table, *published, upto).await?;
             if page.is_empty() {
                 return Ok(has_gaps);
             }
@@ -195,7 +199,7 @@ impl TableReplica {
             |entry: &VersionEntry| lacking().any(|it| entry.version.files.contains(&it.file));
         for entry in entries.into_iter().take_while(|entry| !lacks(entry)) {
             let number = entry.version.number;
-            self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
+            self.copier.run_on_folder(move |folder| folder.publish(&entry)).await?;
             *published = number + 1;
         }
         missing.map_or(Ok(()), |missing| Err(missing.into()))
@@ -238,9 +242,12 @@ impl TableReplica {
     ) -> Result<(), ReplicaError> {
         let (key, of) = ((table.to_owned(), number), table.to_owned());
         let read = move |folder: &Folder| {
-            Ok((folder.checkpoint(&of, number)?, if is_last { folder.pointer(&of)? } else { None }))
+            Ok((
+                folder.checkpoint(&of, number)?,
+                if is_last { folder.read_checkpoint_pointer(&of)? } else { None },
+            ))
         };
-        let (found, found_pointer) = self.copier.in_folder(read).await?;
+        let (found, found_pointer) = self.copier.run_on_folder(read).await?;
         let (known, found) = (lock(&self.checkpoints).get(&key).cloned(), found.map(Bytes::from));
         let is_intact = |known: &WrittenCheckpoint| {
             found.as_ref().is_some_and(|found| Hash::of(found) == known.hash)
@@ -255,7 +262,7 @@ impl TableReplica {
         let is_equal = found.as_ref().is_some_and(|found| *found == bytes);
         let is_damaged = match (&known, found) {
             (Some(known), found) => found.is_none_or(|found| Hash::of(&found) != known.hash),
-            (None, Some(found)) => !is_equal && !self.is_outdated(table, found).await?,
+            (None, Some(found)) => !is_equal && !self.is_checkpoint_outdated(table, found).await?,
             (None, None) => false,
         };
         // A pointer to an older checkpoint is not damage: the worker may have crashed before updating it.
@@ -284,20 +291,27 @@ impl TableReplica {
                 false => Ok(()),
             }
         };
-        self.copier.in_table(table, write).await?;
+        self.copier.run_on_table_files(table, write).await?;
         lock(&self.checkpoints).insert(key, written);
         if damaged.is_some() {
-            self.sink.findings().repaired(StoredPart::Checkpoint, "written again from the store");
+            self.sink
+                .findings()
+                .record_repair(StoredPart::Checkpoint, "written again from the store");
         }
         Ok(())
     }
 
     /// Returns whether a checkpoint differs only because another release wrote it or one of its files was later lost.
-    async fn is_outdated(&self, table: &str, found: Bytes) -> Result<bool, ReplicaError> {
+    async fn is_checkpoint_outdated(
+        &self,
+        table: &str,
+        found: Bytes,
+    ) -> Result<bool, ReplicaError> {
         if checkpoint::is_from_other_release(found.clone()) {
             return Ok(true);
         }
-        let (of, files) = (table.to_owned(), checkpoint::files(found).unwrap_or_default());
+        let (of, files) =
+            (table.to_owned(), checkpoint::parse_data_files(found).unwrap_or_default());
         Ok(self.copier.versions.run_query(move |store| store.is_any_lost(&of, &files)).await?)
     }
 
@@ -321,7 +335,7 @@ impl TableReplica {
         let removed = removed.filter_map(|it| Some((it.file, it.until.filter(|end| *end <= at)?)));
         let removed = Vec::from_iter(removed.collect::<BTreeMap<DataFile, WallTime>>());
         let bytes = checkpoint::write(table, settings, &schema, &files, &removed)?;
-        let pointer = checkpoint::pointer(number, &bytes, files.len(), removed.len());
+        let pointer = checkpoint::encode_pointer(number, &bytes, files.len(), removed.len());
         Ok(Some((bytes, pointer)))
     }
 }

@@ -15,7 +15,7 @@ const BTC: &str = "BTC/USD";
 
 #[tokio::test(start_paused = true)]
 async fn scrub_finds_flipped_bit_and_counts_it_against_the_slo() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(70, &[BTC]).await;
     let west = lab.site(WEST);
     let oldest = west.tables().copier.live_files("trades").await.unwrap().remove(0);
@@ -26,7 +26,7 @@ async fn scrub_finds_flipped_bit_and_counts_it_against_the_slo() {
     lab.run(20, &[]).await;
     lab.assert_matches_venue(BTC).await;
     assert_eq!(west.tables().damage.totals(), DamageTotals { damaged: 1, repaired: 1 });
-    assert_eq!(lab.errors(WEST, "corrupt"), 1);
+    assert_eq!(lab.consistency_error_count(WEST, "corrupt"), 1);
     assert_eq!(lab.check(WEST, &cold(), Check::Files), CheckResult::Pass);
     let integrity = || {
         let samples = west.shared.service_levels.sample(&west.shared);
@@ -40,7 +40,7 @@ async fn scrub_finds_flipped_bit_and_counts_it_against_the_slo() {
 
 #[tokio::test(start_paused = true)]
 async fn holder_without_followers_publishes_nothing_and_rejects_imports() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     [WEST, EU].iter().for_each(|region| lab.kill(region));
     lab.run(8, &[]).await;
@@ -61,14 +61,14 @@ async fn holder_without_followers_publishes_nothing_and_rejects_imports() {
 
 #[tokio::test(start_paused = true)]
 async fn an_import_whose_audit_entry_fails_changes_nothing() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(3, &[]).await;
     let east = lab.site(EAST);
     let (sink, work) =
         (&east.handle(&cold()).sink, ImportJob::Batch(batch(1, group_with_ids(1..9))));
-    let audit = async || Err(BatchImportError::Unaudited("no quorum".to_owned()));
+    let audit = async || Err(BatchImportError::AuditFailed("no quorum".to_owned()));
     let imported = east.tables().copier.submit(sink, &east.shared.session, work, audit).await;
-    assert!(matches!(imported, Err(BatchImportError::Unaudited(_))), "{imported:?}");
+    assert!(matches!(imported, Err(BatchImportError::AuditFailed(_))), "{imported:?}");
     lab.run(10, &[]).await;
     let ids = east.tables().copier.versions.run_query(|store| store.ids("trades")).await;
     assert!(ids.unwrap().is_empty());
@@ -87,7 +87,7 @@ async fn a_holder_learns_of_workers_that_join_after_it() {
 
 #[tokio::test(start_paused = true)]
 async fn tables_newer_than_state_make_holder_read_only_until_rollback() {
-    let before = TestWorkers::three([BTC; 3]);
+    let before = TestWorkers::start_three([BTC; 3]);
     before.run(22, &[BTC]).await;
     let (lab, log) = (TestWorkers::new(), Path::new("cold-global/trades/_delta_log"));
     [EAST, WEST].iter().for_each(|region| lab.start(region, BTC));
@@ -99,7 +99,7 @@ async fn tables_newer_than_state_make_holder_read_only_until_rollback() {
     }
     lab.grant(&cold(), EAST);
     lab.run(20, &[BTC]).await;
-    let read_only = || east.handle(&cold()).read_only(east.shared.platform.clock.boot());
+    let read_only = || east.handle(&cold()).read_only_reason(east.shared.platform.clock.boot());
     assert!(read_only().unwrap().contains("table trades shows 4 versions"), "{:?}", read_only());
     assert_eq!(east.shared.provenance(east.handle(&cold())).authority, "degraded");
     assert_eq!(east.disk.list(log).unwrap(), newer);
@@ -111,7 +111,7 @@ async fn tables_newer_than_state_make_holder_read_only_until_rollback() {
 
 #[tokio::test(start_paused = true)]
 async fn replica_stops_when_its_log_folder_is_emptied() {
-    let lab = TestWorkers::three([BTC; 3]);
+    let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     let (west, log) = (lab.site(WEST), Path::new("cold-global/log"));
     west.disk.list(log).unwrap().iter().for_each(|name| west.disk.remove(&log.join(name)).unwrap());
@@ -119,5 +119,8 @@ async fn replica_stops_when_its_log_folder_is_emptied() {
     lab.run(12, &[BTC]).await;
     assert_eq!(west.handle(&cold()).sink.view().end, end);
     let mut running = lab.state().running.remove(WEST).unwrap();
-    assert!(matches!(running.failure().await, WorkerError::Failed { what: "the data folder", .. }));
+    assert!(matches!(
+        running.wait_for_failure().await,
+        WorkerError::Failed { what: "the data folder", .. }
+    ));
 }

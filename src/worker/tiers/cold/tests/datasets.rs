@@ -21,7 +21,7 @@ const START_MINUTE: u64 = 29_433_600 - 120;
 type Minutes = BTreeMap<(&'static str, u64), Candle>;
 
 /// A warm scope that is filled with random candles.
-struct Market {
+struct RandomWarmScope {
     random: SeededRandom,
     warm: CandleSink,
     epoch: u64,
@@ -33,11 +33,11 @@ struct Market {
     has_watermark: bool,
 }
 
-impl Market {
+impl RandomWarmScope {
     async fn new(seed: u64) -> Self {
         let warm = Host::new(EAST).open().unwrap();
         let start = Position::START;
-        warm.acknowledge(vec![epoch_of(1, EAST, start)]).await.unwrap();
+        warm.apply_epochs(vec![epoch_of(1, EAST, start)]).await.unwrap();
         let (random, minutes, snapshots) = (SeededRandom::new(seed), BTreeMap::new(), Vec::new());
         let has_watermark = seed.is_multiple_of(2);
         Self { random, warm, epoch: 1, now: START_MINUTE, minutes, snapshots, has_watermark }
@@ -55,7 +55,7 @@ impl Market {
 
     async fn write(&mut self, rows: Vec<Candle>) {
         let token = token(self.epoch);
-        let is_new = self.warm.view().last.is_none_or(|last| last.token != token);
+        let is_new = self.warm.view().last_header.is_none_or(|last| last.token != token);
         let kind = if is_new { BatchKind::EpochStart } else { BatchKind::Data };
         let closed = if self.has_watermark { self.now * 60_000 + 5_000 } else { 0 };
         let make = move |prev| {
@@ -95,7 +95,7 @@ impl Market {
                 (self.epoch, self.now, self.minutes) = (self.epoch + 1, now, minutes);
                 self.warm.seal(token(self.epoch)).await.unwrap();
                 let epochs = vec![epoch_of(self.epoch, EAST, end)];
-                self.warm.acknowledge(epochs).await.unwrap();
+                self.warm.apply_epochs(epochs).await.unwrap();
             }
             1..5 if self.now > START_MINUTE => {
                 let symbol = SYMBOLS[self.random.below(2) as usize];
@@ -178,7 +178,7 @@ impl Site {
     /// Asserts that every longer candle equals the aggregate of its minutes, and returns the number of longer candles.
     /// `closed.0` is the minute up to which candles had closed at the last version, and `closed.1` is the highest value
     /// that this minute has ever had.
-    async fn compare(&self, closed: (u64, u64)) -> usize {
+    async fn assert_longer_candles_match_minutes(&self, closed: (u64, u64)) -> usize {
         let (all, mut longer) = (self.rows(CANDLES).await, self.rows(INTERVALS).await);
         let mut found = 0;
         for symbol in SYMBOLS {
@@ -230,14 +230,14 @@ impl Site {
 async fn longer_candles_match_their_minutes_across_holder_changes() {
     for seed in 0..4 {
         println!("seed {seed}");
-        let (site, mut market) = (lone_site().await, Market::new(seed).await);
+        let (site, mut market) = (lone_site().await, RandomWarmScope::new(seed).await);
         let (mut epoch, mut closed, mut found) = (1, (0, 0), 0);
         let mut writer = market.begin_writing(&site).await;
         for step in 0..40 {
             market.random_step().await;
             let ready = writer.drain(WallTime(0), token(epoch)).await.unwrap();
             if site.write_as(token(epoch), ready).await > 0 {
-                let known = market.warm.view().replicated;
+                let known = market.warm.view().replicated_seq;
                 let read = market.snapshots.iter().rev().find(|(end, ..)| end.seq <= known);
                 let now = read.filter(|_| market.has_watermark).map_or(0, |(_, now, _)| *now);
                 closed = (now, closed.1.max(now));
@@ -245,7 +245,7 @@ async fn longer_candles_match_their_minutes_across_holder_changes() {
             let ready = writer.next_maintenance_write(token(epoch)).await.unwrap();
             site.write_as(token(epoch), ready).await;
             if step % 5 == 4 {
-                found = site.compare(closed).await;
+                found = site.assert_longer_candles_match_minutes(closed).await;
             }
             site.clock.advance(Duration::from_secs(180));
             if market.random.below(12) == 0 {
@@ -266,7 +266,7 @@ async fn longer_candles_match_their_minutes_across_holder_changes() {
 #[tokio::test]
 async fn rollup_waits_for_lost_file_then_marks_candles_incomplete() {
     for is_lost in [false, true] {
-        let (site, mut market) = (lone_site().await, Market::new(0).await);
+        let (site, mut market) = (lone_site().await, RandomWarmScope::new(0).await);
         let mut writer = market.begin_writing(&site).await;
         market.trade_until(START_MINUTE + 3).await;
         assert_eq!(site.commit(&mut writer).await, 1);
@@ -291,9 +291,9 @@ async fn rollup_waits_for_lost_file_then_marks_candles_incomplete() {
 async fn continue_table(first: impl FnOnce(Version) -> VersionEntry) -> (Site, WallTime) {
     let site = lone_site().await;
     let at = site.clock.wall();
-    let settings = Some(TableSettings { created: at, retention_s: KEEP.as_secs() });
+    let settings = Some(TableSettings { created: at, retention_s: RETENTION.as_secs() });
     let rows = first(Version { settings, ..empty_version(0, at, Hash::ZERO) }).encode();
-    site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
+    site.write(PendingWrite { rows, row_count: 1, ..PendingWrite::default() }).await;
 
     let mut writer = site.begin_writing(None).await;
     for first in [1, 10] {

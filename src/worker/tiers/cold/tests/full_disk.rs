@@ -12,7 +12,7 @@ pub(super) struct FailingStorage {
 }
 
 impl FailingStorage {
-    fn step(&self) -> io::Result<()> {
+    fn count_write(&self) -> io::Result<()> {
         let left = self.left.load(Ordering::Relaxed);
         self.left.store(left.saturating_sub(1), Ordering::Relaxed);
         if left == 0 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
@@ -41,7 +41,7 @@ impl Storage for FailingStorage {
     }
 
     fn create(&self, staged: &Path, name: &str) -> io::Result<bool> {
-        self.step()?;
+        self.count_write()?;
         self.disk.create(staged, name)
     }
 
@@ -50,12 +50,12 @@ impl Storage for FailingStorage {
     }
 
     fn replace(&self, staged: &Path, name: &str) -> io::Result<()> {
-        self.step()?;
+        self.count_write()?;
         self.disk.replace(staged, name)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.step()?;
+        self.count_write()?;
         self.disk.remove(name)
     }
 
@@ -78,11 +78,11 @@ const VERSIONS: u64 = 3;
 const DAYS: u64 = 2;
 
 /// Advances the clock past all days, and compacts each into one file. Returns `false` if the disk fails.
-async fn merge(site: &Site, writer: &mut TableWriter) -> bool {
+async fn compact_all_days(site: &Site, writer: &mut TableWriter) -> bool {
     site.clock.advance(Duration::from_secs(DAYS * 24 * 60 * 60));
     while site.live_files().await.len() as u64 > DAYS {
         let Ok(ready) = writer.next_maintenance_write(token(1)).await else { return false };
-        if ready.count > 0 {
+        if ready.row_count > 0 {
             site.write(ready).await;
         } else if site.writes_left.load(Ordering::Relaxed) == 0 {
             return false;
@@ -102,10 +102,10 @@ async fn run_workload(
     loop {
         writer.drain_input().await.unwrap();
         let Ok(ready) = writer.drain(WallTime(0), token(1)).await else { return false };
-        if ready.count > 0 {
+        if ready.row_count > 0 {
             sites[0].write(ready).await;
         }
-        if *ingested == VERSIONS && !merge(sites[0], writer).await {
+        if *ingested == VERSIONS && !compact_all_days(sites[0], writer).await {
             return false;
         }
         loop {
@@ -135,7 +135,7 @@ async fn run_workload(
 async fn full_disk_never_exposes_partial_versions_or_resends_files() {
     for ends in [0, 1] {
         for steps in 0.. {
-            let (mut east, mut west, mut writer, mut follower) = pair().await;
+            let (mut east, mut west, mut writer, mut follower) = two_regions().await;
             let left = [&east, &west][ends].writes_left.clone();
             left.store(steps, Ordering::Relaxed);
             let (mut ingested, mut has_ended) = (0, false);
@@ -158,12 +158,16 @@ async fn full_disk_never_exposes_partial_versions_or_resends_files() {
                 assert!(versions > VERSIONS, "compaction adds a version");
                 assert_eq!((fetched, missing), (0, 0), "ended after {steps}");
                 assert_eq!(site.live_files().await.len() as u64, DAYS);
-                let mut ids = site.ids().await;
+                let mut ids = site.trade_ids().await;
                 ids.sort_unstable();
                 assert_eq!(ids, [6, 7, 8, 20, 21, 22]);
                 size = site.files().iter().map(|file| file.metadata().unwrap().len()).sum();
             }
-            assert_eq!(west.peer_link.sent.load(Ordering::Relaxed) as u64, size, "after {steps}");
+            assert_eq!(
+                west.peer_link.file_bytes_received.load(Ordering::Relaxed) as u64,
+                size,
+                "after {steps}"
+            );
             if !has_ended {
                 assert!(steps as u64 >= 3 * VERSIONS, "each version has two files and an entry");
                 break;

@@ -4,7 +4,7 @@ use super::*;
 use crate::query::history::TableSnapshot;
 use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
 use crate::tiers::cold::to_table_scale;
-use cryptorun_archive::import::batch::{Group, import_id, synthetic_id_at};
+use cryptorun_archive::import::batch::{Group, format_import_id, synthetic_id_at};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
 use cryptorun_archive::trades::{TableTrade as Row, Taker};
@@ -26,7 +26,12 @@ pub(crate) fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
         taker: Taker::Buy,
     };
     let (venue, symbol) = ("kraken".parse().unwrap(), source().symbol);
-    Group { venue, symbol, covers: Vec::new(), trades: ids.into_iter().map(row).collect() }
+    Group {
+        venue,
+        symbol,
+        synthetic_id_ranges: Vec::new(),
+        trades: ids.into_iter().map(row).collect(),
+    }
 }
 
 /// Returns an import group whose trades have no ids, and are identified by time.
@@ -35,16 +40,16 @@ fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     for row in &mut group.trades {
         (row.id, row.taker) = (synthetic_id_at(row.at_us), Taker::Unknown);
     }
-    group.covers = vec![IdSpan { first: synthetic_id_at(0), last: u64::MAX }];
+    group.synthetic_id_ranges = vec![IdSpan { first: synthetic_id_at(0), last: u64::MAX }];
     group
 }
 
-pub(crate) fn note(import: u64) -> ImportNote {
-    ImportNote { id: import_id(import << 24), by: "ana".to_owned(), ..ImportNote::default() }
+pub(crate) fn import_note(import: u64) -> ImportNote {
+    ImportNote { id: format_import_id(import << 24), by: "ana".to_owned(), ..ImportNote::default() }
 }
 
 pub(crate) fn batch(import: u64, group: Group) -> ImportBatch {
-    ImportBatch { groups: vec![group], note: Some(note(import)), ..ImportBatch::default() }
+    ImportBatch { groups: vec![group], note: Some(import_note(import)), ..ImportBatch::default() }
 }
 
 /// A table writer with its region and fencing token.
@@ -55,11 +60,11 @@ struct Holder<'a> {
 }
 
 impl Holder<'_> {
-    async fn work(&mut self, work: ImportJob) -> Result<ImportJobResult, BatchImportError> {
+    async fn run_job(&mut self, work: ImportJob) -> Result<ImportJobResult, BatchImportError> {
         let (answer, mut answered) = oneshot::channel();
         self.site.copier.imports.add(work, answer).unwrap();
         let ready = self.writer.import(self.token).await.unwrap();
-        if ready.count > 0 {
+        if ready.row_count > 0 {
             assert!(answered.try_recv().is_err(), "nothing is acknowledged before it is written");
             self.site.write_as(self.token, ready).await;
             self.writer.acknowledge_written(segments::LogOffset::default());
@@ -70,15 +75,15 @@ impl Holder<'_> {
     /// Imports a group of trades, and returns the numbers of new, already stored and skipped rows.
     async fn import(&mut self, import: u64, group: Group) -> (u64, u64, u64) {
         let batch = ImportBatch { skips_conflicts: true, ..batch(import, group) };
-        let it = self.work(ImportJob::Batch(batch)).await.unwrap().rows.remove(0);
-        while self.work(ImportJob::Rebuild).await.unwrap().has_more {}
+        let it = self.run_job(ImportJob::Batch(batch)).await.unwrap().rows.remove(0);
+        while self.run_job(ImportJob::Rebuild).await.unwrap().has_more {}
         (it.new, it.known, it.overlapping + it.conflicting)
     }
 
     async fn revert(&mut self, import: u64) {
-        let note = ImportNote { reverts: true, ..note(import) };
-        while self.work(ImportJob::Revert(note.clone())).await.unwrap().has_more {}
-        while self.work(ImportJob::Rebuild).await.unwrap().has_more {}
+        let note = ImportNote { reverts: true, ..import_note(import) };
+        while self.run_job(ImportJob::Revert(note.clone())).await.unwrap().has_more {}
+        while self.run_job(ImportJob::Rebuild).await.unwrap().has_more {}
     }
 }
 
@@ -94,7 +99,7 @@ fn trades(site: &Site, live: u64) -> Vec<Row> {
     while let Some(chunk) = chunks.next_chunk().unwrap() {
         rows.extend(chunk);
     }
-    for interval in [Interval::Minute].into_iter().chain(Interval::LONGER) {
+    for interval in [Interval::Minute].into_iter().chain(Interval::ABOVE_ONE_MINUTE) {
         let candles = history.candles(interval, &Selection::everything()).unwrap();
         let counted: u64 = candles.iter().map(|it| it.trades).sum();
         assert_eq!(counted + live, rows.len() as u64, "{interval:?}");
@@ -105,7 +110,7 @@ fn trades(site: &Site, live: u64) -> Vec<Row> {
 
 #[tokio::test]
 async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
-    let (east, west, writer, mut follower) = pair().await;
+    let (east, west, writer, mut follower) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     east.ingest_trades(100..120).await;
     holder.writer.drain_input().await.unwrap();
@@ -134,7 +139,7 @@ async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
     assert_eq!(holder.import(4, group_without_ids(50..70)).await, (10, 10, 0));
     holder.revert(2).await;
 
-    let mut ids = west.ids().await;
+    let mut ids = west.trade_ids().await;
     ids.sort_unstable();
     let without_ids = group_without_ids(60..70).trades.into_iter().map(|it| it.id);
     assert_eq!(ids, (80..120).chain(without_ids).collect::<Vec<_>>());
@@ -145,21 +150,21 @@ async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
 
 #[tokio::test]
 async fn conflicting_row_is_rejected_and_dry_run_writes_nothing() {
-    let (east, _, writer, _) = pair().await;
+    let (east, _, writer, _) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     holder.import(1, group_with_ids(30..40)).await;
     let mut other = group_with_ids(25..45);
     other.trades[8].price += 1;
-    let refused = holder.work(ImportJob::Batch(batch(2, other))).await.unwrap_err();
+    let refused = holder.run_job(ImportJob::Batch(batch(2, other))).await.unwrap_err();
     assert!(refused.to_string().contains("id 33 differs"), "{refused}");
-    let dry = ImportBatch { is_dry: true, ..batch(2, group_with_ids(25..45)) };
-    let dry = holder.work(ImportJob::Batch(dry)).await;
+    let dry = ImportBatch { is_dry_run: true, ..batch(2, group_with_ids(25..45)) };
+    let dry = holder.run_job(ImportJob::Batch(dry)).await;
     assert_eq!((dry.unwrap().rows[0].new, trades(&east, 0).len()), (10, 10));
 }
 
 #[tokio::test]
 async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
-    let (east, _, writer, _) = pair().await;
+    let (east, _, writer, _) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     let mut old = group_with_ids(95..110);
     old.trades
@@ -171,7 +176,7 @@ async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
     let displaced = holder.writer.import(token(1)).await.unwrap();
     east.write(displaced).await;
     east.commit(&mut holder.writer).await;
-    holder.work(ImportJob::Rebuild).await.unwrap();
+    holder.run_job(ImportJob::Rebuild).await.unwrap();
     let is_live: Vec<(u64, bool)> =
         trades(&east, 20).iter().map(|it| (it.id, it.price != 1)).collect();
     assert_eq!(is_live, (95..120).map(|id| (id, id >= 100)).collect::<Vec<_>>());
@@ -181,7 +186,7 @@ async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
 
 #[tokio::test]
 async fn stepwise_rebuild_never_marks_a_partial_candle_complete() {
-    let (east, _west, writer, _follower) = pair().await;
+    let (east, _west, writer, _follower) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     let five_minutes = || {
         let candles = history(&east).candles(Interval::FiveMinutes, &Selection::everything());
@@ -193,10 +198,10 @@ async fn stepwise_rebuild_never_marks_a_partial_candle_complete() {
     let first = vec![with_hole, group_with_ids(250..500), group_with_ids(500..750)];
     for (import, groups) in [(1, first), (2, vec![group_with_ids(200..210)])] {
         for group in groups {
-            holder.work(ImportJob::Batch(batch(import, group))).await.unwrap();
+            holder.run_job(ImportJob::Batch(batch(import, group))).await.unwrap();
         }
         let mut parts = 1;
-        while holder.work(ImportJob::Rebuild).await.unwrap().has_more {
+        while holder.run_job(ImportJob::Rebuild).await.unwrap().has_more {
             parts += 1;
             let candles = five_minutes();
             assert!(candles.iter().all(|it| !it.1 || it.0 == 300), "{candles:?}");
@@ -208,19 +213,19 @@ async fn stepwise_rebuild_never_marks_a_partial_candle_complete() {
 
 #[tokio::test]
 async fn a_revert_finds_its_rows_after_compaction() {
-    let (east, _, writer, _) = pair().await;
+    let (east, _, writer, _) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     for id in 20..60 {
-        holder.work(ImportJob::Batch(batch(id % 2, group_with_ids([id])))).await.unwrap();
+        holder.run_job(ImportJob::Batch(batch(id % 2, group_with_ids([id])))).await.unwrap();
     }
-    east.merge(&mut holder.writer).await;
+    east.commit_next_compaction(&mut holder.writer).await;
     holder.revert(1).await;
     assert!(trades(&east, 0).iter().map(|it| it.id).eq((20..60).step_by(2)));
 }
 
 #[tokio::test]
 async fn csv_copies_are_replicated_and_removed_on_revert() {
-    let (east, west, writer, mut follower) = pair().await;
+    let (east, west, writer, mut follower) = two_regions().await;
     let mut holder =
         Holder { site: &east, writer: writer.with_csv(Duration::ZERO), token: token(1) };
     let mut old = group_with_ids(20..23);
@@ -251,7 +256,7 @@ proptest! {
         files in prop::collection::vec((prop::collection::btree_set(0_u64..150, 1..40), any::<bool>(), 0_i128..2), 1..5),
     ) {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let (east, _, writer, _) = pair().await;
+            let (east, _, writer, _) = two_regions().await;
             let (mut holder, mut before) = (Holder { site: &east, writer, token: token(1) }, Vec::new());
             for (import, (ids, has_ids, error)) in (1..).zip(files) {
                 let mut group = if has_ids { group_with_ids(ids) } else { group_without_ids(ids) };

@@ -3,8 +3,8 @@
 //! Lifetimes use version times, which only increase. A version's files are therefore those added at or before its time
 //! and not replaced by then.
 
-use super::recovery::{self, SETTINGS};
-use super::{LAST_UP_TO_SEQ, VersionEntry, VersionTable, unsigned};
+use super::recovery::{self, SETTINGS_TABLE};
+use super::{LAST_UP_TO_SEQ, VersionEntry, VersionTable, read_u64_column};
 use crate::storage::fenced_log::sqlite::SqliteStore;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
@@ -56,7 +56,7 @@ pub struct TableFile {
     /// The time of the version that added the file.
     pub since: WallTime,
     /// Whether the file was produced by compaction.
-    pub merged: bool,
+    pub is_compacted: bool,
     /// The time of the version that replaced the file, if any.
     pub until: Option<WallTime>,
 }
@@ -67,7 +67,7 @@ pub struct RetainedRange {
     /// Files replaced at or before this time are no longer needed.
     pub since: WallTime,
     /// The first version that the Delta log must retain: a version with a checkpoint, or version 0.
-    pub first: u64,
+    pub first_version: u64,
 }
 
 impl TableFile {
@@ -255,7 +255,7 @@ impl SqliteStore<VersionTable> {
     ) -> Result<Option<(WallTime, bool)>, StoreError> {
         let last = "SELECT until, lost FROM file WHERE name = ?1 AND date = ?2 AND hash = ?3
                     ORDER BY until DESC LIMIT 1";
-        let read = |row: &Row<'_>| Ok((WallTime(unsigned(row, 0)?), row.get(1)?));
+        let read = |row: &Row<'_>| Ok((WallTime(read_u64_column(row, 0)?), row.get(1)?));
         self.select_first(last, params![table, file.date, file.hash.0], read)
     }
 
@@ -263,13 +263,13 @@ impl SqliteStore<VersionTable> {
     pub fn settings(&self, table: &str, at: WallTime) -> Result<Option<TableSettings>, StoreError> {
         let read = |row: &Row<'_>| {
             Ok(TableSettings {
-                created: WallTime(unsigned(row, 0)?),
-                retention_s: unsigned(row, 1)?,
+                created: WallTime(read_u64_column(row, 0)?),
+                retention_s: read_u64_column(row, 1)?,
             })
         };
         let last = "SELECT created, keep_s FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
-        self.run_sql(|db| SETTINGS.verify(db, None))?;
+        self.run_sql(|db| SETTINGS_TABLE.verify(db, None))?;
         self.select_first(last, params![table, i64::try_from(at.0).unwrap_or(NOT_REPLACED)], read)
     }
 
@@ -287,7 +287,7 @@ impl SqliteStore<VersionTable> {
         let last = "SELECT since FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
         let values = params![table, i64::try_from(at.0).unwrap_or(NOT_REPLACED)];
-        let since = self.select_first(last, values, |row| unsigned(row, 0))?;
+        let since = self.select_first(last, values, |row| read_u64_column(row, 0))?;
         let Some((since, last)) = since.zip(self.last(table)?) else { return Ok(None) };
         self.last_at(table, last.version.number + 1, WallTime(since))
     }
@@ -303,7 +303,7 @@ impl SqliteStore<VersionTable> {
         let since = WallTime(now.0.saturating_sub(keep_s.saturating_mul(1_000)));
         let first = self.last_at(&last.table, number + 1, since)?;
         let first = first.map_or(0, |it| it.version.number);
-        Ok(RetainedRange { since, first: first - first % RETAINED_CHECKPOINT_INTERVAL })
+        Ok(RetainedRange { since, first_version: first - first % RETAINED_CHECKPOINT_INTERVAL })
     }
 
     /// Returns the files that match `filter`, which is the rest of the query after `WHERE`.
@@ -313,7 +313,7 @@ impl SqliteStore<VersionTable> {
         values: impl rusqlite::Params,
     ) -> Result<Vec<TableFile>, StoreError> {
         let read = |row: &Row<'_>| {
-            let number = |at: usize| unsigned(row, at);
+            let number = |at: usize| read_u64_column(row, at);
             let file = DataFile {
                 date: row.get(0)?,
                 hash: Hash(row.get(1)?),
@@ -326,7 +326,7 @@ impl SqliteStore<VersionTable> {
             };
             let until = Some(row.get::<_, i64>(8)?).filter(|until| *until != NOT_REPLACED);
             let until = until.map(|until| WallTime(until.cast_unsigned()));
-            Ok(TableFile { file, since: WallTime(number(6)?), merged: row.get(7)?, until })
+            Ok(TableFile { file, since: WallTime(number(6)?), is_compacted: row.get(7)?, until })
         };
         let columns = "date, hash, bytes, rows, first_us, last_us, since, merged, until,
                        min_symbol, max_symbol, csv_of";

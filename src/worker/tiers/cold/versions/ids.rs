@@ -1,7 +1,7 @@
 //! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
 use super::{
-    RELEASED_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids, unsigned,
+    REMOVED_IDS_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids, read_u64_column,
 };
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::IdRange;
@@ -25,21 +25,21 @@ pub struct TradeTotals(Arc<Mutex<Totals>>);
 struct Totals {
     ids: Option<BTreeMap<String, IdSet>>,
     /// The total number of trades that versions have added.
-    added: Option<u64>,
+    trades_added: Option<u64>,
 }
 
 impl TradeTotals {
     /// Returns the total number of trades that versions have added, if it is cached.
     pub fn added(&self) -> Option<u64> {
-        lock(&self.0).added
+        lock(&self.0).trades_added
     }
 }
 
 impl RowObserver<VersionEntry> for TradeTotals {
     fn on_applied(&self, rows: &[VersionEntry], _: Position, _: Token) {
-        let Totals { ids, added } = &mut *lock(&self.0);
+        let Totals { ids, trades_added } = &mut *lock(&self.0);
         for entry in rows.iter().filter(|entry| entry.table == TRADES) {
-            *added = added.map(|added| added + entry.new_trades());
+            *trades_added = trades_added.map(|trades_added| trades_added + entry.new_trades());
             let Some(ids) = ids else { continue };
             for (source, released) in &entry.version.notes.released {
                 ranges(released)
@@ -77,7 +77,7 @@ impl VersionStore {
         }
         let ids = self.run_sql(|db| {
             // Verify the checksum first, because the writer drops every trade whose id is listed here.
-            super::recovery::IDS.verify(db, Some(table))?;
+            super::recovery::IDS_TABLE.verify(db, Some(table))?;
             let all = "SELECT source, ids FROM ids WHERE name = ?1 ORDER BY seq, name, source";
             let mut query = db.prepare_cached(all)?;
             let mut rows = query.query([table])?;
@@ -85,9 +85,10 @@ impl VersionStore {
             while let Some(row) = rows.next()? {
                 let (source, ranges) =
                     (row.get_ref(0)?.as_str()?, decode_ids(row.get_ref(1)?.as_blob()?));
-                let ids =
-                    all.entry(source.trim_start_matches(RELEASED_PREFIX).to_owned()).or_default();
-                match source.starts_with(RELEASED_PREFIX) {
+                let ids = all
+                    .entry(source.trim_start_matches(REMOVED_IDS_PREFIX).to_owned())
+                    .or_default();
+                match source.starts_with(REMOVED_IDS_PREFIX) {
                     true => ranges.for_each(|range| ids.remove_range(range)),
                     false => ranges.for_each(|range| ids.insert_range(range)),
                 }
@@ -103,8 +104,8 @@ impl VersionStore {
     /// Returns the total number of trades that versions have added.
     pub fn trades_added(&self) -> Result<u64, StoreError> {
         let sum = "SELECT coalesce(sum(rows), 0) FROM file WHERE name = ?1 AND merged = 0";
-        let added = self.select_first(sum, [TRADES], |row| unsigned(row, 0))?.unwrap_or(0);
-        lock(&self.observer().0).added = Some(added);
+        let added = self.select_first(sum, [TRADES], |row| read_u64_column(row, 0))?.unwrap_or(0);
+        lock(&self.observer().0).trades_added = Some(added);
         Ok(added)
     }
 
@@ -112,7 +113,8 @@ impl VersionStore {
     pub fn versions_adding_to_day(&self, date: &str) -> Result<Vec<VersionEntry>, StoreError> {
         let since = "SELECT DISTINCT since FROM file WHERE name = ?1 AND date = ?2 AND merged = 0";
         let count = self.version_count(TRADES)?;
-        let times = self.select_all(since, [TRADES, date], |row| unsigned(row, 0).map(WallTime))?;
+        let times =
+            self.select_all(since, [TRADES, date], |row| read_u64_column(row, 0).map(WallTime))?;
         times.into_iter().filter_map(|at| self.last_at(TRADES, count, at).transpose()).collect()
     }
 }

@@ -3,7 +3,7 @@
 //! This state is stored as id sets in the `ids` table, under names that no history table can have. It is therefore
 //! rolled back, compacted and copied together with the versions that changed it.
 
-use super::{RELEASED_PREFIX, VersionEntry, VersionStore, add_ids, ids::ranges};
+use super::{REMOVED_IDS_PREFIX, VersionEntry, VersionStore, add_ids, ids::ranges};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::store::StoreError;
@@ -26,11 +26,11 @@ pub type IdsBySource = BTreeMap<String, IdSet>;
 
 /// The trade ids that each import owns. An import owns the ids of the rows that it added.
 #[derive(Clone, Default)]
-pub struct Ownership(IdsBySource);
+pub struct ImportOwnership(IdsBySource);
 
-impl Ownership {
+impl ImportOwnership {
     /// Returns the ids that one import owns, or that all imports own if `import` is `None`.
-    pub fn of(&self, import: Option<&str>) -> IdsBySource {
+    pub fn ids_owned_by(&self, import: Option<&str>) -> IdsBySource {
         let mut all = IdsBySource::new();
         for (_, source, ids) in self.entries().filter(|(id, ..)| import.is_none_or(|it| it == *id))
         {
@@ -40,7 +40,7 @@ impl Ownership {
     }
 
     /// Returns the subset of `ids` that imports own, keyed by `"IMPORT_ID SOURCE"`.
-    pub fn within(&self, ids: &IdsBySource) -> IdsBySource {
+    pub fn owned_among(&self, ids: &IdsBySource) -> IdsBySource {
         let shared = |(import, source, owned): (&str, &str, &IdSet)| {
             let shared = owned.within(ids.get(source)?);
             (!shared.is_empty()).then(|| (format!("{import} {source}"), shared))
@@ -50,7 +50,10 @@ impl Ownership {
 
     /// Returns the imports that own any of `ids`.
     pub fn owners(&self, ids: &IdsBySource) -> Vec<String> {
-        self.within(ids).keys().filter_map(|key| Some(key.split_once(' ')?.0.to_owned())).collect()
+        self.owned_among(ids)
+            .keys()
+            .filter_map(|key| Some(key.split_once(' ')?.0.to_owned()))
+            .collect()
     }
 
     fn entries(&self) -> impl Iterator<Item = (&str, &str, &IdSet)> {
@@ -70,7 +73,7 @@ pub(super) fn put(
     let VersionNotes { import, disowned, stale, rebuilt, .. } = &entry.version.notes;
     for (name, released) in [(OWNED_IDS, disowned), (STALE_MINUTES, rebuilt)] {
         for (key, ids) in released {
-            add_ids(tx, prefix, seq, (name, &format!("{RELEASED_PREFIX}{key}")), ranges(ids))?;
+            add_ids(tx, prefix, seq, (name, &format!("{REMOVED_IDS_PREFIX}{key}")), ranges(ids))?;
         }
     }
     for (source, minutes) in stale {
@@ -86,12 +89,12 @@ pub(super) fn put(
 }
 
 impl VersionStore {
-    pub fn ownership(&self) -> Result<Ownership, StoreError> {
-        self.ids(OWNED_IDS).map(Ownership)
+    pub fn ownership(&self) -> Result<ImportOwnership, StoreError> {
+        self.ids(OWNED_IDS).map(ImportOwnership)
     }
 
     /// Returns the minutes whose candles needed a rebuild before the `latest` versions were written.
-    pub fn stale_before(&self, latest: &[VersionEntry]) -> Result<IdsBySource, StoreError> {
+    pub fn stale_minutes_before(&self, latest: &[VersionEntry]) -> Result<IdsBySource, StoreError> {
         let mut stale = self.ids(STALE_MINUTES)?;
         for (source, rebuilt) in latest.iter().flat_map(|it| &it.version.notes.rebuilt) {
             let minutes = stale.entry(source.clone()).or_default();
@@ -132,7 +135,7 @@ impl VersionStore {
                 }
             }
             if let Some(status) = status.as_mut().filter(|it| it.reverted_by.is_some()) {
-                let is_done = ownership.of(Some(&id)).is_empty();
+                let is_done = ownership.ids_owned_by(Some(&id)).is_empty();
                 status.state = if is_done { "reverted" } else { "reverting" }.to_owned();
             }
             all.extend(status);

@@ -37,11 +37,11 @@ impl TableWriter {
             Ok((store.live_files(TRADES)?, store.live_files(TRADES_CSV)?))
         };
         let (originals, copies) = self.versions().run_query(read).await?;
-        let (missing, outdated) = plan(&originals, copies, self.clock.wall(), quiet);
+        let (missing, outdated) = plan_csv_copies(&originals, copies, self.clock.wall(), quiet);
         if missing.is_empty() && outdated.is_empty() {
             return Ok(None);
         }
-        let written = self.copier.in_folder(move |folder| {
+        let written = self.copier.run_on_folder(move |folder| {
             let copies = missing.iter().map(|file| folder.copy_as_csv(file));
             copies.collect::<Result<Vec<_>, _>>().map_err(std::io::Error::other)
         });
@@ -58,7 +58,7 @@ impl TableWriter {
 }
 
 /// Returns the next files to copy, and the copies whose original is gone.
-fn plan(
+fn plan_csv_copies(
     originals: &[TableFile],
     copies: Vec<TableFile>,
     now: WallTime,

@@ -32,7 +32,7 @@ impl TableWriter {
     }
 
     async fn begin_candles(&mut self) -> Result<(), WriterError> {
-        let Some(closed) = &mut self.closed else { return Ok(()) };
+        let Some(closed) = &mut self.closed_candles else { return Ok(()) };
         let known = self.copier.versions.run_query(|store| store.ids(CANDLES)).await?;
         let is_token = |name: &String| name.parse::<Token>().is_ok();
         let (records, whole) = known.into_iter().partition(|(name, _)| is_token(name));
@@ -46,7 +46,7 @@ impl TableWriter {
         &mut self,
         token: Token,
     ) -> Result<Vec<VersionEntry>, WriterError> {
-        let Some(closed) = &mut self.closed else { return Ok(Vec::new()) };
+        let Some(closed) = &mut self.closed_candles else { return Ok(Vec::new()) };
         let Some(NewClosedCandles { rows, records, progress }) = closed.take().await? else {
             return Ok(Vec::new());
         };
@@ -64,15 +64,17 @@ impl TableWriter {
             }
             Err(error) => return Err(error),
         };
-        let RollupOutput { minutes, longer, complete_minutes } = summed;
+        let RollupOutput { minutes, longer_candles, complete_minutes } = summed;
         self.mark_boundary_minutes(&minutes, &imported);
         let ids = records.into_iter().chain(complete_minutes).collect();
-        let write = move |folder: &Folder| write_minutes(folder, minutes);
+        let write = move |folder: &Folder| write_minute_candles(folder, minutes);
         let notes = VersionNotes::default;
         let mut built =
             vec![self.build_version(CANDLES, token, ids, notes(), vec![], write).await?];
-        if !longer.is_empty() {
-            let (ids, write) = (IdsBySource::new(), |folder: &Folder| write_longer(folder, longer));
+        if !longer_candles.is_empty() {
+            let (ids, write) = (IdsBySource::new(), |folder: &Folder| {
+                write_longer_candles(folder, longer_candles)
+            });
             built.push(self.build_version(INTERVALS, token, ids, notes(), vec![], write).await?);
         }
         Ok(built)
@@ -104,14 +106,14 @@ impl TableWriter {
     }
 }
 
-pub(super) fn write_minutes(
+pub(super) fn write_minute_candles(
     folder: &Folder,
     rows: Vec<TableCandle>,
 ) -> Result<Vec<DataFile>, WriterError> {
     write_daily_files(folder, CANDLES, rows, |candle| candle.open_us, candles::write)
 }
 
-pub(super) fn write_longer(
+pub(super) fn write_longer_candles(
     folder: &Folder,
     rows: Vec<(Interval, TableCandle)>,
 ) -> Result<Vec<DataFile>, WriterError> {

@@ -40,12 +40,12 @@ impl TableWriter {
             let files: Vec<DataFile> = files.cloned().collect();
             let Some(last_us) = files.iter().map(|it| it.last_us).max() else { continue };
             let released = match table {
-                TRADES => self.ids_only_in(&files).await?,
+                TRADES => self.ids_only_in_lost_files(&files).await?,
                 CANDLES => self.minutes_up_to(last_us).await?,
                 _ => IdsBySource::new(),
             };
             if let Some(writing) = self.writing.as_mut().filter(|_| table == TRADES) {
-                writing.release(&released);
+                writing.release_ids(&released);
                 writing.removal = None;
             }
             let through = partition_date(WallTime(last_us / 1000));
@@ -61,7 +61,7 @@ impl TableWriter {
     }
 
     fn first_retained_day(&self) -> Option<WallTime> {
-        let from = self.prover.as_ref()?.retained_from()?;
+        let from = self.prover.as_ref()?.retention_cutoff()?;
         Some(WallTime(Interval::Day.floor(from.0 * 1000) / 1000))
     }
 

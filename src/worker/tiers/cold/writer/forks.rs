@@ -50,7 +50,7 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
             let imports = imports.map_err(WriterError::from)?.into_iter();
             let reverted = imports.filter(|it| it.reverted_by.is_some()).map(|it| it.id).collect();
             let mut found = Vec::new();
-            for (region, entry, lacking) in lacking_trades(&known, reverted, &records) {
+            for (region, entry, lacking) in count_lacking_trades(&known, reverted, &records) {
                 let (files, mut trades) =
                     (entry.version.files.iter().filter(|_| lacking > 0), Vec::new());
                 let wanted =
@@ -101,7 +101,7 @@ impl WriterState {
                 let known = self.ids.entry(source.clone()).or_default();
                 *ids = ids.without(known);
                 known.insert_all(ids);
-                self.imported.entry(source.clone()).or_default().insert_all(ids);
+                self.imported_ids.entry(source.clone()).or_default().insert_all(ids);
             }
             self.removal = None;
             self.merged_imports.get_or_insert_default().push_back(version);
@@ -140,7 +140,7 @@ impl TableWriter {
 /// Returns the result that merging these forked records would have, without merging them.
 pub fn preview_fork_merge(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMergeResult {
     let mut result = ForkMergeResult::default();
-    for (.., lacking) in lacking_trades(known, BTreeSet::new(), records) {
+    for (.., lacking) in count_lacking_trades(known, BTreeSet::new(), records) {
         result.count_row(lacking);
     }
     result
@@ -148,7 +148,7 @@ pub fn preview_fork_merge(known: &IdsBySource, records: &[(RegionName, Bytes)]) 
 
 /// Returns each forked version of `trades` with the number of its trades that are not in `known`. The number is zero
 /// for an import that is in `reverted` or that the fork itself reverts.
-fn lacking_trades<'a>(
+fn count_lacking_trades<'a>(
     known: &IdsBySource,
     mut reverted: BTreeSet<String>,
     records: &'a [(RegionName, Bytes)],

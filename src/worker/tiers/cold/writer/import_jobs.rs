@@ -2,7 +2,7 @@
 //!
 //! Rows are compared and encoded on a blocking thread. A failed job changes nothing and does not stop the writer.
 
-use super::{TableWriter, WriterError, to_id_spans, to_write, write_trades};
+use super::{TableWriter, WriterError, encode_pending_write, to_id_spans, write_trades};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
@@ -37,7 +37,7 @@ const MARGIN_MINUTES: u64 = 60;
 struct Additions {
     trades: Vec<TableTrade>,
     ids: IdsBySource,
-    stale: IdsBySource,
+    stale_minutes: IdsBySource,
     counts: Vec<ImportedRows>,
 }
 
@@ -68,7 +68,7 @@ impl TableWriter {
                 }
             }
         };
-        Ok(to_write(&built))
+        Ok(encode_pending_write(&built))
     }
 
     pub(super) fn reply_to_import(&mut self) {
@@ -81,7 +81,9 @@ impl TableWriter {
     /// client has disconnected.
     async fn background_step(&mut self, token: Token) -> Vec<VersionEntry> {
         let step = match &self.writing {
-            Some(writing) if !writing.displacing.is_empty() => self.displace_step(token).await,
+            Some(writing) if !writing.trades_replacing_imports.is_empty() => {
+                self.remove_replaced_imports_step(token).await
+            }
             Some(writing) if !writing.is_importing => self.rebuild_step(token).await,
             _ => return Vec::new(),
         };
@@ -103,7 +105,7 @@ impl TableWriter {
         let Some(writing) = &mut self.writing else { return Err(BatchImportError::NotWriter) };
         writing.is_importing = true;
         let (is_dry, note, selection) =
-            (batch.is_dry, batch.note.take(), selection_of(&batch.groups));
+            (batch.is_dry_run, batch.note.take(), selection_of(&batch.groups));
         let stored_ids =
             batch.groups.iter().map(Group::source).filter_map(|it| writing.ids.get_key_value(&it));
         let stored_ids: IdsBySource =
@@ -111,20 +113,22 @@ impl TableWriter {
         let is_selected = |it: &&TableTrade| {
             selection.times.contains(&it.at_us) && selection.has_source(&it.venue, &it.symbol)
         };
-        let unwritten: Vec<TableTrade> = writing.new.iter().filter(is_selected).cloned().collect();
+        let unwritten: Vec<TableTrade> =
+            writing.buffered_trades.iter().filter(is_selected).cloned().collect();
         let times = selection.times.clone();
         let read = self.versions().run_query(move |store| {
             Ok((store.files_during(TRADES, WallTime(u64::MAX), &times)?, store.ownership()?))
         });
         let (files, ownership) = read.await.map_err(WriterError::from)?;
-        let own = note.as_ref().map(|note| ownership.of(Some(&note.id))).unwrap_or_default();
+        let own =
+            note.as_ref().map(|note| ownership.ids_owned_by(Some(&note.id))).unwrap_or_default();
         let compare_with_table = move |folder: &Folder| {
             // If the table has no ids of these sources, it has none of their rows, so no file needs to be read.
             let files = if stored_ids.is_empty() { &[] } else { &files[..] };
-            let nearby = read_nearby(folder, files, &selection, &batch.groups, unwritten)?;
-            additions(batch, nearby, &stored_ids, &own)
+            let nearby = read_nearby_trades(folder, files, &selection, &batch.groups, unwritten)?;
+            compute_additions(batch, nearby, &stored_ids, &own)
         };
-        let Additions { trades, ids, mut stale, counts } =
+        let Additions { trades, ids, mut stale_minutes, counts } =
             self.run_blocking(compare_with_table).await??;
         let added =
             counts.iter().filter(|it| it.new > 0).map(|it| (it.source.clone(), it.new)).collect();
@@ -134,11 +138,11 @@ impl TableWriter {
         }
         let (is_tracked, import) =
             (note.is_some(), note.map(|note| ImportNote { rows: added, ..note }));
-        self.add_neighbours(&ids, &mut stale).await?;
+        self.add_neighbours(&ids, &mut stale_minutes).await?;
         let lasts = trades.chunk_by(TableTrade::has_same_source).filter_map(<[TableTrade]>::last);
         let lasts: Vec<_> = lasts.map(|it| (it.source(), (it.id, it.at_us))).collect();
-        let stale = if is_tracked { to_id_spans(stale) } else { BTreeMap::new() };
-        let notes = VersionNotes { import, stale, ..VersionNotes::default() };
+        let stale_minutes = if is_tracked { to_id_spans(stale_minutes) } else { BTreeMap::new() };
+        let notes = VersionNotes { import, stale: stale_minutes, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
         let built =
             self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
@@ -147,7 +151,7 @@ impl TableWriter {
             writing.last_imported.extend(lasts);
             for (source, ids) in ids {
                 if is_tracked {
-                    writing.imported.entry(source.clone()).or_default().insert_all(&ids);
+                    writing.imported_ids.entry(source.clone()).or_default().insert_all(&ids);
                 }
                 writing.ids.entry(source).or_default().insert_all(&ids);
             }
@@ -167,7 +171,7 @@ fn selection_of(groups: &[Group]) -> Selection {
 }
 
 /// Returns, by source, the stored trades with which the imported `groups` of trades must be compared.
-fn read_nearby(
+fn read_nearby_trades(
     folder: &Folder,
     files: &[DataFile],
     selection: &Selection,
@@ -194,7 +198,7 @@ fn read_nearby(
     Ok(nearby)
 }
 
-fn additions(
+fn compute_additions(
     batch: ImportBatch,
     mut nearby: BTreeMap<String, NearbyTrades>,
     stored_ids: &IdsBySource,
@@ -206,7 +210,7 @@ fn additions(
         let (stored, own) = (stored_ids.get(&source), own.get(&source));
         let table = TableIds {
             is_stored: &|id| stored.is_some_and(|ids| ids.contains(id)),
-            is_own: &|id| own.is_some_and(|ids| ids.contains(id)),
+            is_from_this_import: &|id| own.is_some_and(|ids| ids.contains(id)),
             live_from_us: batch.live_from_us.get(&source).copied(),
         };
         let nearby = nearby.remove(&source).map(NearbyTrades::finish).unwrap_or_default();
@@ -220,7 +224,7 @@ fn additions(
             return Err(BatchImportError::Interleaved(source));
         }
         if !new.is_empty() {
-            all.stale.insert(source.clone(), stale_minutes(new.iter().map(|it| it.at_us)));
+            all.stale_minutes.insert(source.clone(), stale_minutes(new.iter().map(|it| it.at_us)));
             let ranges = ids.iter().map(|it| IdRange { first: it.first, last: it.last });
             all.ids.insert(source, ranges.collect());
         }

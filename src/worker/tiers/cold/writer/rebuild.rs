@@ -3,7 +3,7 @@
 //! Minutes with live trades come from the warm tier. They are rebuilt only if they contain or adjoin imported trades,
 //! and only once the table is proven to have all of their live trades.
 
-use super::datasets::{write_longer, write_minutes};
+use super::datasets::{write_longer_candles, write_minute_candles};
 use super::import_jobs::STEP_TIME;
 use super::{TableWriter, WriterError, contains, to_id_spans};
 use crate::ingest::ids::IdSet;
@@ -37,22 +37,22 @@ type IntervalKey = (Interval, String, u64);
 
 /// The minutes of one day, or of part of a day, whose candles must be rebuilt, with the files needed for that.
 struct StaleDay {
-    stale: IdsBySource,
+    stale_minutes: IdsBySource,
     /// Minutes of the same day whose rebuild is left to a later step.
     postponed: IdsBySource,
     times: Range<u64>,
-    trades: Vec<DataFile>,
-    minutes: Vec<DataFile>,
-    longer: Vec<DataFile>,
+    trade_files: Vec<DataFile>,
+    minute_candle_files: Vec<DataFile>,
+    longer_candle_files: Vec<DataFile>,
 }
 
 struct RebuildStep {
     days: Vec<StaleDay>,
     has_more: bool,
-    stored: IdsBySource,
-    imported: IdsBySource,
+    stored_ids: IdsBySource,
+    imported_ids: IdsBySource,
     /// The minutes that the warm tier has supplied.
-    live: IdsBySource,
+    live_minutes: IdsBySource,
     /// For each source with a live feed: the time up to which the table is known to have every trade, and the ids that
     /// the venue never issued.
     proofs: BTreeMap<String, (WallTime, IdSet)>,
@@ -145,15 +145,15 @@ impl RebuildStep {
             let start = Interval::Day.floor(first * MINUTE_US);
             let day = start..start + Interval::Day.micros();
             let mut times = first * MINUTE_US..day.end;
-            let mut trades = store.files_during(TRADES, latest, &times)?;
-            for file in &trades {
+            let mut trade_files = store.files_during(TRADES, latest, &times)?;
+            for file in &trade_files {
                 if rows >= ROWS_PER_STEP {
                     let cut = Interval::Minute.floor(file.first_us).max(times.start + MINUTE_US);
                     times.end = times.end.min(cut);
                 }
                 rows += file.rows;
             }
-            trades.retain(|file| file.first_us < times.end);
+            trade_files.retain(|file| file.first_us < times.end);
             let stale_in = |minutes: Range<u64>| {
                 let span = IdSet::span(minutes.start, minutes.end - 1);
                 let within = stale.iter().map(|(source, it)| (source.clone(), it.within(&span)));
@@ -162,20 +162,28 @@ impl RebuildStep {
             let end = times.end / MINUTE_US;
             next = first_from(end);
             days.push(StaleDay {
-                stale: stale_in(first..end),
+                stale_minutes: stale_in(first..end),
                 postponed: stale_in(end..day.end / MINUTE_US),
                 times,
-                trades,
-                minutes: store.files_during(CANDLES, latest, &day)?,
-                longer: store.files_during(INTERVALS, latest, &day)?,
+                trade_files,
+                minute_candle_files: store.files_during(CANDLES, latest, &day)?,
+                longer_candle_files: store.files_during(INTERVALS, latest, &day)?,
             });
         }
         if days.is_empty() {
             return Ok(None);
         }
-        let (stored, imported, live) =
-            (store.ids(TRADES)?, store.ownership()?.of(None), store.ids(CANDLES)?);
-        Ok(Some(Self { days, has_more: next.is_some(), stored, imported, live, proofs, now_us }))
+        let (stored_ids, imported_ids, live_minutes) =
+            (store.ids(TRADES)?, store.ownership()?.ids_owned_by(None), store.ids(CANDLES)?);
+        Ok(Some(Self {
+            days,
+            has_more: next.is_some(),
+            stored_ids,
+            imported_ids,
+            live_minutes,
+            proofs,
+            now_us,
+        }))
     }
 
     /// Rebuilds days until the time budget is spent. Returns the changes, the rebuilt minutes and whether work remains.
@@ -187,7 +195,7 @@ impl RebuildStep {
                 return Ok((changes, rebuilt, true));
             }
             let waiting = self.rebuild(folder, day, &mut changes)?;
-            for (source, minutes) in &day.stale {
+            for (source, minutes) in &day.stale_minutes {
                 let done = waiting.get(source).map_or(minutes.clone(), |it| minutes.without(it));
                 rebuilt.entry(source.clone()).or_default().insert_all(&done);
             }
@@ -203,15 +211,15 @@ impl RebuildStep {
         day: &StaleDay,
         [minutes, longer]: &mut [TableChange; 2],
     ) -> Result<IdsBySource, WriterError> {
-        let selection = Selection::of_sources(day.stale.keys());
+        let selection = Selection::of_sources(day.stale_minutes.keys());
         let mut files = Vec::new();
-        for file in &day.minutes {
+        for file in &day.minute_candle_files {
             let mut scanner = Scanner::open(folder.open_file(CANDLES, file)?)?;
             files.push((file, scanner.candles(Interval::Minute, &selection)?));
         }
         let mut stored: Vec<TableCandle> =
             files.iter().flat_map(|(_, rows)| rows.iter().cloned()).collect();
-        series::keep_latest(&mut stored);
+        series::keep_latest_revisions(&mut stored);
         let (mut new, mut waiting) = (Vec::new(), IdsBySource::new());
         // `joined` collects the minutes with live trades that were rebuilt. Only those minutes replace candles from the
         // warm tier.
@@ -219,12 +227,12 @@ impl RebuildStep {
         let sums = self.sum_trades(folder, day, &selection.during(day.times.clone()))?;
         for ((source, minute), summed) in sums {
             if !summed.has_live {
-                new.push(summed.sum.finish(|id| contains(&self.stored, &source, id)));
+                new.push(summed.sum.finish(|id| contains(&self.stored_ids, &source, id)));
                 continue;
             }
             with_live.entry(source.clone()).or_default().insert(minute);
             let rebuilt = self.rebuild_live_minute(&source, summed, &stored);
-            match rebuilt.filter(|_| contains(&day.stale, &source, minute)) {
+            match rebuilt.filter(|_| contains(&day.stale_minutes, &source, minute)) {
                 Some(LiveMinuteRebuild::Ready(candle)) => {
                     joined.entry(source).or_default().insert(minute);
                     new.push(*candle);
@@ -238,36 +246,37 @@ impl RebuildStep {
         let is_rebuilt = |candle: &TableCandle| {
             let (source, minute) = (candle.source(), candle.open_us / MINUTE_US);
             contains(&joined, &source, minute)
-                || [&day.stale, &self.live, &with_live].map(|it| contains(it, &source, minute))
+                || [&day.stale_minutes, &self.live_minutes, &with_live]
+                    .map(|it| contains(it, &source, minute))
                     == [true, false, false]
         };
         new.retain(is_rebuilt);
-        series::keep_latest(&mut new);
+        series::keep_latest_revisions(&mut new);
         let affected =
             files.iter().filter(|(_, rows)| rows.iter().any(is_rebuilt)).map(|(file, _)| *file);
         let (old, mut kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_rebuilt);
         kept.extend(new.iter().cloned());
-        series::keep_latest(&mut kept);
+        series::keep_latest_revisions(&mut kept);
         let mut changed = BTreeSet::new();
         if old != new {
             for candle in old.iter().chain(&new) {
-                changed.extend(Interval::LONGER.map(|it| key(it, candle)));
+                changed.extend(Interval::ABOVE_ONE_MINUTE.map(|it| to_interval_key(it, candle)));
             }
             for file in affected {
                 let rows = read_all(folder, file, Interval::Minute)?;
                 new.extend(rows.into_iter().filter(|it| !is_rebuilt(it)));
                 minutes.replaced.push(file.clone());
             }
-            new.sort_by(|a, b| (a.key(), a.revision).cmp(&(b.key(), b.revision)));
-            minutes.files.extend(write_minutes(folder, new)?);
+            new.sort_by(|a, b| (a.sort_key(), a.revision).cmp(&(b.sort_key(), b.revision)));
+            minutes.files.extend(write_minute_candles(folder, new)?);
         }
-        self.rebuild_longer(folder, day, &kept, changed, longer)?;
+        self.rebuild_longer_candles(folder, day, &kept, changed, longer)?;
         Ok(waiting)
     }
 
     /// Rewrites the longer candles in `changed`, and those that an earlier step wrote as unfinished because it rebuilt
     /// only part of the day.
-    fn rebuild_longer(
+    fn rebuild_longer_candles(
         &self,
         folder: &Folder,
         day: &StaleDay,
@@ -276,9 +285,9 @@ impl RebuildStep {
         longer: &mut TableChange,
     ) -> Result<(), WriterError> {
         let mut files = Vec::new();
-        for file in &day.longer {
+        for file in &day.longer_candle_files {
             let mut stored = Vec::new();
-            for interval in Interval::LONGER {
+            for interval in Interval::ABOVE_ONE_MINUTE {
                 stored
                     .extend(read_all(folder, file, interval)?.into_iter().map(|it| (interval, it)));
             }
@@ -286,18 +295,18 @@ impl RebuildStep {
         }
         let mut latest = BTreeMap::<IntervalKey, &TableCandle>::new();
         for (interval, candle) in files.iter().flat_map(|(_, rows)| rows) {
-            let known = latest.entry(key(*interval, candle)).or_insert(candle);
+            let known = latest.entry(to_interval_key(*interval, candle)).or_insert(candle);
             *known = std::cmp::max_by_key(*known, candle, |it| it.revision);
         }
         let mut rows = Vec::new();
-        for interval in Interval::LONGER {
+        for interval in Interval::ABOVE_ONE_MINUTE {
             for sum in series::roll_up(interval, minutes) {
                 // Lower an unfinished candle's revision, so that the finished one supersedes it even if no minute is
                 // added.
                 let unfinished =
                     TableCandle { complete: false, revision: sum.revision - 1, ..sum.clone() };
                 let (key, is_finished) =
-                    (key(interval, &sum), self.is_finished(day, interval, &sum));
+                    (to_interval_key(interval, &sum), self.is_finished(day, interval, &sum));
                 if changed.contains(&key) || is_finished && latest.get(&key) == Some(&&unfinished) {
                     changed.insert(key);
                     rows.push((interval, if is_finished { sum } else { unfinished }));
@@ -305,7 +314,7 @@ impl RebuildStep {
             }
         }
         let is_changed = |(interval, candle): &(Interval, TableCandle)| {
-            changed.contains(&key(*interval, candle))
+            changed.contains(&to_interval_key(*interval, candle))
         };
         for (file, stored) in files {
             if stored.iter().any(is_changed) {
@@ -314,9 +323,13 @@ impl RebuildStep {
             }
         }
         rows.sort_by(|(a, one), (b, other)| {
-            (a.as_str(), one.key(), one.revision).cmp(&(b.as_str(), other.key(), other.revision))
+            (a.as_str(), one.sort_key(), one.revision).cmp(&(
+                b.as_str(),
+                other.sort_key(),
+                other.revision,
+            ))
         });
-        longer.files.extend(write_longer(folder, rows)?);
+        longer.files.extend(write_longer_candles(folder, rows)?);
         Ok(())
     }
 
@@ -324,7 +337,7 @@ impl RebuildStep {
     fn is_finished(&self, day: &StaleDay, interval: Interval, sum: &TableCandle) -> bool {
         let (source, first) = (sum.source(), sum.open_us / MINUTE_US);
         let minutes = IdRange { first, last: first + interval.minutes() - 1 };
-        let last = self.live.get(&source).and_then(IdSet::last);
+        let last = self.live_minutes.get(&source).and_then(IdSet::last);
         last.map_or(self.now_us / MINUTE_US, |it| it + 1) > minutes.last
             && !day.postponed.get(&source).is_some_and(|it| it.contains_any(minutes))
     }
@@ -339,17 +352,20 @@ impl RebuildStep {
     ) -> Option<LiveMinuteRebuild> {
         let ids = sum.id_range().map(|(first, last)| IdRange { first, last });
         let candle = sum.finish(|_| false);
-        let old =
-            stored.binary_search_by(|it| it.key().cmp(&candle.key())).ok().map(|at| &stored[at]);
+        let old = stored
+            .binary_search_by(|it| it.sort_key().cmp(&candle.sort_key()))
+            .ok()
+            .map(|at| &stored[at]);
         let beside =
             ids.iter().flat_map(|ids| [ids.first.wrapping_sub(1), ids.last.wrapping_add(1)]);
         let is_touched = has_imported
-            || old.is_some() && beside.clone().any(|id| contains(&self.imported, source, id));
+            || old.is_some() && beside.clone().any(|id| contains(&self.imported_ids, source, id));
         let was_touched = old.is_some_and(|old| {
             old.trades > candle.trades
                 || old.complete
-                    && ids
-                        .is_some_and(|it| !contains(&self.stored, source, it.first.wrapping_sub(1)))
+                    && ids.is_some_and(|it| {
+                        !contains(&self.stored_ids, source, it.first.wrapping_sub(1))
+                    })
         });
         let (end_us, none) = (candle.open_us + MINUTE_US, IdSet::new());
         let (proven_to, not_issued) =
@@ -357,7 +373,7 @@ impl RebuildStep {
         if self.proofs.contains_key(source) && proven_to.0 * 1000 < end_us {
             return is_touched.then_some(LiveMinuteRebuild::Waiting);
         }
-        let held = self.stored.get(source).unwrap_or(&none);
+        let held = self.stored_ids.get(source).unwrap_or(&none);
         let held = held.within(&IdSet::span(0, i64::MAX.cast_unsigned()));
         let complete =
             ids.is_some_and(|ids| quality::is_complete(ids, end_us, &held, not_issued, proven_to));
@@ -378,12 +394,12 @@ impl RebuildStep {
         let together = |a: &TableTrade, b: &TableTrade| {
             a.at_us / MINUTE_US == b.at_us / MINUTE_US && a.has_same_source(b)
         };
-        for file in day.trades.iter().filter(|file| selection.may_be_in_file(file)) {
+        for file in day.trade_files.iter().filter(|file| selection.may_be_in_file(file)) {
             let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
             while let Some(trades) = scanner.trades(selection)? {
                 for run in trades.chunk_by(together) {
                     let (source, minute) = (run[0].source(), run[0].at_us / MINUTE_US);
-                    let imported = self.imported.get(&source);
+                    let imported = self.imported_ids.get(&source);
                     let count = imported
                         .map_or(0, |ids| run.iter().filter(|it| ids.contains(it.id)).count());
                     let summed = sums.entry((source, minute)).and_modify(|it| it.sum.add(&run[0]));
@@ -403,7 +419,7 @@ impl RebuildStep {
 }
 
 /// Returns the key of the `interval` candle that contains `candle`'s open time.
-fn key(interval: Interval, candle: &TableCandle) -> IntervalKey {
+fn to_interval_key(interval: Interval, candle: &TableCandle) -> IntervalKey {
     (interval, candle.source(), interval.floor(candle.open_us))
 }
 

@@ -25,17 +25,17 @@ pub(super) struct Removal {
     import: Option<String>,
     ids: IdsBySource,
     /// Files already known to contain none of the rows to remove.
-    checked: BTreeSet<Hash>,
+    checked_files: BTreeSet<Hash>,
 }
 
 #[derive(Default)]
 struct RemovalStep {
     replaced: Vec<DataFile>,
     files: Vec<DataFile>,
-    rows: BTreeMap<String, u64>,
+    removed_rows_by_source: BTreeMap<String, u64>,
     ids: IdsBySource,
-    stale: IdsBySource,
-    checked: Vec<Hash>,
+    stale_minutes: IdsBySource,
+    checked_files: Vec<Hash>,
     has_more: bool,
 }
 
@@ -47,29 +47,32 @@ impl TableWriter {
     ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
         let id = note.id.clone();
         let read = self.versions().run_query(move |store| {
-            Ok((store.versions_of_import(&id)?.pop(), store.ownership()?.of(Some(&id))))
+            Ok((store.versions_of_import(&id)?.pop(), store.ownership()?.ids_owned_by(Some(&id))))
         });
         let (last, ids) = read.await.map_err(WriterError::from)?;
         let last = last.and_then(|it| it.version.notes.import);
-        let last = last.ok_or_else(|| BatchImportError::NoImport(note.id.clone()))?;
+        let last = last.ok_or_else(|| BatchImportError::UnknownImport(note.id.clone()))?;
         if last.reverts && ids.is_empty() {
             return Ok(Default::default());
         }
         let import = Some(note.id.clone());
-        let checked = self.take_removal(import.as_deref()).map(|it| it.checked).unwrap_or_default();
-        Ok(self.remove(Removal { import, ids, checked }, Some(note), token).await?)
+        let checked_files =
+            self.take_removal(import.as_deref()).map(|it| it.checked_files).unwrap_or_default();
+        Ok(self.remove(Removal { import, ids, checked_files }, Some(note), token).await?)
     }
 
-    pub(super) async fn displace_step(
+    pub(super) async fn remove_replaced_imports_step(
         &mut self,
         token: Token,
     ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
         let removal = self.take_removal(None).unwrap_or_else(|| {
             let mut ids = IdsBySource::new();
-            for (source, id) in self.writing.iter().flat_map(|it| it.displacing.keys()) {
+            for (source, id) in
+                self.writing.iter().flat_map(|it| it.trades_replacing_imports.keys())
+            {
                 ids.entry(source.clone()).or_default().insert(*id);
             }
-            Removal { import: None, ids, checked: BTreeSet::new() }
+            Removal { import: None, ids, checked_files: BTreeSet::new() }
         });
         self.remove(removal, None, token).await
     }
@@ -98,30 +101,40 @@ impl TableWriter {
         });
         let mut candidates = candidates.await?;
         let selection = Selection::of_sources(removal.ids.keys());
-        candidates
-            .retain(|file| selection.may_be_in_file(file) && !removal.checked.contains(&file.hash));
+        candidates.retain(|file| {
+            selection.may_be_in_file(file) && !removal.checked_files.contains(&file.hash)
+        });
         let ids = removal.ids.clone();
         let run =
             self.run_blocking(move |folder| RemovalStep::from_files(folder, candidates, &ids));
-        let RemovalStep { replaced, files, rows, ids, mut stale, checked, has_more } =
-            run.await??;
-        removal.checked.extend(checked.into_iter().chain(files.iter().map(|file| file.hash)));
+        let RemovalStep {
+            replaced,
+            files,
+            removed_rows_by_source: rows,
+            ids,
+            mut stale_minutes,
+            checked_files,
+            has_more,
+        } = run.await??;
+        removal
+            .checked_files
+            .extend(checked_files.into_iter().chain(files.iter().map(|file| file.hash)));
         if note.is_none() && !rows.is_empty() {
             tracing::warn!(scope = %self.copier.scope, ?rows, "live trades replace imported rows with the same ids");
         }
         self.writing.iter_mut().for_each(|writing| writing.last_imported.clear());
-        self.add_neighbours(&ids, &mut stale).await?;
+        self.add_neighbours(&ids, &mut stale_minutes).await?;
         let released = if has_more { ids } else { removal.ids.clone() };
         let notes = VersionNotes {
             released: to_id_spans(released.clone()),
             corrects: true,
             import: note.map(|note| ImportNote { rows, ..note }),
-            stale: to_id_spans(stale),
+            stale: to_id_spans(stale_minutes),
             ..VersionNotes::default()
         };
         let built = self.build_replacement(TRADES, token, notes, replaced, files).await?;
         if let Some(writing) = &mut self.writing {
-            writing.release(&released);
+            writing.release_ids(&released);
             // Exclude the ids of the rows just removed from later steps, because live trades may have been stored under
             // those ids by then.
             removal.ids.iter_mut().for_each(|(source, ids)| {
@@ -142,10 +155,10 @@ impl RemovalStep {
     ) -> Result<Self, WriterError> {
         let (mut removed, begun) = (Self::default(), Instant::now());
         for file in files {
-            if !removed.checked.is_empty() && begun.elapsed() > STEP_TIME {
+            if !removed.checked_files.is_empty() && begun.elapsed() > STEP_TIME {
                 return Ok(Self { has_more: true, ..removed });
             }
-            removed.checked.push(file.hash);
+            removed.checked_files.push(file.hash);
             removed.remove_from_file(folder, file, ids)?;
         }
         Ok(removed)
@@ -169,9 +182,10 @@ impl RemovalStep {
                     continue;
                 }
                 count += found.len() as u64;
-                *self.rows.entry(source.clone()).or_default() += found.len() as u64;
+                *self.removed_rows_by_source.entry(source.clone()).or_default() +=
+                    found.len() as u64;
                 let stale = stale_minutes(found.iter().map(|it| it.at_us));
-                self.stale.entry(source.clone()).or_default().insert_all(&stale);
+                self.stale_minutes.entry(source.clone()).or_default().insert_all(&stale);
                 // Record only real trade ids here. The time-based ids of rows without a trade id are removed as whole
                 // ranges in the last step.
                 let released = self.ids.entry(source).or_default();

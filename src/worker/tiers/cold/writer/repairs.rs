@@ -32,9 +32,12 @@ impl TableWriter {
             // removed ids as stored.
             let releases = table == TRADES
                 && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
-            let released =
-                if releases { self.ids_only_in(&lost).await? } else { IdsBySource::new() };
-            self.writing.iter_mut().for_each(|writing| writing.release(&released));
+            let released = if releases {
+                self.ids_only_in_lost_files(&lost).await?
+            } else {
+                IdsBySource::new()
+            };
+            self.writing.iter_mut().for_each(|writing| writing.release_ids(&released));
             let notes = VersionNotes { released: to_id_spans(released), ..VersionNotes::default() };
             return self.build_replacement(table, token, notes, lost, Vec::new()).await.map(Some);
         }
@@ -42,7 +45,10 @@ impl TableWriter {
     }
 
     /// Returns the ids that were added for the days of the `lost` files and that no remaining file contains.
-    pub(super) async fn ids_only_in(&self, lost: &[DataFile]) -> Result<IdsBySource, WriterError> {
+    pub(super) async fn ids_only_in_lost_files(
+        &self,
+        lost: &[DataFile],
+    ) -> Result<IdsBySource, WriterError> {
         let lost: BTreeSet<DataFile> = lost.iter().cloned().collect();
         let read = self.versions().run_query(move |store| {
             let (mut writers, mut remaining) = (Vec::new(), Vec::new());

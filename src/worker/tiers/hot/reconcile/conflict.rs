@@ -4,7 +4,7 @@ use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Trade};
 use crate::scope::conflict::{self, Decider};
 use crate::tiers::hot::HotTier;
-use cryptorun_archive::export::text::exact_time;
+use cryptorun_archive::export::text::format_time_micros;
 use cryptorun_core::types::region::RegionName;
 
 /// A description of a conflict between two versions of a trade. It may be shown only where the trades themselves may be
@@ -29,7 +29,7 @@ pub struct Resolution {
 }
 
 /// Returns whether two trades are equal, ignoring decimal scale and within the venue's time precision.
-pub fn is_same(a: &Trade, b: &Trade) -> bool {
+pub fn is_same_trade(a: &Trade, b: &Trade) -> bool {
     let equal = |a: i64, a_scale: u8, b: i64, b_scale: u8| {
         let scale = a_scale.max(b_scale);
         let to = |number: i64, of: u8| {
@@ -59,7 +59,7 @@ impl HotTier {
             tracing::warn!(%source, id, why = why.to_string(), "the venue's history does not have this trade");
             None
         });
-        let (decided_by, kept, by) = match (listed, &self.config.conflicts) {
+        let (decided_by, kept, by) = match (listed, &self.config.conflict_policy) {
             (Some(listed), _) => (Decider::Venue, listed, "the venue lists"),
             (None, ConflictPolicy::ManualReview) => (Decider::ManualReview, own.clone(), ""),
             (None, ConflictPolicy::PrimaryRegionWins(primary))
@@ -80,7 +80,7 @@ impl HotTier {
         let [ours, theirs] = [&own, &other].map(format_trade);
         let conflict =
             format!("{source} {id} is {ours} in {here} and {theirs} in {region}; {outcome}");
-        let other = if is_same(&kept, &other) { own } else { other };
+        let other = if is_same_trade(&kept, &other) { own } else { other };
         let found_at = self.config.session.cluster_time();
         self.ledger.add_conflict(conflict::Conflict { kept, other, decided_by, found_at });
         self.conflict_found.notify_one();
@@ -97,5 +97,5 @@ fn is_later(a: &Trade, b: &Trade) -> bool {
 fn format_trade(trade: &Trade) -> String {
     let (price, qty) =
         (render(trade.price.into(), trade.price_scale), render(trade.qty.into(), trade.qty_scale));
-    format!("{} {qty} at {price}, {}", trade.taker.as_str(), exact_time(trade.at_us))
+    format!("{} {qty} at {price}, {}", trade.taker.as_str(), format_time_micros(trade.at_us))
 }

@@ -5,7 +5,7 @@ use crate::ingest::model::{IdRange, Side, Trade};
 use std::collections::BTreeMap;
 
 /// Number of consecutive ids covered by one checksum.
-const BLOCK_IDS: u64 = 64;
+const IDS_PER_BLOCK: u64 = 64;
 /// Number of subranges into which a differing range is split.
 const SPLIT_FACTOR: u64 = 64;
 
@@ -23,7 +23,7 @@ impl TradeDigest {
     /// [`Self::replace`] is called.
     pub fn add(&mut self, trade: &Trade) {
         if self.ids.insert(trade.id) {
-            let sum = self.sums.entry(trade.id / BLOCK_IDS).or_default();
+            let sum = self.sums.entry(trade.id / IDS_PER_BLOCK).or_default();
             *sum = sum.wrapping_add(hash(trade));
         } else {
             self.duplicates.insert(trade.id);
@@ -32,7 +32,7 @@ impl TradeDigest {
 
     /// Replaces a trade's contribution with that of another version with the same id.
     pub fn replace(&mut self, before: &Trade, now: &Trade) {
-        let sum = self.sums.entry(now.id / BLOCK_IDS).or_default();
+        let sum = self.sums.entry(now.id / IDS_PER_BLOCK).or_default();
         *sum = sum.wrapping_sub(hash(before)).wrapping_add(hash(now));
     }
 
@@ -45,22 +45,22 @@ impl TradeDigest {
     }
 
     /// Returns the checksum of a whole range, or of a subrange from [`split_range`].
-    pub fn sum(&self, part: IdRange) -> u64 {
-        let blocks = self.sums.range(part.first / BLOCK_IDS..=part.last / BLOCK_IDS);
+    pub fn checksum(&self, part: IdRange) -> u64 {
+        let blocks = self.sums.range(part.first / IDS_PER_BLOCK..=part.last / IDS_PER_BLOCK);
         blocks.fold(0, |all, (_, sum)| all.wrapping_add(*sum))
     }
 }
 
 /// Splits a range into block-aligned subranges. Returns none if the range is within one block.
 pub fn split_range(span: IdRange) -> Vec<IdRange> {
-    let (first, last) = (span.first / BLOCK_IDS, span.last / BLOCK_IDS);
+    let (first, last) = (span.first / IDS_PER_BLOCK, span.last / IDS_PER_BLOCK);
     if first == last {
         return Vec::new();
     }
     let blocks = (last - first + 1).div_ceil(SPLIT_FACTOR);
     let part = |from: u64| {
-        let last = from.saturating_add(blocks).saturating_mul(BLOCK_IDS).saturating_sub(1);
-        IdRange { first: (from * BLOCK_IDS).max(span.first), last: last.min(span.last) }
+        let last = from.saturating_add(blocks).saturating_mul(IDS_PER_BLOCK).saturating_sub(1);
+        IdRange { first: (from * IDS_PER_BLOCK).max(span.first), last: last.min(span.last) }
     };
     let starts = (0..SPLIT_FACTOR).map(|at| first + at * blocks);
     starts.take_while(|from| *from <= last).map(part).collect()
@@ -100,12 +100,13 @@ mod tests {
         while !split_range(differs[0]).is_empty() {
             let all: Vec<IdRange> = differs.iter().flat_map(|it| split_range(*it)).collect();
             checked += all.len();
-            let sum = |sum: u64, part: &IdRange| sum.wrapping_add(ours.sum(*part));
-            assert_eq!(all.iter().fold(0, sum), ours.sum(differs[0]));
-            differs = all.into_iter().filter(|it| ours.sum(*it) != theirs.sum(*it)).collect();
+            let sum = |sum: u64, part: &IdRange| sum.wrapping_add(ours.checksum(*part));
+            assert_eq!(all.iter().fold(0, sum), ours.checksum(differs[0]));
+            differs =
+                all.into_iter().filter(|it| ours.checksum(*it) != theirs.checksum(*it)).collect();
             assert_eq!(differs.len(), 1);
         }
-        assert!(differs[0].contains(4711) && differs[0].count() <= BLOCK_IDS && checked < 130);
+        assert!(differs[0].contains(4711) && differs[0].count() <= IDS_PER_BLOCK && checked < 130);
     }
 
     proptest! {
@@ -117,11 +118,11 @@ mod tests {
                 prop_assert_eq!((a.first, b.last), (span.first, span.last));
                 prop_assert!(parts.len() <= SPLIT_FACTOR as usize);
             } else {
-                prop_assert_eq!(span.first / BLOCK_IDS, span.last / BLOCK_IDS);
+                prop_assert_eq!(span.first / IDS_PER_BLOCK, span.last / IDS_PER_BLOCK);
             }
             for pair in parts.windows(2) {
                 prop_assert_eq!(pair[0].last + 1, pair[1].first);
-                prop_assert_eq!(pair[1].first % BLOCK_IDS, 0);
+                prop_assert_eq!(pair[1].first % IDS_PER_BLOCK, 0);
             }
         }
     }

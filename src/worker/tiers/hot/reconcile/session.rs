@@ -3,7 +3,7 @@
 //! Both ends first exchange their id ranges and missing trades. The initiator then locates the trades that differ and
 //! resolves each conflict.
 
-use super::conflict::{ConflictDescription, Resolution, is_same};
+use super::conflict::{ConflictDescription, Resolution, is_same_trade};
 use super::digest::{TradeDigest, split_range};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade, VenueId};
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 /// Trades that arrived more recently than this are not compared, because they may still be in flight or being fetched.
-const SETTLED_AFTER: Duration = Duration::from_secs(10);
+const MIN_TRADE_AGE: Duration = Duration::from_secs(10);
 /// Pause between 1 MB reads of the event log, which limits the scan to half a core.
 const READ_PAUSE: Duration = Duration::from_millis(25);
 /// Maximum trades per message.
@@ -68,7 +68,7 @@ pub enum CompareError {
 /// The running or final totals of one comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompareProgress {
-    pub compared: u64,
+    pub compared_trades: u64,
     pub received: u64,
     pub sent: u64,
     pub bytes: u64,
@@ -83,7 +83,7 @@ pub struct CompareSession<'a> {
     progress: &'a watch::Sender<CompareProgress>,
     outbound: Outbound<'a>,
     inbound: Inbound<'a>,
-    spans: Vec<(Source, IdRange)>,
+    compared_ranges: Vec<(Source, IdRange)>,
     digests: Vec<TradeDigest>,
     /// The last version of each trade that was stored more than once, by range index and id.
     duplicates: BTreeMap<(usize, u64), Trade>,
@@ -98,8 +98,8 @@ impl<'a> CompareSession<'a> {
     ) -> Self {
         let outbound = Outbound { hot, region, progress, tx: duplex.tx };
         let inbound = Inbound { progress, rx: duplex.rx };
-        let (spans, digests, duplicates) = Default::default();
-        Self { hot, region, progress, outbound, inbound, spans, digests, duplicates }
+        let (compared_ranges, digests, duplicates) = Default::default();
+        Self { hot, region, progress, outbound, inbound, compared_ranges, digests, duplicates }
     }
 
     /// Runs the comparison to its end. Exactly one side must be the initiator.
@@ -116,7 +116,11 @@ impl<'a> CompareSession<'a> {
 
     /// Exchanges id ranges with the peer, and keeps their intersection.
     async fn agree_on_ranges(&mut self) -> Result<(), CompareError> {
-        let own = self.hot.spans_for(self.region, SETTLED_AFTER).await.ok_or(CompareError::Disk)?;
+        let own = self
+            .hot
+            .id_ranges_to_compare(self.region, MIN_TRADE_AGE)
+            .await
+            .ok_or(CompareError::Disk)?;
         self.outbound.send(&CompareMessage::Spans(own.clone())).await?;
         let CompareMessage::Spans(theirs) = self.inbound.receive().await? else {
             return Err(CompareError::UnexpectedMessage);
@@ -127,25 +131,29 @@ impl<'a> CompareSession<'a> {
             let ids = IdRange { first: own.first.max(other.first), last: own.last.min(other.last) };
             (ids.first <= ids.last).then_some((source, ids))
         });
-        self.spans = common.take(usize::from(u16::MAX)).collect();
+        self.compared_ranges = common.take(usize::from(u16::MAX)).collect();
         Ok(())
     }
 
     async fn read_log(&mut self) -> Result<(), CompareError> {
-        self.digests = self.spans.iter().map(|_| TradeDigest::default()).collect();
-        let mut log = LogScan::of(self.hot, &self.spans, self.spans.iter().map(span_ids).collect());
+        self.digests = self.compared_ranges.iter().map(|_| TradeDigest::default()).collect();
+        let mut log = LogScan::of(
+            self.hot,
+            &self.compared_ranges,
+            self.compared_ranges.iter().map(span_ids).collect(),
+        );
         while let Some(trades) = log.next().await? {
             for (index, trade) in &trades {
                 self.digests[*index].add(trade);
             }
-            self.progress.send_modify(|progress| progress.compared += trades.len() as u64);
+            self.progress.send_modify(|progress| progress.compared_trades += trades.len() as u64);
         }
         let compared = self.digests.iter().map(|digest| digest.ids().count()).sum();
-        self.progress.send_modify(|progress| progress.compared = compared);
+        self.progress.send_modify(|progress| progress.compared_trades = compared);
         // If an id was stored more than once, its last version counts. The duplicate ids are known only after the first
         // scan, so read their trades in a second scan.
         let duplicates = self.digests.iter().map(|digest| digest.duplicates().clone()).collect();
-        let mut log = LogScan::of(self.hot, &self.spans, duplicates);
+        let mut log = LogScan::of(self.hot, &self.compared_ranges, duplicates);
         while let Some(trades) = log.next().await? {
             for (index, trade) in trades {
                 if let Some(before) = self.duplicates.insert((index, trade.id), trade.clone()) {
@@ -163,7 +171,7 @@ impl<'a> CompareSession<'a> {
         let CompareMessage::Found(theirs) = self.inbound.receive().await? else {
             return Err(CompareError::UnexpectedMessage);
         };
-        if theirs.len() != self.spans.len() {
+        if theirs.len() != self.compared_ranges.len() {
             return Err(CompareError::UnexpectedMessage);
         }
         let theirs: Vec<IdSet> = theirs.into_iter().map(IdSet::from).collect();
@@ -172,9 +180,10 @@ impl<'a> CompareSession<'a> {
         let lacks: Vec<IdSet> = pairs().map(|(own, theirs)| theirs.without(own)).collect();
         let stored_again: Vec<IdSet> =
             self.digests.iter().map(|digest| digest.duplicates().clone()).collect();
-        let Self { hot, region, progress, outbound, inbound, spans, digests, duplicates } = self;
+        let Self { hot, region, progress, outbound, inbound, compared_ranges, digests, duplicates } =
+            self;
         let sending = async {
-            let mut log = LogScan::of(hot, spans, to_send);
+            let mut log = LogScan::of(hot, compared_ranges, to_send);
             while let Some(trades) = log.next().await? {
                 let counts =
                     |(index, trade): (usize, Trade)| match stored_again[index].contains(trade.id) {
@@ -190,7 +199,8 @@ impl<'a> CompareSession<'a> {
         let receiving = async {
             while let Some(mut trades) = inbound.receive_trades().await? {
                 trades.retain(|trade| {
-                    let index = spans.iter().position(|(source, _)| *source == trade.source);
+                    let index =
+                        compared_ranges.iter().position(|(source, _)| *source == trade.source);
                     let index = index.filter(|index| lacks[*index].contains(trade.id));
                     index.is_some_and(|index| {
                         digests[index].add(trade);
@@ -208,12 +218,12 @@ impl<'a> CompareSession<'a> {
     /// As the initiator, locates the trades that differ and resolves each conflict.
     async fn resolve_as_initiator(&mut self) -> Result<(), CompareError> {
         let mut open: Vec<(u16, IdRange)> =
-            (0..).zip(self.spans.iter().map(|(_, ids)| *ids)).collect();
-        let mut differ: Vec<IdSet> = self.spans.iter().map(|_| IdSet::new()).collect();
+            (0..).zip(self.compared_ranges.iter().map(|(_, ids)| *ids)).collect();
+        let mut differ: Vec<IdSet> = self.compared_ranges.iter().map(|_| IdSet::new()).collect();
         while !open.is_empty() {
-            let sums = open
-                .iter()
-                .map(|(index, part)| (*index, *part, self.digests[usize::from(*index)].sum(*part)));
+            let sums = open.iter().map(|(index, part)| {
+                (*index, *part, self.digests[usize::from(*index)].checksum(*part))
+            });
             self.outbound.send(&CompareMessage::Sums(sums.collect())).await?;
             let CompareMessage::Differ(found) = self.inbound.receive().await? else {
                 return Err(CompareError::UnexpectedMessage);
@@ -234,7 +244,9 @@ impl<'a> CompareSession<'a> {
         let theirs = self.inbound.receive_all_trades().await?;
         let (mut ours, mut for_them) = (Vec::new(), Vec::new());
         for (key, other) in theirs {
-            let Some(own) = own.get(&key).filter(|own| !is_same(own, &other)) else { continue };
+            let Some(own) = own.get(&key).filter(|own| !is_same_trade(own, &other)) else {
+                continue;
+            };
             let Resolution { winner, conflict } =
                 self.hot.resolve_conflict(own.clone(), other.clone(), self.region).await;
             self.progress.send_modify(|progress| progress.conflicts.push(conflict));
@@ -255,20 +267,20 @@ impl<'a> CompareSession<'a> {
             }
             let differs = |(index, part, sum): &(u16, IdRange, u64)| {
                 let digest = self.digests.get(usize::from(*index));
-                digest.is_some_and(|digest| digest.sum(*part) != *sum)
+                digest.is_some_and(|digest| digest.checksum(*part) != *sum)
             };
             let differ = sums.into_iter().filter(differs).map(|(index, part, _)| (index, part));
             let differ = differ.collect();
             self.outbound.send(&CompareMessage::Differ(differ)).await?;
         }
         let theirs = self.inbound.receive_all_trades().await?;
-        let wanted = self.spans.iter().map(|(source, ids)| {
+        let wanted = self.compared_ranges.iter().map(|(source, ids)| {
             let of = (source.clone(), ids.first)..=(source.clone(), ids.last);
             theirs.range(of).map(|((_, id), _)| IdRange { first: *id, last: *id }).collect()
         });
         let own = self.read_trades(wanted.collect()).await?;
         let other = |(key, own): &(&(Source, u64), &Trade)| {
-            theirs.get(*key).is_some_and(|theirs| !is_same(own, theirs))
+            theirs.get(*key).is_some_and(|theirs| !is_same_trade(own, theirs))
         };
         let differ = own.iter().filter(other).map(|(_, own)| own.clone()).collect();
         self.outbound.send_all_trades(differ).await?;
@@ -279,10 +291,10 @@ impl<'a> CompareSession<'a> {
 
     /// Reads the wanted trades from the event log, keeping the last version of each id.
     async fn read_trades(&self, wanted: Vec<IdSet>) -> Result<Trades, CompareError> {
-        let mut log = LogScan::of(self.hot, &self.spans, wanted);
+        let mut log = LogScan::of(self.hot, &self.compared_ranges, wanted);
         let mut found = Trades::new();
         while let Some(trades) = log.next().await? {
-            found.extend(trades.into_iter().map(|(_, trade)| keyed(trade)));
+            found.extend(trades.into_iter().map(|(_, trade)| with_trade_key(trade)));
         }
         Ok(found)
     }
@@ -347,13 +359,13 @@ impl Inbound<'_> {
     async fn receive_all_trades(&mut self) -> Result<Trades, CompareError> {
         let mut all = Trades::new();
         while let Some(trades) = self.receive_trades().await? {
-            all.extend(trades.into_iter().map(keyed));
+            all.extend(trades.into_iter().map(with_trade_key));
         }
         Ok(all)
     }
 }
 
-fn keyed(trade: Trade) -> ((Source, u64), Trade) {
+fn with_trade_key(trade: Trade) -> ((Source, u64), Trade) {
     ((trade.source.clone(), trade.id), trade)
 }
 

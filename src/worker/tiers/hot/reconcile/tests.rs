@@ -9,7 +9,7 @@ use crate::ingest::session::Feed;
 use crate::ingest::test_util::source;
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
-use crate::storage::event_log::{EventLog, EventLogSettings, MakeDriver};
+use crate::storage::event_log::{EventLog, EventLogSettings, MakeWriterMode};
 use crate::tiers::hot::HotTierConfig;
 use crate::tiers::hot::tests::{hot_config, scope, trade};
 use async_trait::async_trait;
@@ -27,7 +27,7 @@ const REGIONS: [&str; 3] = ["eu-west-1", "us-east-1", "us-west-2"];
 
 /// In-memory connections from one region to the others, which are numbered in the order of [`REGIONS`].
 struct InMemoryPeers {
-    here: usize,
+    own_index: usize,
     all: Arc<OnceLock<Vec<Arc<HotTier>>>>,
 }
 
@@ -41,7 +41,7 @@ impl Peers for InMemoryPeers {
         let other = self.all.get().and_then(|all| all.get(to as usize - 1));
         let other = other.ok_or(CallError::Unreachable)?.clone();
         let (near, far) = Duplex::pair(4);
-        let from = RegionName::from(REGIONS[self.here]);
+        let from = RegionName::from(REGIONS[self.own_index]);
         tokio::spawn(async move { other.accept_comparison(&from, far).await });
         Ok(near)
     }
@@ -88,8 +88,8 @@ async fn three_regions(
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
     let history: Arc<dyn TradeHistory> = Arc::new(FakeHistory(listed));
     let (all, mut sites) = (Arc::new(OnceLock::new()), Vec::new());
-    for (here, region) in REGIONS.into_iter().enumerate() {
-        let driver: MakeDriver = Arc::new(|| WriterMode::Task {
+    for (own_index, region) in REGIONS.into_iter().enumerate() {
+        let driver: MakeWriterMode = Arc::new(|| WriterMode::Task {
             spawn: Arc::new(TokioSpawn),
             sync_delay: Arc::new(|| Duration::ZERO),
         });
@@ -97,20 +97,21 @@ async fn three_regions(
         let log =
             EventLog::open(clock.clone(), Arc::new(SimDisk::new()), settings, driver).unwrap();
         let own = |trade| FeedEvent::Trade(trade, Via::Feed);
-        let events: Vec<_> = (1..=count).filter_map(|id| has(here, id)).map(own).collect();
+        let events: Vec<_> = (1..=count).filter_map(|id| has(own_index, id)).map(own).collect();
         log.append(&events).await.unwrap();
         log.append(&events[..10]).await.unwrap();
         let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
         let feed = Feed { report: watch::Sender::default().subscribe(), updates };
-        let peers = Arc::new(InMemoryPeers { here, all: all.clone() });
+        let peers = Arc::new(InMemoryPeers { own_index, all: all.clone() });
         let regions = Regions::new(peers, clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
         for region in REGIONS {
             regions.register(&scope(), &peer(region));
         }
-        let (compared, results) = mpsc::unbounded_channel();
+        let (comparison_results, results) = mpsc::unbounded_channel();
         let feeds = BTreeMap::from([(VenueId::Kraken, feed)]);
         let usual = hot_config(&clock, region, None, feeds);
-        let config = HotTierConfig { regions, history: history.clone(), compared, ..usual };
+        let config =
+            HotTierConfig { regions, history: history.clone(), comparison_results, ..usual };
         let hot = HotTier::open(config, &log).unwrap();
         let (stored, to) = (hot.clone(), log.clone());
         tokio::spawn(async move {
@@ -221,12 +222,12 @@ async fn each_pair_of_regions_compares_once_per_interval() {
     for site in &sites {
         tokio::spawn(site.hot.clone().run_anti_entropy(stop.clone()));
     }
-    tokio::time::sleep(EVERY + EVERY / 4).await;
+    tokio::time::sleep(COMPARISON_INTERVAL + COMPARISON_INTERVAL / 4).await;
     assert_eq!(sites[0].results.try_recv().unwrap().sent, 1);
     let second = sites[1].results.try_recv().unwrap();
     assert_eq!(second.with, [RegionName::from("us-west-2")], "the first is already compared");
     assert!(sites[2].results.try_recv().is_err());
     stop.cancel();
-    let lone = InMemoryPeers { here: 0, all: Arc::default() };
+    let lone = InMemoryPeers { own_index: 0, all: Arc::default() };
     assert!(lone.stream(1, 0).await.is_err());
 }

@@ -19,8 +19,8 @@ fn aggregator_with(trades: impl IntoIterator<Item = Trade>) -> Aggregator {
 }
 
 /// Closes and returns all candles.
-fn closed(mut aggregator: Aggregator) -> Vec<Candle> {
-    aggregator.advance(&source(), u64::MAX);
+fn close_all(mut aggregator: Aggregator) -> Vec<Candle> {
+    aggregator.advance_watermark(&source(), u64::MAX);
     aggregator.drain(false)
 }
 
@@ -50,9 +50,9 @@ fn candle_values(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
 #[test]
 fn candle_closes_once_the_watermark_exceeds_the_lateness() {
     let mut aggregator = aggregator_with((0..90).map(trade));
-    aggregator.advance(&source(), MINUTE + LATENESS - 1);
+    aggregator.advance_watermark(&source(), MINUTE + LATENESS - 1);
     assert_eq!(aggregator.drain(false), []);
-    aggregator.advance(&source(), MINUTE + LATENESS);
+    aggregator.advance_watermark(&source(), MINUTE + LATENESS);
     let candles = aggregator.drain(false);
     let [first] = candles.as_slice() else { panic!("one candle, not {candles:?}") };
     assert_eq!((first.open_us, first.trades, first.state), (0, 60, CandleState::Closed));
@@ -60,21 +60,21 @@ fn candle_closes_once_the_watermark_exceeds_the_lateness() {
     assert!(first.complete);
     assert_eq!(aggregator.drain(false), [], "the candle was already drained");
     // A watermark never goes back.
-    aggregator.advance(&source(), 1);
+    aggregator.advance_watermark(&source(), 1);
     assert_eq!(aggregator.watermark(&source()), Some(MINUTE + LATENESS));
 }
 
 #[test]
 fn late_trade_produces_a_new_revision() {
     let mut aggregator = aggregator_with((0..60).filter(|id| *id != 30).map(trade));
-    aggregator.advance(&source(), 2 * MINUTE);
+    aggregator.advance_watermark(&source(), 2 * MINUTE);
     aggregator.set_proof(&source(), IdSet::new(), WallTime(2 * MINUTE / 1000));
     let before = aggregator.drain(false);
     assert_eq!((before[0].revision, before[0].complete), (0, false));
     assert_eq!(before[0].holes, [IdRange { first: 30, last: 30 }]);
     assert_eq!(aggregator.ids(&source()).missing_in(before[0].id_span()), before[0].holes);
 
-    assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::Revises));
+    assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::RevisedClosedCandle));
     assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::Duplicate));
     let after = aggregator.drain(false);
     assert_eq!((after[0].revision, after[0].state), (1, CandleState::Revised));
@@ -85,10 +85,10 @@ fn late_trade_produces_a_new_revision() {
 #[test]
 fn late_trade_in_an_empty_minute_is_a_revision() {
     let mut aggregator = aggregator_with([trade(1)]);
-    aggregator.advance(&source(), 5 * MINUTE);
+    aggregator.advance_watermark(&source(), 5 * MINUTE);
     aggregator.drain(false);
     let late = Trade { at_us: 2 * MINUTE, ..trade(2) };
-    assert_eq!(aggregator.apply(&late), Ok(ApplyOutcome::Revises));
+    assert_eq!(aggregator.apply(&late), Ok(ApplyOutcome::RevisedClosedCandle));
     let candles = aggregator.drain(false);
     assert_eq!((candles[0].state, candles[0].revision), (CandleState::Revised, 1));
 }
@@ -99,14 +99,14 @@ fn open_candle_is_drained_on_request_and_closes_unrevised() {
     assert_eq!(aggregator.drain(false), []);
     assert_eq!(aggregator.drain(true)[0].state, CandleState::Open);
     assert_eq!(aggregator.drain(true), [], "nothing changed since");
-    aggregator.advance(&source(), 2 * MINUTE);
+    aggregator.advance_watermark(&source(), 2 * MINUTE);
     let closed = aggregator.drain(false);
     assert_eq!((closed[0].state, closed[0].revision), (CandleState::Closed, 0));
 }
 
 #[test]
 fn first_candle_of_a_late_starting_feed_is_incomplete() {
-    let candles = closed(aggregator_with((1_000..1_200).map(trade)));
+    let candles = close_all(aggregator_with((1_000..1_200).map(trade)));
     let complete: Vec<bool> = candles.iter().map(|candle| candle.complete).collect();
     assert_eq!(complete, [false, true, true, false], "a watermark does not prove the last one");
 }
@@ -120,7 +120,7 @@ fn proof_completes_the_newest_candle_until_a_later_hole() {
     };
     let prove =
         |it: &mut Aggregator, skipped| it.set_proof(&source(), skipped, WallTime(MINUTE / 1000));
-    assert_eq!(flags(&|it| it.advance(&source(), 2 * MINUTE)), [false]);
+    assert_eq!(flags(&|it| it.advance_watermark(&source(), 2 * MINUTE)), [false]);
     assert_eq!(flags(&|it| prove(it, IdSet::new())), [true]);
     assert_eq!(flags(&|it| drop(it.apply(&trade(200)))), [false]);
     assert_eq!(flags(&|it| prove(it, IdSet::span(60, 199))), [true]);
@@ -128,17 +128,18 @@ fn proof_completes_the_newest_candle_until_a_later_hole() {
 
 #[test]
 fn a_gap_between_two_candles_leaves_neither_complete() {
-    let candles = closed(aggregator_with((0..120).filter(|id| !(59..61).contains(id)).map(trade)));
+    let candles =
+        close_all(aggregator_with((0..120).filter(|id| !(59..61).contains(id)).map(trade)));
     assert!(candles.iter().all(|candle| candle.holes.is_empty() && !candle.complete));
 }
 
 #[test]
 fn new_holder_counts_no_trade_twice() {
-    let whole = closed(aggregator_with((0..200).map(trade)));
+    let whole = close_all(aggregator_with((0..200).map(trade)));
 
     // The first holder stored three minutes. The last one is open and has a gap.
     let mut first = aggregator_with((0..150).filter(|id| *id != 140).map(trade));
-    first.advance(&source(), 2 * MINUTE + LATENESS);
+    first.advance_watermark(&source(), 2 * MINUTE + LATENESS);
     let stored = first.drain(true);
     assert_eq!(stored.len(), 3);
 
@@ -152,7 +153,7 @@ fn new_holder_counts_no_trade_twice() {
         added += usize::from(outcome == ApplyOutcome::Added);
     }
     assert_eq!(added, 51, "id 140 and the fifty after 149");
-    successor.advance(&source(), u64::MAX);
+    successor.advance_watermark(&source(), u64::MAX);
     let mut all: BTreeMap<u64, Candle> = stored.into_iter().map(|c| (c.open_us, c)).collect();
     all.extend(successor.drain(false).into_iter().map(|c| (c.open_us, c)));
     assert_eq!(all.into_values().collect::<Vec<_>>(), whole);
@@ -160,7 +161,7 @@ fn new_holder_counts_no_trade_twice() {
 
 #[test]
 fn trade_older_than_the_seed_starts_no_candle() {
-    let stored = closed(aggregator_with((120..240).map(trade)));
+    let stored = close_all(aggregator_with((120..240).map(trade)));
     let mut successor = aggregator();
     successor.seed(stored).expect("sound");
     assert_eq!(successor.apply(&trade(119)), Ok(ApplyOutcome::Evicted { open_us: MINUTE }));
@@ -169,24 +170,24 @@ fn trade_older_than_the_seed_starts_no_candle() {
 
 #[test]
 fn evicted_candle_can_be_reloaded_and_revised() {
-    let settings = CandleSettings { keep: 1, ..CandleSettings::default() };
+    let settings = CandleSettings { closed_candles_kept: 1, ..CandleSettings::default() };
     let mut aggregator = Aggregator::new(settings);
     for id in (0..180).filter(|id| *id != 7) {
         aggregator.apply(&trade(id)).expect("small numbers");
     }
-    aggregator.advance(&source(), u64::MAX);
+    aggregator.advance_watermark(&source(), u64::MAX);
     let stored = aggregator.drain(false);
     assert_eq!(aggregator.apply(&trade(8)), Ok(ApplyOutcome::Duplicate));
     assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::Evicted { open_us: 0 }));
     aggregator.seed(vec![stored[0].clone()]).expect("sound");
-    assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::Revises));
+    assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::RevisedClosedCandle));
     let revised = aggregator.drain(false);
     assert_eq!((revised[0].open_us, revised[0].trades, revised[0].revision), (0, 60, 1));
 }
 
 #[test]
 fn inconsistent_stored_candle_is_rejected() {
-    let valid = closed(aggregator_with((0..60).map(trade))).remove(0);
+    let valid = close_all(aggregator_with((0..60).map(trade))).remove(0);
     let refuse = |change: fn(&mut Candle)| {
         let mut candle = valid.clone();
         change(&mut candle);
@@ -203,7 +204,7 @@ fn inconsistent_stored_candle_is_rejected() {
     assert!(matches!(both, Err(SeedError::Overlap { .. })));
     let mut twice = aggregator();
     twice.seed(vec![valid.clone()]).expect("sound");
-    assert!(matches!(twice.seed(vec![valid]), Err(SeedError::Known { .. })));
+    assert!(matches!(twice.seed(vec![valid]), Err(SeedError::AlreadyInMemory { .. })));
 }
 
 #[test]
@@ -211,7 +212,7 @@ fn precision_change_within_a_minute_preserves_values() {
     let coarse = trade(1);
     let fine = Trade { price: coarse.price * 10 + 5, price_scale: 2, qty: 30, ..trade(2) };
     for order in [[&coarse, &fine], [&fine, &coarse]] {
-        let candle = closed(aggregator_with(order.into_iter().cloned())).remove(0);
+        let candle = close_all(aggregator_with(order.into_iter().cloned())).remove(0);
         assert_eq!((candle.price_scale, candle.qty_scale), (2, 8));
         assert_eq!((candle.open, candle.close), (coarse.price * 10, fine.price));
         let quote = i128::from(coarse.price * 10) * i128::from(coarse.qty)
@@ -225,12 +226,12 @@ fn overflowing_trade_is_rejected_and_changes_nothing() {
     let mut aggregator = aggregator_with([trade(1)]);
     let huge = Trade { price: i64::MAX, price_scale: 0, ..trade(2) };
     assert!(aggregator.apply(&huge).is_err());
-    let candle = closed(aggregator).remove(0);
+    let candle = close_all(aggregator).remove(0);
     assert_eq!((candle.trades, candle.last_trade_id), (1, 1));
 }
 
 /// Generates trades with ids from 0. Times rise with ids except for small steps back, as at real venues.
-fn market() -> impl Strategy<Value = Vec<Trade>> {
+fn any_trades() -> impl Strategy<Value = Vec<Trade>> {
     prop::collection::vec((0u64..9_000_000, 1i64..1_000, 1i64..1_000), 1..120).prop_map(|rows| {
         let mut clock = 10 * MINUTE;
         let mut trades = Vec::new();
@@ -245,8 +246,8 @@ fn market() -> impl Strategy<Value = Vec<Trade>> {
 }
 
 /// Generates a list of trades, and a shuffled copy with duplicates.
-fn delivered() -> impl Strategy<Value = (Vec<Trade>, Vec<Trade>)> {
-    market().prop_flat_map(|trades| {
+fn any_trades_with_shuffled_copy() -> impl Strategy<Value = (Vec<Trade>, Vec<Trade>)> {
+    any_trades().prop_flat_map(|trades| {
         let again = prop::sample::subsequence(trades.clone(), 0..=trades.len());
         let all = trades.clone();
         let shuffled = again.prop_map(move |again| [all.clone(), again].concat()).prop_shuffle();
@@ -256,35 +257,35 @@ fn delivered() -> impl Strategy<Value = (Vec<Trade>, Vec<Trade>)> {
 
 proptest! {
     #[test]
-    fn order_and_repetition_change_nothing((trades, delivered) in delivered()) {
-        let in_order = closed(aggregator_with(trades.clone()));
+    fn order_and_repetition_change_nothing((trades, delivered) in any_trades_with_shuffled_copy()) {
+        let in_order = close_all(aggregator_with(trades.clone()));
         prop_assert_eq!(candle_values(&in_order), reference_candles(&trades));
-        prop_assert_eq!(closed(aggregator_with(delivered)), in_order);
+        prop_assert_eq!(close_all(aggregator_with(delivered)), in_order);
     }
 
     /// Closing candles early causes revisions, but the final values are the same.
     #[test]
-    fn late_trades_end_at_the_same_values((trades, delivered) in delivered(), at in 0usize..200) {
+    fn late_trades_end_at_the_same_values((trades, delivered) in any_trades_with_shuffled_copy(), at in 0usize..200) {
         let mut aggregator = aggregator();
         let mut last: BTreeMap<u64, Candle> = BTreeMap::new();
         for (n, trade) in delivered.iter().enumerate() {
             aggregator.apply(trade).expect("small numbers");
             if n == at {
-                aggregator.advance(&source(), u64::MAX);
+                aggregator.advance_watermark(&source(), u64::MAX);
             }
             for candle in aggregator.drain(true) {
                 let before = last.insert(candle.open_us, candle.clone());
                 prop_assert!(before.is_none_or(|b| b.state == CandleState::Open || b.revision < candle.revision));
             }
         }
-        aggregator.advance(&source(), u64::MAX);
+        aggregator.advance_watermark(&source(), u64::MAX);
         last.extend(aggregator.drain(true).into_iter().map(|candle| (candle.open_us, candle)));
         prop_assert_eq!(candle_values(&last.into_values().collect::<Vec<_>>()), reference_candles(&trades));
     }
 
     /// No trade counts twice, whenever a new holder takes over and however many trades it reads again.
     #[test]
-    fn a_takeover_anywhere_changes_nothing((trades, delivered) in delivered(), at in any::<prop::sample::Index>()) {
+    fn a_takeover_anywhere_changes_nothing((trades, delivered) in any_trades_with_shuffled_copy(), at in any::<prop::sample::Index>()) {
         let at = at.index(delivered.len());
         let mut first = aggregator_with(delivered[..at].iter().cloned());
         let stored = first.drain(true);
@@ -296,7 +297,7 @@ proptest! {
             let outcome = second.apply(trade).expect("small numbers");
             forgotten += usize::from(matches!(outcome, ApplyOutcome::Evicted { .. }));
         }
-        second.advance(&source(), u64::MAX);
+        second.advance_watermark(&source(), u64::MAX);
         last.extend(second.drain(false).into_iter().map(|candle| (candle.open_us, candle)));
         let result = candle_values(&last.into_values().collect::<Vec<_>>());
         let wanted = reference_candles(&trades);

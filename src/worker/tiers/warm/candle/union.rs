@@ -17,15 +17,15 @@ pub struct UnionResult {
     /// The new current candle, if the merge changed it.
     pub merged: Option<Candle>,
     /// How many of the forks' candles had each merge outcome.
-    pub fates: Fates,
+    pub outcome_counts: Fates,
     /// The number of trades that the merge added.
-    pub gained: u64,
+    pub gained_trades: u64,
     /// The fork rows that conflict with the merged candle.
     pub quarantined: Vec<Candle>,
 }
 
 /// Builds the candle of some trades. Returns `None` unless they all belong to one interval.
-pub fn of_trades(trades: &[Trade]) -> Option<Candle> {
+pub fn build_candle(trades: &[Trade]) -> Option<Candle> {
     let mut aggregator = Aggregator::new(CandleSettings::default());
     for trade in trades {
         aggregator.apply(trade).ok()?;
@@ -52,7 +52,7 @@ pub fn merge_candles(
         }
     }
     let mut result = UnionResult::default();
-    let fates = &mut result.fates;
+    let fates = &mut result.outcome_counts;
     for row in rows {
         match (now.as_ref().is_some_and(|now| now.includes(&row)), current) {
             (false, _) => {
@@ -68,8 +68,8 @@ pub fn merge_candles(
     }
     result.quarantined.sort_by_cached_key(encode_row);
     let before = current.map_or(0, |current| current.trades);
-    result.gained = now.as_ref().map_or(0, |now| now.trades) - before;
-    result.merged = now.filter(|_| result.gained > 0);
+    result.gained_trades = now.as_ref().map_or(0, |now| now.trades) - before;
+    result.merged = now.filter(|_| result.gained_trades > 0);
     result
 }
 
@@ -164,8 +164,8 @@ mod tests {
         }
     }
 
-    fn of(ids: &BTreeSet<u64>) -> Option<Candle> {
-        of_trades(&ids.iter().copied().map(trade).collect::<Vec<_>>())
+    fn candle_with_ids(ids: &BTreeSet<u64>) -> Option<Candle> {
+        build_candle(&ids.iter().copied().map(trade).collect::<Vec<_>>())
     }
 
     proptest! {
@@ -176,10 +176,10 @@ mod tests {
             forks in prop::collection::vec(prop::collection::btree_set(0u64..40, 1..20), 0..5),
             turn in 0usize..5,
         ) {
-            let current = of(&current_ids);
-            let mut rows: Vec<Candle> = forks.iter().filter_map(of).collect();
+            let current = candle_with_ids(&current_ids);
+            let mut rows: Vec<Candle> = forks.iter().filter_map(candle_with_ids).collect();
             let result = merge_candles(current.as_ref(), None, rows.clone());
-            prop_assert_eq!(result.fates.rows(), rows.len() as u64, "every row has one outcome");
+            prop_assert_eq!(result.outcome_counts.rows(), rows.len() as u64, "every row has one outcome");
             let forked = rows.clone();
             if !rows.is_empty() {
                 let turn = turn % rows.len();
@@ -190,32 +190,32 @@ mod tests {
             let now = result.merged.clone().or(current.clone());
             let again = merge_candles(now.as_ref(), None, rows);
             prop_assert_eq!(again.merged, None, "a second time changes nothing");
-            if result.fates.quarantined == 0 {
+            if result.outcome_counts.quarantined == 0 {
                 let all: BTreeSet<u64> = forks.iter().flatten().chain(&current_ids).copied().collect();
-                let whole = of(&all);
+                let whole = candle_with_ids(&all);
                 let numbers = |c: &Candle| (
                     (c.open, c.high, c.low, c.close), (c.volume, c.quote_volume), c.trades, c.holes.clone(),
                 );
                 prop_assert_eq!(now.as_ref().map(numbers), whole.as_ref().map(numbers));
                 let before = current.as_ref().map_or(0, |candle| candle.trades);
-                prop_assert_eq!(result.gained, whole.map_or(0, |candle| candle.trades) - before);
+                prop_assert_eq!(result.gained_trades, whole.map_or(0, |candle| candle.trades) - before);
             }
             // With the venue's history, no row is quarantined.
             let all: BTreeSet<u64> = (0..40).collect();
-            let with_history = merge_candles(current.as_ref(), of(&all), forked);
-            prop_assert_eq!((with_history.fates.quarantined, with_history.merged.map(|c| c.trades)), (0, Some(40)));
+            let with_history = merge_candles(current.as_ref(), candle_with_ids(&all), forked);
+            prop_assert_eq!((with_history.outcome_counts.quarantined, with_history.merged.map(|c| c.trades)), (0, Some(40)));
         }
     }
 
     #[test]
     fn same_ids_with_different_values_are_quarantined() {
-        let current = of(&[1, 2, 3].into()).unwrap();
+        let current = candle_with_ids(&[1, 2, 3].into()).unwrap();
         let conflicting =
             Candle { close: current.high, volume: current.volume + 1, ..current.clone() };
         let broken = Candle { trades: 7, ..current.clone() };
         let result =
             merge_candles(Some(&current), None, vec![conflicting, current.clone(), broken]);
-        assert_eq!((result.fates.duplicate, result.fates.quarantined), (1, 2));
+        assert_eq!((result.outcome_counts.duplicate, result.outcome_counts.quarantined), (1, 2));
         assert_eq!(result.merged, None);
     }
 }

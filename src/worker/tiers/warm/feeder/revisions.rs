@@ -13,7 +13,7 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
 /// The maximum number of quarantined rows (written with an untrusted clock) that one batch rewrites.
-const RELEASED_MAX: usize = 50_000;
+const QUARANTINE_RELEASE_ROWS_MAX: usize = 50_000;
 
 impl Feeder {
     /// Adds trades to their candles, whether those are in memory or only in the store.
@@ -26,20 +26,23 @@ impl Feeder {
         for trade in trades {
             old.extend(self.add_trade(trade, add)?);
         }
-        self.add_old(old).await
+        self.add_to_evicted_candles(old).await
     }
 
     /// Adds trades whose candles are no longer in memory, unless the store has counted them.
-    pub(super) async fn add_old(&mut self, mut trades: Vec<Trade>) -> Result<(), FeederError> {
+    pub(super) async fn add_to_evicted_candles(
+        &mut self,
+        mut trades: Vec<Trade>,
+    ) -> Result<(), FeederError> {
         if trades.is_empty() {
             return Ok(());
         }
         let stored = self.stored.stored_ids().await?;
         trades.retain(|trade| !stored.get(&trade.source).is_some_and(|ids| ids.contains(trade.id)));
-        self.revise_old(trades, stored).await
+        self.revise_evicted_candles(trades, stored).await
     }
 
-    async fn revise_old(
+    async fn revise_evicted_candles(
         &mut self,
         trades: Vec<Trade>,
         mut ids: SourceIds,
@@ -87,7 +90,7 @@ impl Feeder {
         let is_enclosed = |candle: &Candle| {
             let not_issued = ledger.not_issued(&candle.source);
             ids.get(&candle.source)
-                .is_some_and(|ids| candle.is_proven(ids, &not_issued, WallTime(0)))
+                .is_some_and(|ids| candle.has_all_trades(ids, &not_issued, WallTime(0)))
         };
         for candle in around.into_iter().filter(|it| !it.complete && is_enclosed(it)) {
             if candles.current(&candle.source, candle.open_us).is_none() {
@@ -99,7 +102,7 @@ impl Feeder {
     }
 
     /// Marks evicted candles complete if the ids next to them turned out to be skipped by the venue.
-    pub(super) async fn complete_old_neighbours(
+    pub(super) async fn complete_evicted_neighbours(
         &mut self,
         skipped: Vec<(Source, IdRange)>,
         held: &SourceIds,
@@ -115,7 +118,7 @@ impl Feeder {
                 let is_evicted = candles.current(&source, candle.open_us).is_none();
                 if is_evicted
                     && !candle.complete
-                    && candle.is_proven(held, &not_issued, WallTime(0))
+                    && candle.has_all_trades(held, &not_issued, WallTime(0))
                 {
                     let pending = self.old_revisions.entry(candle.key());
                     pending.or_insert_with(|| revised(candle)).complete = true;
@@ -156,7 +159,7 @@ impl Feeder {
         }
         if has_moved && matches!(candles.restore(&kept)?, ApplyOutcome::Evicted { .. }) {
             let ids = self.stored.stored_ids().await?;
-            self.revise_old(vec![kept], ids).await?;
+            self.revise_evicted_candles(vec![kept], ids).await?;
         }
         Ok(())
     }
@@ -184,7 +187,9 @@ impl Feeder {
     pub(super) async fn release_quarantined(&mut self) -> Result<(), FeederError> {
         let candles = self.candles.as_mut().filter(|_| (self.clock)() != ClockState::Quarantined);
         let Some(candles) = candles else { return Ok(()) };
-        for candle in self.stored.query(|store| store.quarantined(RELEASED_MAX)).await? {
+        for candle in
+            self.stored.query(|store| store.quarantined(QUARANTINE_RELEASE_ROWS_MAX)).await?
+        {
             if !candles.mark_dirty(&candle.source, candle.open_us) {
                 self.old_revisions.entry(candle.key()).or_insert_with(|| revised(candle));
             }

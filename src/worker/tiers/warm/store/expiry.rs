@@ -4,7 +4,7 @@
 //! after the time up to which it is known to be complete. It also keeps its newest candle, so that a gap before later
 //! trade ids can be detected.
 
-use super::{DELETE, EARLIEST, LATEST, ids, source_of, verify_row};
+use super::{DELETE, SELECT_EARLIEST_IN_RANGE, SELECT_LATEST_IN_RANGE, ids, source_of, verify_row};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::storage::fenced_log::proofs::Proofs;
@@ -40,11 +40,11 @@ fn expire_source(
 ) -> rusqlite::Result<bool> {
     let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
     let newest: Option<i64> = tx
-        .prepare_cached(LATEST)?
+        .prepare_cached(SELECT_LATEST_IN_RANGE)?
         .query_row(params![venue, symbol, 0, i64::MAX, 1], |row| row.get(2))
         .optional()?;
     let before_us = before_us.min(newest.unwrap_or(0));
-    let mut query = tx.prepare_cached(EARLIEST)?;
+    let mut query = tx.prepare_cached(SELECT_EARLIEST_IN_RANGE)?;
     let rows = query.query_map(params![venue, symbol, 0, before_us, i64::MAX], verify_row)?;
     let mut gone = IdSet::new();
     // Skip damaged rows. The validator removes them, because no other region has them any more.
@@ -54,6 +54,6 @@ fn expire_source(
         tx.prepare_cached(DELETE)?.execute(params![venue, symbol, open_us])?;
         gone.insert_all(&candle.ids());
     }
-    ids::change(tx, ids::CURRENT, source, &gone, &IdSet::new())?;
+    ids::update_ids(tx, ids::IDS_TABLE_NAME, source, &gone, &IdSet::new())?;
     Ok(!gone.is_empty())
 }

@@ -10,8 +10,8 @@ use crate::storage::fenced_log::store::StoreError;
 use cryptorun_core::types::position::Position;
 use rusqlite::{OptionalExtension, Transaction, params};
 
-pub(super) const CURRENT: &str = "ids";
-pub(super) const STAGED: &str = "staged_ids";
+pub(super) const IDS_TABLE_NAME: &str = "ids";
+pub(super) const STAGED_IDS_TABLE_NAME: &str = "staged_ids";
 
 macro_rules! ids_table {
     ($name:literal) => {
@@ -28,7 +28,7 @@ pub(super) use ids_table;
 /// Creates the id tables. `ids_position` exists only so that the previous release can tell that the ids are current;
 /// this release uses the store's checksums.
 pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
-    if !tx.table_exists(None, CURRENT)? {
+    if !tx.table_exists(None, IDS_TABLE_NAME)? {
         tx.execute_batch(concat!(ids_table!("ids"), "DELETE FROM checksum;"))?;
     }
     tx.execute_batch(
@@ -36,7 +36,7 @@ pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     )?;
     if tx.table_exists(None, "staged")? {
         tx.execute_batch(ids_table!("staged_ids"))?;
-        rebuild(tx, "SELECT venue, symbol, open_us, row, sum FROM staged", STAGED)?;
+        rebuild(tx, "SELECT venue, symbol, open_us, row, sum FROM staged", STAGED_IDS_TABLE_NAME)?;
     }
     Ok(())
 }
@@ -49,7 +49,7 @@ pub(super) fn rebuild(tx: &Transaction<'_>, rows: &str, table: &str) -> rusqlite
         }
     }
     tx.execute(&format!("DELETE FROM {table}"), [])?;
-    all.iter().try_for_each(|(source, ids)| change(tx, table, source, &IdSet::new(), ids))
+    all.iter().try_for_each(|(source, ids)| update_ids(tx, table, source, &IdSet::new(), ids))
 }
 
 pub(super) fn record_position(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
@@ -57,7 +57,7 @@ pub(super) fn record_position(tx: &Transaction<'_>, at: Position) -> rusqlite::R
     tx.prepare_cached(put)?.execute([at.hash.0]).map(drop)
 }
 
-pub(super) fn change(
+pub(super) fn update_ids(
     tx: &Transaction<'_>,
     table: &str,
     source: &Source,
@@ -86,7 +86,7 @@ impl CandleStore {
             let ids = decode::<IdSet>(row.get_ref(2)?.as_blob()?).unwrap_or_default();
             Ok(source_of(row.get(0)?, row.get_ref(1)?.as_str()?).map(|source| (source, ids)))
         };
-        self.run_sql(|db| recovery::IDS.verify(db, None))?;
+        self.run_sql(|db| recovery::IDS_TABLE.verify(db, None))?;
         let all = self.select_all("SELECT venue, symbol, ids FROM ids", [], entry)?;
         Ok(all.into_iter().flatten().collect())
     }

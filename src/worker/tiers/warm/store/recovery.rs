@@ -8,29 +8,29 @@ use cryptorun_client::session::state::ClockState;
 use rusqlite::types::Value;
 use rusqlite::{Connection, Transaction, params_from_iter};
 
-pub(super) const IDS: Checksummed = Checksummed { table: "ids", partition: None };
-const UNDO: Checksummed = Checksummed { table: "undo", partition: None };
-pub(super) const CHECKSUMMED: &[Checksummed] = &[IDS, UNDO];
+pub(super) const IDS_TABLE: Checksummed = Checksummed { table: "ids", partition: None };
+const UNDO_TABLE: Checksummed = Checksummed { table: "undo", partition: None };
+pub(super) const CHECKSUMMED_TABLES: &[Checksummed] = &[IDS_TABLE, UNDO_TABLE];
 
 /// A row with a damaged key or index column, which the validator cannot repair: its key, and its candle if intact.
-type Misfiled = (Vec<Value>, Option<Candle>);
+type RowWithDamagedKey = (Vec<Value>, Option<Candle>);
 
-pub(super) fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
-    let count = misfiled(db)?.len();
+pub(super) fn describe_key_damage(db: &Connection) -> rusqlite::Result<Option<String>> {
+    let count = find_rows_with_damaged_keys(db)?.len();
     Ok((count > 0).then(|| format!("the key or the index columns of {count} candles are damaged")))
 }
 
 pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
-    if damaged.contains(&UNDO.table) {
+    if damaged.contains(&UNDO_TABLE.table) {
         // Discard the damaged undo log and the stored records. The store can then no longer roll back, so it is rebuilt
         // if a fork requires a rollback.
         tx.execute_batch("DELETE FROM undo; DELETE FROM batch;")?;
     }
-    for (key, candle) in misfiled(tx)? {
+    for (key, candle) in find_rows_with_damaged_keys(tx)? {
         tx.execute(DELETE, params_from_iter(key))?;
         candle.map_or(Ok(()), |candle| insert(tx, PUT, 0, &candle))?;
     }
-    ids::rebuild(tx, select!(""), ids::CURRENT)
+    ids::rebuild(tx, select!(""), ids::IDS_TABLE_NAME)
 }
 
 /// Reads candles from both ends of the table up to the first damaged page. Validation and coverage restore the rest.
@@ -55,7 +55,7 @@ pub(super) fn salvage(
     Ok(())
 }
 
-fn misfiled(db: &Connection) -> rusqlite::Result<Vec<Misfiled>> {
+fn find_rows_with_damaged_keys(db: &Connection) -> rusqlite::Result<Vec<RowWithDamagedKey>> {
     let mut query = db.prepare(
         "SELECT venue, symbol, open_us, row, sum, revision, state, quarantined FROM candle",
     )?;

@@ -1,6 +1,9 @@
 //! Scans a time bucket of the candle store for validation, and applies repairs.
 
-use super::{CandleStore, EARLIEST, LATEST, StoredRow, ids, replace, source_of};
+use super::{
+    CandleStore, SELECT_EARLIEST_IN_RANGE, SELECT_LATEST_IN_RANGE, StoredRow, ids, replace,
+    source_of,
+};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::storage::fenced_log::sqlite::RowObserver;
@@ -13,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Rows read on each side of a bucket, because their trade ids may interleave with those inside it.
-const NEIGHBOURS: usize = 2;
+const NEIGHBOUR_ROWS: usize = 2;
 const COLUMNS: [&str; 9] =
     ["venue", "symbol", "open_us", "revision", "state", "seq", "row", "sum", "quarantined"];
 
@@ -46,7 +49,7 @@ impl CandleStore {
     pub fn time_span(&self) -> Result<Option<(u64, u64)>, StoreError> {
         let mut times = BTreeSet::new();
         for source in self.sources()? {
-            for end in [EARLIEST, LATEST] {
+            for end in [SELECT_EARLIEST_IN_RANGE, SELECT_LATEST_IN_RANGE] {
                 times.extend(self.range(end, &source, 0..u64::MAX, 1)?.iter().map(open_time));
             }
         }
@@ -60,7 +63,7 @@ impl CandleStore {
         let counted = self.ids()?;
         let sources = self.sources()?.into_iter().chain(counted.keys().cloned());
         for source in BTreeSet::from_iter(sources) {
-            let rows = self.range(EARLIEST, &source, times.clone(), usize::MAX)?;
+            let rows = self.range(SELECT_EARLIEST_IN_RANGE, &source, times.clone(), usize::MAX)?;
             let faults = scan.faults.len();
             for row in &rows {
                 let flaw = match row {
@@ -93,8 +96,9 @@ impl CandleStore {
         inside: Vec<StoredRow>,
         counted: &IdSet,
     ) -> Result<Option<RowFault>, StoreError> {
-        let before = self.range(LATEST, source, 0..times.start, NEIGHBOURS)?;
-        let after = self.range(EARLIEST, source, times.end..u64::MAX, NEIGHBOURS)?;
+        let before = self.range(SELECT_LATEST_IN_RANGE, source, 0..times.start, NEIGHBOUR_ROWS)?;
+        let after =
+            self.range(SELECT_EARLIEST_IN_RANGE, source, times.end..u64::MAX, NEIGHBOUR_ROWS)?;
         // A damaged neighbour's ids are unknown. The scan of its own bucket reports that row.
         if before.iter().chain(&after).any(Result::is_err) {
             return Ok(None);
@@ -110,7 +114,7 @@ impl CandleStore {
         let missing_ids = counted.within(&IdSet::span(first, last)).without(&held);
         let times = before.first().map_or(0, |it| it.open_us)
             ..after.first().map_or(u64::MAX, |it| it.open_us);
-        let fault = RowFault { source: source.clone(), times, flaw: Flaw::Gone, missing_ids };
+        let fault = RowFault { source: source.clone(), times, flaw: Flaw::Missing, missing_ids };
         Ok((!fault.missing_ids.is_empty()).then_some(fault))
     }
 
@@ -144,7 +148,7 @@ impl CandleStore {
         self.run_sql(|db| {
             let tx = db.unchecked_transaction()?;
             if let Some((source, missing_ids)) = released {
-                ids::change(&tx, ids::CURRENT, source, missing_ids, &IdSet::new())?;
+                ids::update_ids(&tx, ids::IDS_TABLE_NAME, source, missing_ids, &IdSet::new())?;
             }
             for ((source, open_us), row) in patch {
                 replace(&tx, source, *open_us, row.as_ref().map(|row| (0, row)))?;
@@ -166,15 +170,21 @@ impl CandleStore {
                 return Ok(Some(format!("table candle has no column {column}")));
             }
         }
-        let unknown =
-            self.keys()?.into_iter().find(|(venue, symbol)| source_of(*venue, symbol).is_none());
+        let unknown = self
+            .source_keys()?
+            .into_iter()
+            .find(|(venue, symbol)| source_of(*venue, symbol).is_none());
         Ok(unknown.map(|(venue, symbol)| {
             format!("table candle has rows of an unknown source: {venue} {symbol}")
         }))
     }
 
     pub fn sources(&self) -> Result<Vec<Source>, StoreError> {
-        Ok(self.keys()?.iter().filter_map(|(venue, symbol)| source_of(*venue, symbol)).collect())
+        Ok(self
+            .source_keys()?
+            .iter()
+            .filter_map(|(venue, symbol)| source_of(*venue, symbol))
+            .collect())
     }
 }
 

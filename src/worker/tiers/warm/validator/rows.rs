@@ -32,8 +32,8 @@ const REPAIRS_MAX: usize = 60;
 
 #[derive(Clone)]
 pub(super) struct BucketResult {
-    pub schema: Option<String>,
-    pub structure: Option<String>,
+    pub schema_fault: Option<String>,
+    pub structure_fault: Option<String>,
     pub digest: CheckResult,
     /// Whether the comparison must be repeated, because another region was at a different log position or rows were
     /// just repaired.
@@ -80,7 +80,7 @@ type Rows = BTreeMap<(Source, u64), Candle>;
 struct RowComparison {
     patch: Patch,
     /// An intact row that differs between regions, with no majority for either value.
-    disputed: Option<(Source, u64)>,
+    disputed_row: Option<(Source, u64)>,
     /// Whether every other member region took part.
     is_exhaustive: bool,
 }
@@ -96,8 +96,10 @@ impl CandleValidator {
                 let mut faults = scan.faults.iter();
                 faults.find(|it| (it.flaw == Flaw::Undecodable) == is_schema).map(describe)
             };
-            let (schema, structure) = (cause(true), cause(false));
-            for (check, cause) in [(Check::Schema, &schema), (Check::Structure, &structure)] {
+            let (schema_fault, structure_fault) = (cause(true), cause(false));
+            for (check, cause) in
+                [(Check::Schema, &schema_fault), (Check::Structure, &structure_fault)]
+            {
                 cause
                     .iter()
                     .for_each(|cause| self.results.set(check, CheckResult::Fail(cause.clone())));
@@ -107,14 +109,14 @@ impl CandleValidator {
                 is_repaired |= self.repair_fault(scan.at, fault).await?;
             }
             let (digest, is_catching_up) = match is_repaired {
-                true => (self.peers.inconclusive(true), true),
+                true => (self.peers.inconclusive_result(true), true),
                 false => self.compare_digests(&scan, &times, &mut is_repaired).await?,
             };
             has_findings |= !scan.faults.is_empty() || digest.is_failure();
             if attempt >= SCAN_ATTEMPTS_MAX || !(is_repaired || is_catching_up) {
                 let result = BucketResult {
-                    schema,
-                    structure,
+                    schema_fault,
+                    structure_fault,
                     digest,
                     is_catching_up,
                     has_findings,
@@ -154,13 +156,13 @@ impl CandleValidator {
             }
         }
         if differing.is_empty() {
-            return Ok((self.peers.inconclusive(is_catching_up), is_catching_up));
+            return Ok((self.peers.inconclusive_result(is_catching_up), is_catching_up));
         }
         let mut result = CheckResult::Inconclusive("the other region's copy lacks rows".to_owned());
         for minute in differing.into_iter().take(REPAIRS_MAX) {
-            let RowComparison { patch, disputed, .. } =
+            let RowComparison { patch, disputed_row, .. } =
                 self.compare_rows(scan.at, None, minute..minute + 1).await?;
-            if let Some((source, open_us)) = patch.keys().next().or(disputed.as_ref()) {
+            if let Some((source, open_us)) = patch.keys().next().or(disputed_row.as_ref()) {
                 let at = WallTime(open_us / 1000);
                 result = CheckResult::Fail(format!(
                     "the candle of {source} at {at} differs from another region's"
@@ -178,7 +180,7 @@ impl CandleValidator {
         let RowComparison { mut patch, is_exhaustive, .. } =
             self.compare_rows(at, Some(fault.source.clone()), fault.times.clone()).await?;
         let is_unrepairable = patch.is_empty() && is_exhaustive;
-        if is_unrepairable && fault.flaw != Flaw::Gone {
+        if is_unrepairable && fault.flaw != Flaw::Missing {
             patch.insert((fault.source.clone(), fault.times.start), None);
         }
         self.apply(at, patch, Some(fault.clone()).filter(|_| is_unrepairable)).await
@@ -230,7 +232,7 @@ impl CandleValidator {
         }
         let own = keyed(self.candles.query(move |store| request.execute(store)).await?.1.rows);
         let is_exhaustive = self.peers.count().is_some_and(|it| it <= peers.len());
-        let (mut patch, mut disputed) = (Patch::new(), None);
+        let (mut patch, mut disputed_row) = (Patch::new(), None);
         // A response with the maximum number of rows may be truncated, so ignore keys beyond its last row.
         let full = peers.iter().chain([&own]).filter(|rows| rows.len() >= ROWS_MAX);
         let end = full.filter_map(|rows| rows.keys().next_back()).min();
@@ -247,11 +249,13 @@ impl CandleValidator {
                 (Some(_), [Some(a), Some(b), ..]) if a == b => {
                     patch.insert(key.clone(), Some((*a).clone()));
                 }
-                (Some(_), _) if theirs.iter().any(Option::is_some) => disputed = Some(key.clone()),
+                (Some(_), _) if theirs.iter().any(Option::is_some) => {
+                    disputed_row = Some(key.clone())
+                }
                 (Some(_), _) => {}
             }
         }
-        Ok(RowComparison { patch, disputed, is_exhaustive })
+        Ok(RowComparison { patch, disputed_row, is_exhaustive })
     }
 }
 

@@ -11,8 +11,8 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-const RECOMPUTED_MAX: usize = 200;
-const CACHED_SOURCES_MAX: usize = 8;
+const RECOMPUTED_CANDLES_MAX: usize = 200;
+const SAMPLED_CACHE_SOURCES_MAX: usize = 8;
 /// Number of newest candles sampled per source. The last of them is usually still open.
 const SAMPLED_PER_SOURCE: usize = 3;
 /// Two venues disagree when their price ranges in one minute are further apart than this.
@@ -22,12 +22,12 @@ const ANOMALY_TRADES_MIN: u64 = 10;
 
 /// The candles that did not match a recomputation from their trades, by source and open time. They are rechecked while
 /// those trades are in memory.
-pub(super) type Suspects = BTreeSet<(Source, u64)>;
+pub(super) type SuspectCandles = BTreeSet<(Source, u64)>;
 
 impl CandleValidator {
     pub(super) async fn check_samples(&self) -> Result<(), StoreError> {
         let validation_count = self.validation_count.fetch_add(1, Ordering::Relaxed);
-        let suspects = lock(&self.suspects).clone();
+        let suspects = lock(&self.suspect_candles).clone();
         let read = move |store: &mut CandleStore| {
             let mut again = Vec::new();
             for (source, open_us) in suspects {
@@ -37,9 +37,11 @@ impl CandleValidator {
         };
         let (mut newest, again, cache) = self.candles.query(read).await?;
         newest.retain(|candle| candle.state != CandleState::Open);
-        let sample =
-            newest.iter().cycle().skip(validation_count * RECOMPUTED_MAX % newest.len().max(1));
-        let sample = sample.take(RECOMPUTED_MAX.min(newest.len())).chain(&again);
+        let sample = newest
+            .iter()
+            .cycle()
+            .skip(validation_count * RECOMPUTED_CANDLES_MAX % newest.len().max(1));
+        let sample = sample.take(RECOMPUTED_CANDLES_MAX.min(newest.len())).chain(&again);
         self.results.set(Check::Recompute, self.recompute(sample));
         self.results.set(Check::Cache, cache);
         self.results.set(Check::Anomaly, check_venues(&newest));
@@ -47,7 +49,7 @@ impl CandleValidator {
     }
 
     fn recompute<'a>(&self, sample: impl Iterator<Item = &'a Candle>) -> CheckResult {
-        let (mut compared, mut differing) = (0, Suspects::new());
+        let (mut compared, mut differing) = (0, SuspectCandles::new());
         for candle in sample {
             let (ids, count) =
                 (candle.ids(), candle.last_trade_id.saturating_sub(candle.first_trade_id) + 1);
@@ -67,7 +69,7 @@ impl CandleValidator {
                 differing.insert(candle.key());
             }
         }
-        let before = std::mem::replace(&mut *lock(&self.suspects), differing.clone());
+        let before = std::mem::replace(&mut *lock(&self.suspect_candles), differing.clone());
         if before.is_empty() && !differing.is_empty() {
             // The candle may have been built from another region's version of a trade. Comparing the regions' event
             // logs resolves such a conflict and corrects the candle.
@@ -91,7 +93,9 @@ impl CandleValidator {
 /// Compares some cached series with the store, under the store's lock, and empties the cache if one differs.
 fn check_cache(store: &CandleStore, validation_count: usize) -> Result<CheckResult, StoreError> {
     let cache = &store.observer().cache;
-    for cached in cache.sample(validation_count * CACHED_SOURCES_MAX, CACHED_SOURCES_MAX) {
+    for cached in
+        cache.sample(validation_count * SAMPLED_CACHE_SOURCES_MAX, SAMPLED_CACHE_SOURCES_MAX)
+    {
         let Some(first) = cached.first() else { continue };
         if store.candles(&first.source, first.open_us, u64::MAX, cached.len() + 1)? != cached {
             cache.on_replaced();
