@@ -26,8 +26,8 @@ impl Machine {
         let new = shadow.apply(index, &transcode(entry));
         let old = self.apply_released(index, entry);
         assert_same(entry, &old.answer, &new.answer);
-        assert_same(entry, &old.changed, &new.changed);
-        for (old, new) in old.changed.iter().zip(&new.changed) {
+        assert_same(entry, &old.changed, &new.changed_records);
+        for (old, new) in old.changed.iter().zip(&new.changed_records) {
             let old = self.record(old).map(RecordRef::to_record);
             assert_same(entry, &old, &shadow.record(new).map(today::model::record::RecordRef::to_record));
         }
