@@ -34,7 +34,7 @@ fn select_decoder() {
 }
 
 // Select the decoder before fuzzing starts, because libFuzzer treats any later exit as a crash.
-fuzz_target!(init: choose(), |bytes: &[u8]| -> Corpus {
+fuzz_target!(init: select_decoder(), |bytes: &[u8]| -> Corpus {
     if let Some(decoder) = SELECTED_DECODER.get() {
         decoder(bytes);
     }

@@ -63,7 +63,7 @@ impl SimulatedMarket {
             PairFault::Refuse => listed.faults.refused_until_us = until_us,
             PairFault::BadBook => listed.faults.bad_book_until_us = until_us,
             PairFault::BadRow => {
-                drop(listed.faults.bad_rows.insert(listed.last_published_trade + 1))
+                listed.faults.bad_rows.insert(listed.last_published_trade + 1);
             }
             PairFault::SilentTrades => listed.faults.silent_period_us = now_us + 1..until_us,
             PairFault::RestartIds => listed.numbering.restart(listed.last_published_trade + 1),

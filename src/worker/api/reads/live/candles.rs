@@ -41,7 +41,7 @@ pub struct CandleWatch {
     pub last_sent: RecordCursor,
 }
 
-/// The warm log records after the client's cursor. `proofs_before` and `proofs_after` say how far each source's trades
+/// The warm log records after the client's cursor. `proofs_before` and `after` say how far each source's trades
 /// were known to be complete before and after those records.
 #[derive(Default)]
 struct Changes {
