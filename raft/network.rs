@@ -115,7 +115,7 @@ impl Connection {
             let next_chunk = Chunk {
                 vote,
                 meta: meta.clone(),
-                total_bytes: whole.len() as u64,
+                total: whole.len() as u64,
                 offset: at as u64,
                 bytes: whole[at..end].to_vec(),
             };

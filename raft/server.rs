@@ -87,11 +87,8 @@ impl PeerService {
     }
 
     async fn receive_chunk(&self, from: u64, chunk: Chunk) -> Result<ChunkReply, ServiceError> {
-        if chunk.total_bytes > SNAPSHOT_MAX {
-            return Err(ServiceError(format!(
-                "a snapshot of {} bytes is refused",
-                chunk.total_bytes
-            )));
+        if chunk.total > SNAPSHOT_MAX {
+            return Err(ServiceError(format!("a snapshot of {} bytes is refused", chunk.total)));
         }
         let last = chunk.meta.last_log_id;
         let whole = {
@@ -106,11 +103,11 @@ impl PeerService {
             }
             so_far.bytes.extend_from_slice(&chunk.bytes);
             let have = so_far.bytes.len() as u64;
-            if have > chunk.total_bytes {
+            if have > chunk.total {
                 arriving.remove(&from);
                 return Err("a snapshot is longer than announced".into());
             }
-            if have < chunk.total_bytes {
+            if have < chunk.total {
                 return Ok(ChunkReply::Next(have));
             }
             arriving.remove(&from).map(|done| done.bytes).unwrap_or_default()

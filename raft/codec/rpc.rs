@@ -29,7 +29,7 @@ pub(crate) struct Chunk {
     pub vote: Vote,
     pub meta: SnapshotMeta,
     /// Size of the whole snapshot in bytes.
-    pub total_bytes: u64,
+    pub total: u64,
     pub offset: u64,
     pub bytes: Vec<u8>,
 }
@@ -168,7 +168,7 @@ pub(crate) fn encode_chunk(chunk: &Chunk) -> Result<Vec<u8>, RaftCodecError> {
     frame::frame(FrameKind::SnapshotChunk, VERSION, |out| {
         put_vote(out, &chunk.vote);
         put_meta(out, &chunk.meta)?;
-        out.extend_from_slice(&chunk.total_bytes.to_le_bytes());
+        out.extend_from_slice(&chunk.total.to_le_bytes());
         out.extend_from_slice(&chunk.offset.to_le_bytes());
         put_length_prefixed(out, &chunk.bytes)
     })
@@ -179,7 +179,7 @@ pub(crate) fn decode_chunk(bytes: &[u8]) -> Result<Chunk, RaftCodecError> {
         Ok(Chunk {
             vote: get_vote(fields)?,
             meta: get_meta(fields)?,
-            total_bytes: fields.u64()?,
+            total: fields.u64()?,
             offset: fields.u64()?,
             bytes: fields.length_prefixed_bytes()?.to_vec(),
         })

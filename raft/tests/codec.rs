@@ -358,7 +358,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         wants_catch_up_target: true,
         catch_up_target: Some(rpc::CatchUpTarget { vote, last: Some(id(3, 9)) }),
     };
-    let chunk = Chunk { vote, meta: meta(), total_bytes: 10, offset: 4, bytes: b"piece".to_vec() };
+    let chunk = Chunk { vote, meta: meta(), total: 10, offset: 4, bytes: b"piece".to_vec() };
     let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(5, 1) };
     let unflushed = TransferLeaderError::LogNotFlushed { expected: Some(id(3, 9)), actual: None };
     let audited: Vec<_> = machine.audit().values().take(2).cloned().collect();
