@@ -5,7 +5,7 @@ use crate::disk_id::DiskId;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{ApproveRules, Command, ProposeRules};
 use cryptorun_core::model::config::CLUSTER_VERSION;
-use cryptorun_core::model::rules::Change;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_platform::segments::{self, NoSpace};
 use std::path::PathBuf;
 
@@ -86,7 +86,7 @@ impl Outdated {
             _ => None,
         };
         match change {
-            Some(Change::ClusterVersion { to, .. }) => Self::check_version(*to),
+            Some(RuleDiff::ClusterVersion { to, .. }) => Self::check_version(*to),
             _ => Ok(()),
         }
     }

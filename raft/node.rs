@@ -34,7 +34,7 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::{Millis, Timing};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::net::{CallError, Peers, Service};
+use cryptorun_platform::net::{CallError, PeerHandler, Peers};
 use cryptorun_platform::segments::{NoSpace, SegmentedLog};
 use cryptorun_platform::spawn::Task;
 use cryptorun_platform::{Platform, lock};
@@ -251,7 +251,7 @@ impl Node {
     }
 
     /// Returns the service that handles requests from this node's peers.
-    pub fn service(&self) -> Arc<dyn Service> {
+    pub fn service(&self) -> Arc<dyn PeerHandler> {
         Arc::new(PeerService::new(self.0.clone()))
     }
 

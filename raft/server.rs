@@ -12,9 +12,9 @@ use crate::node::Inner;
 use crate::types::{SnapshotOf, Vote};
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::lock;
-use cryptorun_platform::net::{Duplex, Peer, Service, ServiceError};
+use cryptorun_platform::net::{Duplex, Peer, PeerHandler, ServiceError};
 use futures_util::StreamExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -50,7 +50,7 @@ impl PeerService {
     /// Returns the id of the member that the peer's certificate belongs to.
     fn authenticate(&self, peer: &Peer, lane: u8) -> Result<u64, ServiceError> {
         let id = &peer.id;
-        if id.class != Class::Node || id.cluster != self.node.cluster {
+        if id.class != IdentityClass::Node || id.cluster != self.node.cluster {
             return Err(ServiceError(format!("{id} is not a node of {}", self.node.cluster)));
         }
         self.node
@@ -126,7 +126,7 @@ impl PeerService {
 }
 
 #[async_trait]
-impl Service for PeerService {
+impl PeerHandler for PeerService {
     async fn call(&self, peer: &Peer, kind: u8, message: Bytes) -> Result<Bytes, ServiceError> {
         let from = self.authenticate(peer, kind)?;
         let body = self.open_envelope(from, message)?;

@@ -23,8 +23,8 @@ use cryptorun_lab::demo::{BASE_PORT, CLUSTER, DemoOptions, Lab, REGIONS, RegionL
 use cryptorun_lab::ports::reserve_free_block;
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::{Clock, SystemClock};
-use cryptorun_platform::https::{HttpError, HttpsClient, Request, Response};
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::https::{HttpError, HttpsClient, HttpsRequest, Response};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_platform::tls::{ClientTls, Expect, Protocol, TlsFiles, TlsStore};
@@ -143,10 +143,10 @@ impl BenchCluster {
             .response_context("a session")?;
         let client = HttpsClient::new(tls.store(), tls.expect().clone());
         let (open, path) = open_session_request(&worker_name(0));
-        let open = Request::json(open.method, open.path, open.body);
+        let open = HttpsRequest::json(open.method, open.path, open.body);
         let opened = client.send(&self.leader_api.to_string(), open, READY_TIMEOUT).await;
         ensure_success(opened.response_context("a session")?).response_context("a session")?;
-        let renew = Request::json(Method::POST, path, json(&renewal(self.id, 1)));
+        let renew = HttpsRequest::json(Method::POST, path, json(&renewal(self.id, 1)));
         let others = self.lab.sites.iter().filter(|site| site.name != HOME_REGION);
         let probes = others.map(|site| {
             let (client, renew, node) = (client.clone(), renew.clone(), site.node_api.to_string());
@@ -356,8 +356,13 @@ fn issue_certificates(lab: &Lab, clients: usize) -> Result<Vec<Arc<ClientTls>>, 
     let pki = lab.folder.join("pki");
     let authority = Authority::load(&pki.join("authority"))?;
     let issue = |name: String| {
-        let id =
-            SpiffeId::new(authority.trust_domain(), CLUSTER, Class::Worker, HOME_REGION, &name)?;
+        let id = SpiffeId::new(
+            authority.trust_domain(),
+            CLUSTER,
+            IdentityClass::Worker,
+            HOME_REGION,
+            &name,
+        )?;
         let leaf = authority.issue(&id, Validity::from_now(CERTIFICATE_LIFETIME))?;
         leaf.write(&authority, &pki.join(&name))?;
         let store = TlsStore::load(TlsFiles::in_folder(&pki.join(&name)))?;
@@ -385,7 +390,7 @@ impl AdminClient {
         let config = read_cluster(&lab.folder.join("cluster.yaml")).context("cluster.yaml")?;
         let request = InitRequest { expect: 3, config };
         loop {
-            let init = Request::json(Method::POST, "/v1/cluster/init", json(&request));
+            let init = HttpsRequest::json(Method::POST, "/v1/cluster/init", json(&request));
             match self.client.send(&self.nodes[0], init, READY_TIMEOUT).await {
                 // The node has not opened its port yet, so retry.
                 Err(HttpError::NotSent { .. }) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -401,7 +406,7 @@ impl AdminClient {
     async fn scope_status(&self) -> Option<ScopeStatus> {
         const SCOPE: &str = "/v1/scopes/warm/global";
         let ask = |node| {
-            let asked = self.client.send(node, Request::get(SCOPE), STATUS_TIMEOUT);
+            let asked = self.client.send(node, HttpsRequest::get(SCOPE), STATUS_TIMEOUT);
             Box::pin(async move { serde_json::from_slice(&asked.await.ok()?.body).ok() })
         };
         let (first, _, _) = select_all(self.nodes[1..].iter().map(|node| ask(node))).await;
@@ -438,7 +443,8 @@ impl AdminClient {
     async fn transfer_leadership_home(&self) -> Result<ClusterId, BenchError> {
         loop {
             for node in &self.nodes {
-                let sent = self.client.send(node, Request::get("/v1/cluster"), READY_TIMEOUT).await;
+                let sent =
+                    self.client.send(node, HttpsRequest::get("/v1/cluster"), READY_TIMEOUT).await;
                 let Ok(response) = sent else { continue };
                 let Ok(status) = serde_json::from_slice::<ClusterStatus>(&response.body) else {
                     continue;
@@ -449,7 +455,7 @@ impl AdminClient {
                     return Ok(id);
                 }
                 let to = json(&TransferRequest { to: HOME_REGION.into() });
-                let transfer = Request::json(Method::POST, "/v1/cluster/transfer-leader", to);
+                let transfer = HttpsRequest::json(Method::POST, "/v1/cluster/transfer-leader", to);
                 // A node that is not the leader rejects the transfer; the loop then tries the next node.
                 drop(self.client.send(node, transfer, READY_TIMEOUT).await);
             }

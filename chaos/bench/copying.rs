@@ -16,7 +16,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, MtlsListener};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::random::{Random, SeededRandom};
@@ -146,7 +146,7 @@ impl Region {
     ) -> Result<Self, BoxError> {
         let data = data.join(name);
         std::fs::create_dir_all(&data)?;
-        let id = SpiffeId::new(DOMAIN, CLUSTER, Class::Worker, name, "w")?;
+        let id = SpiffeId::new(DOMAIN, CLUSTER, IdentityClass::Worker, name, "w")?;
         let validity = Validity::from_now(Duration::from_secs(3600));
         let leaf = authority.issue_with_hosts(&id, &["localhost"], validity)?;
         leaf.write(authority, &data.join("pki"))?;

@@ -19,7 +19,7 @@ use cryptorun_worker::ingest::feed::{FeedEvent, FeedReport};
 use cryptorun_worker::ingest::intake::{Intake, IntakeAction, Now};
 use cryptorun_worker::ingest::kraken::Kraken;
 use cryptorun_worker::ingest::kraken::checksum::book_checksum;
-use cryptorun_worker::ingest::model::Level;
+use cryptorun_worker::ingest::model::BookLevel;
 use cryptorun_worker::ingest::sequence::ResumePoints;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -137,8 +137,8 @@ fn run_intake(frames: &[String]) -> FeedReport {
 /// Generates frames in Kraken's format. Each book frame carries the checksum of the resulting book.
 fn generate_frames() -> Vec<String> {
     let (random, mut book) = (SeededRandom::new(7), Book::new(DEPTH));
-    let levels = |from: i64, step: i64| -> Vec<Level> {
-        (0..DEPTH as i64).map(|at| Level { price: from + step * at, qty: 5 + at }).collect()
+    let levels = |from: i64, step: i64| -> Vec<BookLevel> {
+        (0..DEPTH as i64).map(|at| BookLevel { price: from + step * at, qty: 5 + at }).collect()
     };
     let (bids, asks) = (levels(BEST_BID, -1), levels(BEST_BID + 10, 1));
     book.load_snapshot(&bids, &asks);
@@ -146,9 +146,9 @@ fn generate_frames() -> Vec<String> {
     for id in 1..FRAMES {
         let far = i64::try_from(random.below(DEPTH as u64)).unwrap_or_default();
         let qty = i64::try_from(random.below(400_000_000)).unwrap_or_default() + 1;
-        let bid = [Level { price: BEST_BID - far, qty }];
-        let ask = [Level { price: BEST_BID + 10 + far, qty }];
-        let (bids, asks): (&[Level], &[Level]) = match id % 10 {
+        let bid = [BookLevel { price: BEST_BID - far, qty }];
+        let ask = [BookLevel { price: BEST_BID + 10 + far, qty }];
+        let (bids, asks): (&[BookLevel], &[BookLevel]) = match id % 10 {
             9 => {
                 frames.push(trade_frame(id / 10, ask[0]));
                 continue;
@@ -162,8 +162,8 @@ fn generate_frames() -> Vec<String> {
     frames
 }
 
-fn book_frame(kind: &str, bids: &[Level], asks: &[Level], after: &Book) -> String {
-    let side = |levels: &[Level]| {
+fn book_frame(kind: &str, bids: &[BookLevel], asks: &[BookLevel], after: &Book) -> String {
+    let side = |levels: &[BookLevel]| {
         let levels = levels.iter().map(|level| format!("{{{}}}", level_json(*level)));
         levels.collect::<Vec<_>>().join(",")
     };
@@ -175,14 +175,14 @@ fn book_frame(kind: &str, bids: &[Level], asks: &[Level], after: &Book) -> Strin
     )
 }
 
-fn trade_frame(id: u64, level: Level) -> String {
+fn trade_frame(id: u64, level: BookLevel) -> String {
     format!(
         r#"{{"channel":"trade","type":"update","data":[{{"symbol":"BTC/USD","side":"buy",{},"ord_type":"limit","trade_id":{id},"timestamp":"{FRAME_TIMESTAMP}"}}]}}"#,
         level_json(level)
     )
 }
 
-fn level_json(Level { price, qty }: Level) -> String {
+fn level_json(BookLevel { price, qty }: BookLevel) -> String {
     let (price, qty) = (render(price.into(), PRICE_SCALE), render(qty.into(), QTY_SCALE));
     format!(r#""price":{price},"qty":{qty}"#)
 }

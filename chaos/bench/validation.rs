@@ -10,7 +10,7 @@ use crate::host::{cpu_us, load_average};
 use crate::report::{PerfThreshold, check_thresholds, median};
 use crate::{BenchError, ResultExt};
 use clap::Args;
-use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::promotion::{PromotionOutcome, State};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_lab::demo::operator::Operator;
 use cryptorun_lab::demo::{DemoOptions, Lab, REGIONS};
@@ -174,7 +174,7 @@ async fn switch_over(
         let promotion = newest().await?.promotion;
         let times = promotion.agreed.zip(promotion.ended);
         match (&promotion.state, promotion.measured.write_pause_ms, times) {
-            (State::Ended(Outcome::Done), Some(pause), Some((agreed, ended))) => {
+            (State::Ended(PromotionOutcome::Done), Some(pause), Some((agreed, ended))) => {
                 return Ok((pause, ended.log.since(agreed.log).0));
             }
             (State::Ended(outcome), ..) => return Err(format!("{id} ended: {outcome:?}").into()),

@@ -18,11 +18,9 @@ use cryptorun_core::model::command::{Command, EndSession, Handover, Outcome, Rel
 use cryptorun_core::model::config::Limits;
 use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::plan::Step as PlanStep;
-use cryptorun_core::model::promotion::{
-    Outcome as PromotionOutcome, Promotion, PromotionId, State as Stage,
-};
+use cryptorun_core::model::promotion::{Promotion, PromotionId, PromotionOutcome, State as Stage};
 use cryptorun_core::model::report::{ScopeReport, Sealed};
-use cryptorun_core::model::scope::{Role, Scope, ScopeId};
+use cryptorun_core::model::scope::{Scope, ScopeId, SinkRole};
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::position::{Hash as Digest, Position};
@@ -267,7 +265,7 @@ impl ApprovalModel {
         let Some(worker) = &state.workers[at] else { return };
         let token = worker.leases.may_act(&self.scope, 0);
         let report = ScopeReport {
-            role: if token.is_some() { Role::Primary } else { Role::Replica },
+            role: if token.is_some() { SinkRole::Primary } else { SinkRole::Replica },
             token: worker.token,
             highest: worker.sealed_at_token.unwrap_or(worker.token),
             end: position(worker.record_count),

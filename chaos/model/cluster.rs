@@ -19,7 +19,7 @@ use crate::mutants::Mutant;
 use cryptorun_core::controller::steps;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Entry, Outcome};
-use cryptorun_core::model::promotion::{Outcome as Ended, Promotion, State, StepState};
+use cryptorun_core::model::promotion::{Promotion, PromotionOutcome as Ended, State, StepState};
 use cryptorun_core::model::record::{Clock, Record};
 use cryptorun_core::model::scope::Scope;
 use cryptorun_core::model::session::Session;

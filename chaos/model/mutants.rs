@@ -9,7 +9,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::{MoveRequest, decide};
 use cryptorun_core::model::command::{Command, CommandResult, StepDone, StepFailed};
 use cryptorun_core::model::plan::Step;
-use cryptorun_core::model::promotion::{Outcome as Ended, Promotion, State, StepState};
+use cryptorun_core::model::promotion::{Promotion, PromotionOutcome as Ended, State, StepState};
 use cryptorun_core::model::record::Record;
 use cryptorun_core::model::scope::{Phase, Scope};
 

@@ -20,7 +20,7 @@ use cryptorun_core::model::config::Limits;
 use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
-use cryptorun_core::model::scope::{Epoch, Mode, Role, Scope, ScopeId};
+use cryptorun_core::model::scope::{Epoch, Mode, Scope, ScopeId, SinkRole};
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::link_stats::Path;
@@ -298,7 +298,7 @@ impl SinkModel {
         let sink = &site.sink;
         let opened = sink.chain.iter().any(|record| Some(record.token) == site.primary_token);
         setup::worker_report(ScopeReport {
-            role: if site.primary_token.is_some() { Role::Primary } else { Role::Replica },
+            role: if site.primary_token.is_some() { SinkRole::Primary } else { SinkRole::Replica },
             token: site.primary_token.or(site.upstream.map(|(_, token)| token)).unwrap_or_default(),
             highest: sink.highest_token,
             end: sink.end(),

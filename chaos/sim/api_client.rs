@@ -9,11 +9,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::control::{Call, CallFailed, Control};
 use cryptorun_control::caller::Caller;
-use cryptorun_control::problem::ApiError;
+use cryptorun_control::problem::RequestFailure;
 use cryptorun_control::service::{KnownVersions, Service};
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::wire::RenewRequest;
-use cryptorun_platform::https::Events;
+use cryptorun_platform::https::SseStream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -126,13 +126,18 @@ impl Control for SimControl {
         })
     }
 
-    async fn directives(&self, _endpoint: usize, _session: &str) -> Option<Events> {
+    async fn directives(&self, _endpoint: usize, _session: &str) -> Option<SseStream> {
         None // There is no event stream here, because `session::push_directives` delivers the directives.
     }
 }
 
-async fn route(api: &Service, address: u64, name: &str, call: &Call) -> Result<Bytes, ApiError> {
-    let caller = caller(address, name).ok_or(ApiError::NoLeader)?;
+async fn route(
+    api: &Service,
+    address: u64,
+    name: &str,
+    call: &Call,
+) -> Result<Bytes, RequestFailure> {
+    let caller = caller(address, name).ok_or(RequestFailure::NoLeader)?;
     let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
     let known = |name: &str| {
         let named = |pair: &str| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok();
@@ -141,7 +146,7 @@ async fn route(api: &Service, address: u64, name: &str, call: &Call) -> Result<B
     let known =
         KnownVersions { directives_index: known("directed"), users_version: known("people") };
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
-    let session = |key: &str| key.parse::<SessionKey>().map_err(ApiError::bad_request);
+    let session = |key: &str| key.parse::<SessionKey>().map_err(RequestFailure::bad_request);
     Ok(match (call.method.as_str(), parts.as_slice()) {
         ("POST", ["v1", "sessions"]) => {
             to_json(&api.open_session(&caller, parse_body(call)?).await?)
@@ -164,12 +169,13 @@ async fn route(api: &Service, address: u64, name: &str, call: &Call) -> Result<B
         ("DELETE", ["v1", "sessions", key]) => {
             to_json(&api.end_session(&caller, session(key)?).await?)
         }
-        _ => return Err(ApiError::not_found(call.path.clone())),
+        _ => return Err(RequestFailure::not_found(call.path.clone())),
     })
 }
 
-fn parse_body<T: DeserializeOwned>(call: &Call) -> Result<T, ApiError> {
-    serde_json::from_slice(&call.body).map_err(|error| ApiError::bad_request(error.to_string()))
+fn parse_body<T: DeserializeOwned>(call: &Call) -> Result<T, RequestFailure> {
+    serde_json::from_slice(&call.body)
+        .map_err(|error| RequestFailure::bad_request(error.to_string()))
 }
 
 fn to_json(value: &impl Serialize) -> Bytes {

@@ -26,7 +26,7 @@ use crate::network::{USER, WORKER, region_id_of};
 use crate::world::World;
 use crate::{api_client, workload};
 use cryptorun_core::model::plan::Step;
-use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, PromotionOutcome, State};
 use cryptorun_platform::disk::CrashSurvival;
 use leader_crash::{EntryStage, Trigger};
 use std::sync::Arc;
@@ -204,8 +204,8 @@ impl Run<'_> {
     fn end_of(&self, own: &Promotion) -> Option<PromotionEnd> {
         let State::Ended(outcome) = &own.state else { return None };
         let reason = match outcome {
-            Outcome::RolledBack { why: reason } => reason.clone(),
-            Outcome::Superseded { by } => format!("by {by}"),
+            PromotionOutcome::RolledBack { why: reason } => reason.clone(),
+            PromotionOutcome::Superseded { by } => format!("by {by}"),
             _ => String::new(),
         };
         let elapsed = self.world.now() - self.last_kill;
@@ -290,8 +290,10 @@ fn check_audit(world: &World, cluster: &Cluster) {
 fn is_under_test(promotion: &Promotion, kind: Kind, to: u64) -> bool {
     let ran = match &promotion.state {
         State::Waiting | State::Running => true,
-        State::Ended(Outcome::Superseded { .. }) => promotion.is_past_grant(),
-        State::Ended(outcome) => matches!(outcome, Outcome::Done | Outcome::RolledBack { .. }),
+        State::Ended(PromotionOutcome::Superseded { .. }) => promotion.is_past_grant(),
+        State::Ended(outcome) => {
+            matches!(outcome, PromotionOutcome::Done | PromotionOutcome::RolledBack { .. })
+        }
     };
     ran && promotion.kind == kind && promotion.to.as_str() == region(to)
 }

@@ -267,7 +267,7 @@ impl Cluster {
         host.disk.crash(keep);
         crate::mutants::maybe_erase_log_tail(&host.disk);
         host.history_disk.crash(CrashSurvival::Everything);
-        // The crash either loses the state store, or leaves it as it was last flushed.
+        // The crash either loses the state store, or leaves it was last flushed.
         host.store = if world.random_below(3) == 0 {
             world.tally("store_lost");
             MemoryStore::default()

@@ -9,9 +9,9 @@ use crate::spawn::SimSpawn;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::lock;
-use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
+use cryptorun_platform::net::{CallError, Duplex, Peer, PeerHandler, Peers};
 use cryptorun_platform::spawn::Spawn;
 use cryptorun_raft::network::lane;
 use cryptorun_raft::probe;
@@ -40,10 +40,10 @@ pub(crate) struct SimPeers {
 /// Returns the certificate identity of the process or user at an address.
 pub(crate) fn identity(address: u64, name: &str) -> SpiffeId {
     let class = match address {
-        0..WORKER => Class::Node,
-        WORKER..USER => Class::Worker,
-        USER..APPLICATION => Class::Person,
-        _ => Class::Service,
+        0..WORKER => IdentityClass::Node,
+        WORKER..USER => IdentityClass::Worker,
+        USER..APPLICATION => IdentityClass::Person,
+        _ => IdentityClass::Service,
     };
     SpiffeId {
         trust_domain: "sim".to_owned(),
@@ -133,7 +133,7 @@ impl World {
     }
 
     /// Returns the peer call handler and the lifetime id of the running process at `address`.
-    fn service(&self, address: u64) -> Option<(Arc<dyn Service>, u64)> {
+    fn service(&self, address: u64) -> Option<(Arc<dyn PeerHandler>, u64)> {
         let state = self.state();
         state.services.get(&address).cloned().zip(state.lifetime_ids.get(&address).copied())
     }

@@ -14,7 +14,7 @@ use crate::stories::Story;
 use crate::world::{Theme, World};
 use cryptorun_control::history::ReportHistory;
 use cryptorun_control::log::ReplicatedLog;
-use cryptorun_control::peer_rpc::PeerHandler;
+use cryptorun_control::peer_rpc::NodeRequestHandler;
 use cryptorun_control::service::{PeerAddress, Service, ServiceDeps};
 use cryptorun_control::watch::LeaseWatch;
 use cryptorun_control::{access_denials, controller, detector, notifier, upkeep};
@@ -152,7 +152,7 @@ pub(crate) async fn start(
     let metrics = Metrics::new();
     let pager = Pager { world: world.clone(), node: id, lifetime_id };
     let api = api(pager, &log, &platform, &host.history_disk, &metrics).ok_or("no history")?;
-    log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
+    log.set_forward_handler(Arc::new(NodeRequestHandler(api.clone())));
     let spawner = SimSpawn(tasks.clone());
     spawner.spawn("detector", Box::pin(detector::detect(api.clone())));
     spawner.spawn("access denials", Box::pin(access_denials::run(api.clone())));

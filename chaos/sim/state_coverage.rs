@@ -5,7 +5,7 @@ use crate::invariants::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Done, Entry};
 use cryptorun_core::model::plan::Step;
-use cryptorun_core::model::promotion::{Outcome, Promotion, PromotionId, State};
+use cryptorun_core::model::promotion::{Promotion, PromotionId, PromotionOutcome, State};
 use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::report::Fork;
@@ -194,7 +194,7 @@ impl RareStateCounter {
                 let policy = machine.scopes().get(&promotion.scope).map(|s| s.policy.people);
                 let fewer = policy.is_some_and(|people| promotion.people_needed < people)
                     && !machine.unreviewed_break_glass().contains_key(id);
-                if *outcome == Outcome::Done && fewer && promotion.people_needed > 0 {
+                if *outcome == PromotionOutcome::Done && fewer && promotion.people_needed > 0 {
                     self.reached_states.push("went_in_silence");
                 }
                 self.observe_outcome(promotion, outcome);
@@ -202,12 +202,12 @@ impl RareStateCounter {
         }
     }
 
-    fn observe_outcome(&mut self, promotion: &Promotion, outcome: &Outcome) {
+    fn observe_outcome(&mut self, promotion: &Promotion, outcome: &PromotionOutcome) {
         if !promotion.unsealed.is_empty() {
             self.reached_states.push("unsealed_sink");
         }
         match outcome {
-            Outcome::Done => {
+            PromotionOutcome::Done => {
                 self.reached_states.push("promotion_done");
                 self.reached_states.push(match promotion.kind.as_str() {
                     "switchover" => "done_switchover",
@@ -218,17 +218,17 @@ impl RareStateCounter {
                     self.reached_states.push("by_controller");
                 }
             }
-            Outcome::RolledBack { .. } => {
+            PromotionOutcome::RolledBack { .. } => {
                 self.reached_states.push("promotion_rolled_back");
                 if promotion.token.is_some() {
                     self.reached_states.push("rolled_back_past_reserve");
                 }
             }
-            Outcome::Superseded { .. } => self.reached_states.push("promotion_superseded"),
-            Outcome::Denied { .. } => self.reached_states.push("promotion_denied"),
-            Outcome::Cancelled { .. } => self.reached_states.push("promotion_cancelled"),
-            Outcome::Expired => self.reached_states.push("promotion_expired"),
-            Outcome::Void { .. } => self.reached_states.push("promotion_void"),
+            PromotionOutcome::Superseded { .. } => self.reached_states.push("promotion_superseded"),
+            PromotionOutcome::Denied { .. } => self.reached_states.push("promotion_denied"),
+            PromotionOutcome::Cancelled { .. } => self.reached_states.push("promotion_cancelled"),
+            PromotionOutcome::Expired => self.reached_states.push("promotion_expired"),
+            PromotionOutcome::Void { .. } => self.reached_states.push("promotion_void"),
         }
     }
 }

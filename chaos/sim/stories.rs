@@ -29,14 +29,12 @@ use crate::worker::WorkerHandle;
 use crate::workload::{self, CallOutcome, UserCall};
 use crate::world::World;
 use cryptorun_control::caller::Caller;
-use cryptorun_control::problem::ApiError;
+use cryptorun_control::problem::RequestFailure;
 use cryptorun_control::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::model::notify::Event as NoticeEvent;
-use cryptorun_core::model::promotion::{
-    Kind, Outcome as PromotionOutcome, Promotion, PromotionId, State,
-};
+use cryptorun_core::model::notify::NoticeEvent;
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, PromotionOutcome, State};
 use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::region::RegionName;
@@ -350,7 +348,7 @@ impl Run<'_> {
     async fn change_rule<A, F>(&self, region_id: u64, user: &str, call: A) -> Option<RuleId>
     where
         A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
-        F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
+        F: Future<Output = Result<Accepted, RequestFailure>> + Send + 'static,
     {
         let Outcome::Rule { id, .. } = self.call_as(region_id, user, call).await?.outcome else {
             self.fail("what was asked for is no rule change");
@@ -367,7 +365,7 @@ impl Run<'_> {
     async fn call_as<A, F>(&self, region_id: u64, user: &str, call: A) -> Option<Accepted>
     where
         A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
-        F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
+        F: Future<Output = Result<Accepted, RequestFailure>> + Send + 'static,
     {
         let (address, key) = (USER + region_id, format!("story-{}", self.world.random_u64()));
         let caller = api_client::caller(address, user)?;

@@ -10,7 +10,7 @@ use crate::net::spawn;
 use crate::network::{USER, region_id_of};
 use crate::world::{Theme, World};
 use cryptorun_control::caller::Caller;
-use cryptorun_control::problem::ApiError;
+use cryptorun_control::problem::RequestFailure;
 use cryptorun_control::service::{ReadQuery, Service};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Outcome;
@@ -48,7 +48,7 @@ pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
 /// The outcome of an API call, as its client sees it.
 pub(crate) enum CallOutcome<T> {
     Done(T),
-    Rejected(ApiError),
+    Rejected(RequestFailure),
     Unknown,
 }
 
@@ -62,27 +62,29 @@ async fn call_with_retries<T, A, F>(
 where
     T: Send + 'static,
     A: FnOnce(Service) -> F + Clone + Send + 'static,
-    F: Future<Output = Result<T, ApiError>> + Send + 'static,
+    F: Future<Output = Result<T, RequestFailure>> + Send + 'static,
 {
     let mut target = region_id_of(from);
-    let (mut unknown, mut last) = (false, ApiError::NoLeader);
+    let (mut unknown, mut last) = (false, RequestFailure::NoLeader);
     for attempt in 0..tries {
         if attempt > 0 && unknown {
             world.tally("asked_twice");
         }
         match call_api(world, from, target, RESPONSE_TIMEOUT, call.clone()).await {
             Ok(Ok(done)) => return CallOutcome::Done(done),
-            Ok(Err(ApiError::NotLeader { node, .. })) => {
+            Ok(Err(RequestFailure::NotLeader { node, .. })) => {
                 target = node;
                 continue;
             }
-            Ok(Err(ApiError::OutcomeUnknown)) | Err(RequestError::OutcomeUnknown) => unknown = true,
+            Ok(Err(RequestFailure::OutcomeUnknown)) | Err(RequestError::OutcomeUnknown) => {
+                unknown = true
+            }
             Ok(Err(
-                error @ (ApiError::NoLeader
-                | ApiError::Overloaded
-                | ApiError::NoSpace { .. }
-                | ApiError::Stopping
-                | ApiError::NotReady { .. }),
+                error @ (RequestFailure::NoLeader
+                | RequestFailure::Overloaded
+                | RequestFailure::NoSpace { .. }
+                | RequestFailure::Stopping
+                | RequestFailure::NotReady { .. }),
             )) => last = error,
             // The error is final, so a retry is pointless. It may come from a lagging node, and so does not resolve an
             // earlier attempt whose outcome is unknown.
@@ -119,7 +121,7 @@ impl<'a> UserCall<'a> {
     pub async fn send<A, F>(self, tries: u32, call: A) -> CallOutcome<Accepted>
     where
         A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
-        F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
+        F: Future<Output = Result<Accepted, RequestFailure>> + Send + 'static,
     {
         let Self { world, address, caller, key } = self;
         call_with_retries(world, address, tries, move |api| call(api, caller, key)).await

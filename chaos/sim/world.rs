@@ -17,7 +17,7 @@ use crate::tally::Tally;
 use crate::worker::WorkerHandle;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::net::Service;
+use cryptorun_platform::net::PeerHandler;
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::{Platform, lock};
 use std::cell::RefCell;
@@ -137,7 +137,7 @@ pub(crate) struct State {
     pub nodes: BTreeMap<u64, NodeHandle>,
     pub workers: BTreeMap<u64, WorkerHandle>,
     /// The handler for peer calls at each address.
-    pub services: BTreeMap<u64, Arc<dyn Service>>,
+    pub services: BTreeMap<u64, Arc<dyn PeerHandler>>,
     pub network: Network,
     /// The extra latency per sync of each slow disk and the time at which it ends, by address.
     pub slow_disks: BTreeMap<u64, (Duration, Duration)>,

@@ -23,7 +23,7 @@ use cryptorun_core::model::command::{ApproveRules, Command, Deny, ProposeRules};
 use cryptorun_core::model::config::{CLUSTER_VERSION, Cluster};
 use cryptorun_core::model::record::{Record, RecordKey};
 use cryptorun_core::model::refusal::Refusal;
-use cryptorun_core::model::rules::{self, Change, RuleChange, State};
+use cryptorun_core::model::rules::{self, RuleChange, RuleDiff, RuleState};
 use cryptorun_core::types::position::Hash;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 use proptest::prelude::*;
@@ -489,7 +489,7 @@ fn outdated_program_reports_what_to_install() {
 
 #[test]
 fn unsupported_version_upgrade_is_detected_before_it_is_applied() {
-    let change = |to| Change::ClusterVersion { from: to - 1, to };
+    let change = |to| RuleDiff::ClusterVersion { from: to - 1, to };
     let ask = |to| {
         let command = Command::ProposeRules(ProposeRules { change: change(to), reason: None });
         Outdated::check_entry(&Machine::default(), &command)
@@ -503,11 +503,11 @@ fn unsupported_version_upgrade_is_detected_before_it_is_applied() {
         let approve = ApproveRules { rule: id, reason: None, certificate: None };
         Outdated::check_entry(&machine, &Command::ApproveRules(approve))
     };
-    for raise in [&ask as &dyn Fn(u32) -> _, &|to| agree(to, State::Waiting)] {
+    for raise in [&ask as &dyn Fn(u32) -> _, &|to| agree(to, RuleState::Waiting)] {
         assert_eq!(raise(CLUSTER_VERSION), Ok(()));
         assert_eq!(raise(CLUSTER_VERSION + 1).unwrap_err().cluster, CLUSTER_VERSION + 1);
     }
-    let ended = State::Ended(rules::Outcome::Expired);
+    let ended = RuleState::Ended(rules::RuleOutcome::Expired);
     assert_eq!(
         agree(CLUSTER_VERSION + 1, ended),
         Ok(()),

@@ -19,13 +19,13 @@ use cryptorun_core::types::time::{LogTime, Millis, Profile, WallTime};
 use cryptorun_core::wire::Consistency;
 use cryptorun_platform::clock::{Clock, TokioClock};
 use cryptorun_platform::disk::{CrashSurvival, SimDisk};
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::net::{Duplex, Peer, ServiceError};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
 use std::path::PathBuf;
 
-type Services = Arc<Mutex<BTreeMap<u64, Arc<dyn Service>>>>;
+type Services = Arc<Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>>;
 
 /// A transport that reaches every node in `services` without delay.
 struct DirectPeers {
@@ -34,7 +34,7 @@ struct DirectPeers {
 }
 
 impl DirectPeers {
-    fn target(&self, to: u64) -> Result<(Arc<dyn Service>, Peer), CallError> {
+    fn target(&self, to: u64) -> Result<(Arc<dyn PeerHandler>, Peer), CallError> {
         let services = lock(&self.services);
         // A stopped node can neither receive nor send.
         if !services.contains_key(&self.me) {
@@ -67,13 +67,13 @@ impl Peers for DirectPeers {
     }
 }
 
-fn peer(class: Class, region: &str, name: &str) -> Peer {
+fn peer(class: IdentityClass, region: &str, name: &str) -> Peer {
     let id = SpiffeId::new("t", "test", class, region, name).expect("is an id");
     Peer::named(([127, 0, 0, 1], 1).into(), id)
 }
 
 fn node_peer(id: u64) -> Peer {
-    peer(Class::Node, member(id).region.as_str(), &member(id).name)
+    peer(IdentityClass::Node, member(id).region.as_str(), &member(id).name)
 }
 
 fn member(id: u64) -> Member {
@@ -473,14 +473,14 @@ async fn votes_from_non_members_and_impersonators_are_rejected() {
     let ask = vote_request(2, None);
     let body = cluster.node(2).0.disks.add_envelope(1, &ask);
     for stranger in [
-        peer(Class::Worker, "region-2", "n2"),
-        peer(Class::Node, "region-9", "n9"),
-        peer(Class::Node, "region-3", "n3"),
+        peer(IdentityClass::Worker, "region-2", "n2"),
+        peer(IdentityClass::Node, "region-9", "n9"),
+        peer(IdentityClass::Node, "region-3", "n3"),
     ] {
         let response = service.call(&stranger, lane::VOTE, body.clone()).await;
         assert!(response.is_err(), "{stranger:?}");
     }
-    let itself = peer(Class::Node, "region-2", "n2");
+    let itself = peer(IdentityClass::Node, "region-2", "n2");
     assert!(service.call(&itself, lane::VOTE, body).await.is_ok());
 }
 

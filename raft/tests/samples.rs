@@ -11,7 +11,7 @@ use cryptorun_core::model::incident::{CloseIncident, IncidentRecord, OpenInciden
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::notify::OnSilence;
 use cryptorun_core::model::notify::{
-    CallKey, Driver, EscalationLevel, Event, NoticeKey, Notify, Receipt, Way,
+    CallKey, Driver, EscalationLevel, NoticeEvent, NoticeKey, Notify, Receipt, Way,
 };
 use cryptorun_core::model::plan::{Plan, Step};
 use cryptorun_core::model::promotion::{
@@ -23,7 +23,7 @@ use cryptorun_core::model::report::{Answers, RegionReport, ScopeReport, Sealed, 
 use cryptorun_core::model::restore::{
     Act, Begin, Finish, NodeAddress, Progress, Restore, Restored,
 };
-use cryptorun_core::model::rules::{self, Change, RuleChange, RuleId};
+use cryptorun_core::model::rules::{self, RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::schedule::Scheduled;
 use cryptorun_core::model::scope::{self, Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
@@ -109,7 +109,7 @@ pub fn config() -> ClusterConfig {
 
 fn worker_report() -> WorkerReport {
     let scope = ScopeReport {
-        role: scope::Role::Primary,
+        role: scope::SinkRole::Primary,
         rev: 11,
         token: token(),
         highest: token(),
@@ -214,7 +214,7 @@ pub fn commands() -> Vec<Command> {
         Command::SetClusterVersion(SetClusterVersion { version: 2 }),
         Command::Tick,
         Command::ProposeRules(ProposeRules {
-            change: Change::ClusterVersion { from: 1, to: 2 },
+            change: RuleDiff::ClusterVersion { from: 1, to: 2 },
             reason: Some(why()),
         }),
         Command::ApproveRules(ApproveRules {
@@ -293,7 +293,7 @@ fn incident() -> OpenIncident {
 }
 
 fn call_key() -> CallKey {
-    let notice = NoticeKey { subject: "P-9".into(), event: Event::Asked, at: LogTime(10) };
+    let notice = NoticeKey { subject: "P-9".into(), event: NoticeEvent::Asked, at: LogTime(10) };
     CallKey { notice, driver: "pager".into() }
 }
 
@@ -344,7 +344,7 @@ fn address() -> NodeAddress {
 pub fn rule() -> RuleChange {
     RuleChange {
         id: RuleId(2),
-        change: Change::Restore {
+        change: RuleDiff::Restore {
             from: ClusterId(0xC0FFEE),
             backup: Hash([0xB0; 32]),
             taken: stamp_at(9),
@@ -358,7 +358,10 @@ pub fn rule() -> RuleChange {
             OperatorId::from("ben"),
             Approval { at: stamp_at(71), reason: None, certificate: None },
         )]),
-        state: rules::State::Ended(rules::Outcome::Denied { by: "eve".into(), why: "no".into() }),
+        state: rules::RuleState::Ended(rules::RuleOutcome::Denied {
+            by: "eve".into(),
+            why: "no".into(),
+        }),
         ended: Some(stamp_at(72)),
     }
 }

@@ -14,7 +14,7 @@ use cryptorun_cli::commands::doctor::{Finding, FindingBuilder, FindingLevel};
 use cryptorun_control::settings::{NodeSettings, read_cluster, read_node};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::settings::Reader;
 use cryptorun_platform::tls::{TlsFiles, error_chain};
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
@@ -36,7 +36,7 @@ struct Settings {
 /// The settings that a node and a worker have in common.
 struct Process<'a> {
     file: &'a Path,
-    class: Class,
+    class: IdentityClass,
     region: &'a RegionName,
     /// The node id, or `None` for a worker.
     node: Option<u64>,
@@ -162,7 +162,7 @@ impl Settings {
     fn processes(&self) -> Vec<Process<'_>> {
         let nodes = self.nodes.iter().map(|(file, it @ NodeSettings { listen, .. })| Process {
             file,
-            class: Class::Node,
+            class: IdentityClass::Node,
             region: &it.region,
             node: Some(it.node),
             tls: it.tls.clone(),
@@ -172,7 +172,7 @@ impl Settings {
         let workers =
             self.workers.iter().map(|(file, it @ WorkerSettings { listen, .. })| Process {
                 file,
-                class: Class::Worker,
+                class: IdentityClass::Worker,
                 region: &it.region,
                 node: None,
                 tls: it.tls.clone(),

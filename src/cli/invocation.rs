@@ -8,7 +8,7 @@ use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_core::wire::{Accepted, Simulation, SimulationRequest};
 use cryptorun_platform::settings::SettingsError;
 use cryptorun_view::args::Format;
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
 use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
@@ -65,7 +65,7 @@ pub struct Host {
 
 /// The state passed to every command that contacts a cluster.
 pub struct Context {
-    pub client: Client,
+    pub client: CliClient,
     pub screen: Screen,
     pub format: Format,
     /// File with the CA certificates that the caller trusts.

@@ -28,7 +28,7 @@ use commands::{
     reconcile, region, replication, reviews, slo, warm, whoami,
 };
 use cryptorun_view::args::{ClientArgs, Format};
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::contexts::resolve;
 use cryptorun_view::failure::Failure;
 use invocation::Context;
@@ -52,7 +52,7 @@ pub fn run(verb: Verb, host: &Host) -> Exit {
 }
 
 /// A function that builds an API client from the client options.
-type Connect<'c> = &'c (dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync);
+type Connect<'c> = &'c (dyn Fn(&ClientArgs) -> Result<CliClient, Failure> + Sync);
 
 async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<'_>) -> Exit {
     let result = match verb {

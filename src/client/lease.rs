@@ -26,7 +26,7 @@ use cryptorun_core::wire::Problem;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::https::HttpsClient;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::tls::{Expect, TlsStore};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl Candidate {
         if !scope.is_application() {
             return Err(LeaseError::NotAnApplication(scope));
         }
-        if id.class != Class::Service {
+        if id.class != IdentityClass::Service {
             return Err(LeaseError::NotAService(Box::new(id)));
         }
         let platform = Platform::real(PathBuf::new());

@@ -11,7 +11,7 @@ use cryptorun_core::wire::{
     Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, Status,
 };
 use cryptorun_view::args::ProposalId;
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
 use serde::Deserialize;
 
@@ -46,7 +46,7 @@ impl Submission {
     pub async fn send(
         &self,
         page: &PageAddress,
-        client: &Client,
+        client: &CliClient,
     ) -> Result<(u64, PageAddress), Failure> {
         let (accepted, id) = match self.action {
             FormAction::Request => (self.request(page, client).await?, None),
@@ -67,7 +67,7 @@ impl Submission {
     async fn decide(
         &self,
         verb: &str,
-        client: &Client,
+        client: &CliClient,
     ) -> Result<(Accepted, Option<ProposalId>), Failure> {
         let proposal: ProposalId = self.id.parse()?;
         let path = match proposal {
@@ -81,7 +81,7 @@ impl Submission {
         Ok((client.change(Method::Post, &format!("{path}/{verb}"), &body).await?, Some(proposal)))
     }
 
-    async fn check_promotion(&self, id: PromotionId, client: &Client) -> Result<(), Failure> {
+    async fn check_promotion(&self, id: PromotionId, client: &CliClient) -> Result<(), Failure> {
         let now: PromotionStatus = client.get(&format!("/v1/promotions/{id}")).await?;
         // Only a promotion that waits for approval needs this check. For any other promotion, the cluster itself
         // rejects the approval and gives the reason.
@@ -95,7 +95,7 @@ impl Submission {
     /// showed it.
     async fn approve_all(
         &self,
-        client: &Client,
+        client: &CliClient,
     ) -> Result<(Accepted, Option<ProposalId>), Failure> {
         let ids: Vec<&str> = self.id.split_whitespace().collect();
         let facts = serde_json::from_str::<Vec<Facts>>(&self.facts).ok();
@@ -116,7 +116,7 @@ impl Submission {
 
     /// Requests a promotion. A request counts as its author's approval, so this first repeats the dry run, and fails if
     /// the plan has changed or the evidence has worsened since the page showed it.
-    async fn request(&self, page: &PageAddress, client: &Client) -> Result<Accepted, Failure> {
+    async fn request(&self, page: &PageAddress, client: &CliClient) -> Result<Accepted, Failure> {
         let dry_run = move_request(page)?;
         let now: DryRun = client.ask("/v1/promotions", &dry_run).await?;
         let plan = Some(self.ensure_unchanged(&now.decision, client).await?.plan.to_string());
@@ -127,7 +127,7 @@ impl Submission {
     async fn ensure_unchanged(
         &self,
         decision: &Decision,
-        client: &Client,
+        client: &CliClient,
     ) -> Result<Facts, Failure> {
         let shown: Facts =
             serde_json::from_str(&self.facts).map_err(|_| missing_evidence_error())?;

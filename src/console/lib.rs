@@ -20,7 +20,7 @@ mod tests;
 use clap::Args;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_view::args::ClientArgs;
-use cryptorun_view::client::{Client, credentials};
+use cryptorun_view::client::{CliClient, credentials};
 use cryptorun_view::exit::Exit;
 use guard::AccessToken;
 use monitor::Monitor;
@@ -50,7 +50,7 @@ pub fn run(args: &ConsoleArgs) -> Exit {
     // Huge pages would multiply the memory of this small process.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let user = tls.id().id;
-    let monitor = Monitor::new(endpoints, move |endpoints| Client::over_tls(endpoints, &tls));
+    let monitor = Monitor::new(endpoints, move |endpoints| CliClient::over_tls(endpoints, &tls));
     let console = Arc::new(Console::new(monitor, user));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.and_then(|runtime| runtime.block_on(serve(console, args.port.unwrap_or(0)))) {

@@ -6,7 +6,7 @@ use cryptorun_core::model::users::{Person, Role};
 use cryptorun_core::wire::{
     Consistency, PromotionStatus, RegionStatus, RuleStatus, SessionStatus, Status, WhoAmI,
 };
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
 use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const PREFERENCE_MARGIN: Duration = Duration::from_millis(1_200);
 /// One node's view of the cluster.
 pub struct NodeSnapshot {
     /// An API client for the node that this snapshot came from.
-    pub client: Client,
+    pub client: CliClient,
     pub status: Status,
     pub regions: Vec<RegionStatus>,
     pub sessions: Vec<SessionStatus>,
@@ -115,14 +115,14 @@ impl PolledCluster {
 
 /// Polls the nodes and keeps the latest view of each.
 pub struct Monitor {
-    connect: Box<dyn Fn(Vec<String>) -> Client + Send + Sync>,
+    connect: Box<dyn Fn(Vec<String>) -> CliClient + Send + Sync>,
     cluster: watch::Sender<PolledCluster>,
 }
 
 impl Monitor {
     pub fn new(
         endpoints: Vec<String>,
-        connect: impl Fn(Vec<String>) -> Client + Send + Sync + 'static,
+        connect: impl Fn(Vec<String>) -> CliClient + Send + Sync + 'static,
     ) -> Self {
         let nodes = endpoints
             .into_iter()
@@ -138,7 +138,7 @@ impl Monitor {
     }
 
     /// Returns an API client that can use every node, and tries the responsive nodes first.
-    pub fn client(&self) -> Client {
+    pub fn client(&self) -> CliClient {
         let mut nodes = self.cluster().nodes;
         nodes.sort_by_cached_key(|node| (!node.is_confirmed(), node.reading.age()));
         (self.connect)(nodes.into_iter().map(|node| node.endpoint).collect())
@@ -169,7 +169,7 @@ impl Monitor {
 
 /// Reads the cluster state from one node. Only the first request, for the status, is confirmed by a quorum. That
 /// request brings the node up to date, so the other requests can use the node's local state.
-async fn read_snapshot(client: &Client) -> Result<NodeSnapshot, Failure> {
+async fn read_snapshot(client: &CliClient) -> Result<NodeSnapshot, Failure> {
     let status: Status = match client.get("/v1/status").await {
         Err(Failure::Unreachable { .. }) => client.get("/v1/status?consistency=stale").await?,
         confirmed => confirmed?,

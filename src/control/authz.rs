@@ -2,7 +2,7 @@
 
 use crate::caller::{Permission, check, person};
 use crate::http::{Route, route};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, Release, Renew,
@@ -94,7 +94,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             {
                 Ok(())
             }
-            _ => Err(ApiError::not_allowed(actor, Role::Admin)),
+            _ => Err(RequestFailure::not_allowed(actor, Role::Admin)),
         },
         // The HTTP route also admits the reader role, for dry runs, but a real promotion request needs the operator
         // role.
@@ -148,11 +148,11 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             {
                 Ok(())
             }
-            _ => Err(ApiError::forbidden(format!("{actor} may not report for {}", c.region))),
+            _ => Err(RequestFailure::forbidden(format!("{actor} may not report for {}", c.region))),
         },
         Command::TurnedAway(_) => match actor {
             Actor::Node(_) => Ok(()),
-            _ => Err(ApiError::forbidden(format!("{actor} is not a node"))),
+            _ => Err(RequestFailure::forbidden(format!("{actor} is not a node"))),
         },
         // A user may submit this command to record the result of testing a notification driver. The state machine
         // distinguishes a test from a real delivery.
@@ -172,7 +172,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         | Command::NotificationResult(_)
         | Command::Tick => match actor {
             Actor::Controller => Ok(()),
-            _ => Err(ApiError::forbidden(format!("{actor} is not the controller"))),
+            _ => Err(RequestFailure::forbidden(format!("{actor} is not the controller"))),
         },
     }
 }
@@ -213,7 +213,7 @@ fn check_session_owner(
     }
     let kind = if session.is_worker() { "worker" } else { "service" };
     let owner = region.map_or_else(|| owner.to_owned(), |it| worker_name(it.as_str(), owner));
-    Err(ApiError::forbidden(format!("{actor} may not act for {kind} {owner}")))
+    Err(RequestFailure::forbidden(format!("{actor} may not act for {kind} {owner}")))
 }
 
 /// Requires a role that is not limited to a tier or region.
@@ -221,7 +221,7 @@ pub(crate) fn check_global_role(machine: &Machine, actor: &Actor, role: Role) ->
     check(actor, machine, Permission::Role(role), None, None)?;
     match person(actor, machine).is_some_and(|it| it.has_global_role(role)) {
         true => Ok(()),
-        false => Err(ApiError::not_allowed(actor, role)),
+        false => Err(RequestFailure::not_allowed(actor, role)),
     }
 }
 
@@ -235,7 +235,7 @@ fn check_user_has_global_role(machine: &Machine, actor: &Actor, role: Role) -> A
 fn require_user(actor: &Actor, role: Role) -> ApiResult<()> {
     match actor {
         Actor::Person(_) => Ok(()),
-        _ => Err(ApiError::not_allowed(actor, role)),
+        _ => Err(RequestFailure::not_allowed(actor, role)),
     }
 }
 

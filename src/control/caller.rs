@@ -3,12 +3,12 @@
 //! The certificate gives the identity, and the replicated user table gives the roles. Before initialization there is no
 //! table: any user may read, and an admin of the submitted configuration may initialize the cluster.
 
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::{Actor, OperatorId, Person, Role, lookup_actor};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use std::sync::Arc;
 
 /// The sender of a request, authenticated by its certificate.
@@ -44,11 +44,11 @@ impl Caller {
     /// Fails if a node's certificate does not contain a node id.
     pub fn new(spiffe: Arc<SpiffeId>, certificate: Option<Arc<str>>) -> ApiResult<Self> {
         let actor = match spiffe.class {
-            Class::Person => Actor::Person(OperatorId(spiffe.id.clone())),
-            Class::Service => Actor::Service(spiffe.id.clone()),
-            Class::Worker => Actor::Worker(spiffe.id.clone()),
-            Class::Node => Actor::Node(node_number(&spiffe.id).ok_or_else(|| {
-                ApiError::forbidden(format!("{spiffe} does not carry a node's number"))
+            IdentityClass::Person => Actor::Person(OperatorId(spiffe.id.clone())),
+            IdentityClass::Service => Actor::Service(spiffe.id.clone()),
+            IdentityClass::Worker => Actor::Worker(spiffe.id.clone()),
+            IdentityClass::Node => Actor::Node(node_number(&spiffe.id).ok_or_else(|| {
+                RequestFailure::forbidden(format!("{spiffe} does not carry a node's number"))
             })?),
         };
         Ok(Self { actor, spiffe, certificate })
@@ -70,7 +70,7 @@ impl Caller {
     /// Like [`Self::operator`], but fails if the caller is not a human user. The error says that the caller lacks
     /// `role`.
     pub fn require_user(&self, role: Role) -> ApiResult<&OperatorId> {
-        self.operator().ok_or_else(|| ApiError::not_allowed(&self.actor, role))
+        self.operator().ok_or_else(|| RequestFailure::not_allowed(&self.actor, role))
     }
 }
 
@@ -97,10 +97,12 @@ pub fn check(
     let role = match need {
         Permission::Any => return Ok(()),
         Permission::Worker if worker => return Ok(()),
-        Permission::Worker => return Err(ApiError::forbidden(format!("{actor} is not a worker"))),
+        Permission::Worker => {
+            return Err(RequestFailure::forbidden(format!("{actor} is not a worker")));
+        }
         Permission::SessionOwner if worker || matches!(actor, Actor::Service(_)) => return Ok(()),
         Permission::SessionOwner => {
-            return Err(ApiError::forbidden(format!("{actor} is not a worker or a service")));
+            return Err(RequestFailure::forbidden(format!("{actor} is not a worker or a service")));
         }
         Permission::RoleOrWorker(_) if worker || is_candidate => return Ok(()),
         Permission::RoleOrWorker(role) | Permission::Role(role) => role,
@@ -111,8 +113,8 @@ pub fn check(
         return Ok(());
     }
     match is_uninitialized {
-        true => Err(ApiError::no_local_state()),
-        false => Err(ApiError::not_allowed(actor, role)),
+        true => Err(RequestFailure::no_local_state()),
+        false => Err(RequestFailure::not_allowed(actor, role)),
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::service::Service;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Credentials, Expiry};
-use cryptorun_platform::https::{HttpsClient, Request};
+use cryptorun_platform::https::{HttpsClient, HttpsRequest};
 use cryptorun_platform::{boxed, lock};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -56,6 +56,7 @@ pub(crate) async fn poll(service: Service, workers: HttpsClient) {
 }
 
 async fn worker_expiries(client: &HttpsClient, address: &str) -> Option<Vec<Expiry>> {
-    let response = client.send(address, Request::get("/v1/certs"), REQUEST_TIMEOUT).await.ok()?;
+    let response =
+        client.send(address, HttpsRequest::get("/v1/certs"), REQUEST_TIMEOUT).await.ok()?;
     Some(serde_json::from_slice::<Credentials>(&response.body).ok()?.expiries)
 }

@@ -16,7 +16,7 @@ use crate::log::{Proposal, read_machine};
 use crate::service::Service;
 use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::{Command, NotificationResult};
-use cryptorun_core::model::notify::{CallKey, Event, PendingDelivery};
+use cryptorun_core::model::notify::{CallKey, NoticeEvent, PendingDelivery};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::backoff::exponential_delay;
@@ -92,7 +92,8 @@ async fn deliver_due_notices(service: &Service) {
         tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
         // Delay notices of approval requests until the next iteration if a newly confirmed incident is not in the log
         // yet.
-        for call in due.into_iter().filter(|it| is_recorded || it.notice.key.event != Event::Asked)
+        for call in
+            due.into_iter().filter(|it| is_recorded || it.notice.key.event != NoticeEvent::Asked)
         {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
             if busy.len() < MAX_CONCURRENT_DELIVERIES

@@ -12,5 +12,5 @@ mod server;
 pub(crate) use client::call;
 pub use client::{PROPOSE_TIMEOUT, ask, propose};
 pub use messages::{ForwardError, Hello, MemberProgress, PeerReply, PeerRequest, Propose};
-pub use server::PeerHandler;
+pub use server::NodeRequestHandler;
 pub(crate) use server::RejectReason;

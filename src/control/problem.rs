@@ -13,11 +13,11 @@ use std::fmt::Display;
 /// The prefix of every problem's `type`.
 pub const PROBLEM_BASE: &str = "https://cryptorun.dev/problems/";
 
-pub type ApiResult<T> = Result<T, ApiError>;
+pub type ApiResult<T> = Result<T, RequestFailure>;
 
 /// The reason why an API request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ApiError {
+pub enum RequestFailure {
     /// The state machine refused the command.
     #[error("{}", .0.explanation())]
     Refused(Refusal),
@@ -72,13 +72,13 @@ pub enum ApiError {
     Internal(String),
 }
 
-impl From<Refusal> for ApiError {
+impl From<Refusal> for RequestFailure {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl From<ProposeError> for ApiError {
+impl From<ProposeError> for RequestFailure {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self::NotLeader { node: leader, api: None },
@@ -92,13 +92,13 @@ impl From<ProposeError> for ApiError {
     }
 }
 
-impl From<MemberError> for ApiError {
+impl From<MemberError> for RequestFailure {
     fn from(error: MemberError) -> Self {
         Self::conflict(error)
     }
 }
 
-impl From<RaftReadError> for ApiError {
+impl From<RaftReadError> for RequestFailure {
     fn from(error: RaftReadError) -> Self {
         match error {
             RaftReadError::Stopped => Self::Stopping,
@@ -110,7 +110,7 @@ impl From<RaftReadError> for ApiError {
     }
 }
 
-impl ApiError {
+impl RequestFailure {
     pub fn forbidden(reason: impl Display) -> Self {
         Self::Forbidden(reason.to_string())
     }
@@ -309,7 +309,7 @@ mod tests {
     fn void_approval_lists_each_changed_field() {
         let difference =
             Difference { field: "plan".into(), bound: "4c1e".into(), now: "77aa".into() };
-        let error = ApiError::Refused(Refusal::Void {
+        let error = RequestFailure::Refused(Refusal::Void {
             promotion: PromotionId(3),
             differences: vec![difference.clone()],
         });
@@ -321,8 +321,8 @@ mod tests {
 
     #[test]
     fn definite_failure_and_unknown_outcome_have_different_statuses() {
-        assert_eq!(ApiError::from(ProposeError::NoLeader).status(), 503);
-        assert_eq!(ApiError::from(ProposeError::OutcomeUnknown).status(), 504);
-        assert_eq!(ApiError::Refused(Refusal::KeyReused { key: "k".into() }).status(), 422);
+        assert_eq!(RequestFailure::from(ProposeError::NoLeader).status(), 503);
+        assert_eq!(RequestFailure::from(ProposeError::OutcomeUnknown).status(), 504);
+        assert_eq!(RequestFailure::Refused(Refusal::KeyReused { key: "k".into() }).status(), 422);
     }
 }

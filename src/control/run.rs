@@ -5,7 +5,7 @@ use crate::drivers::Drivers;
 use crate::history::ReportHistory;
 use crate::http::{self, Limiter};
 use crate::peer_directory::{AddressBook, PeerRoutes};
-use crate::peer_rpc::PeerHandler;
+use crate::peer_rpc::NodeRequestHandler;
 use crate::service::{PeerAddress, Service, ServiceDeps};
 use crate::settings::{NodeSettings, PeerSettings};
 use crate::watch::LeaseWatch;
@@ -20,7 +20,7 @@ use cryptorun_platform::boxed;
 use cryptorun_platform::disk::DiskLock;
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::listener::{
     ListenError, ListenerLimits, MtlsListener, PlainListener, serve_http,
 };
@@ -68,7 +68,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
     let tls = TlsStore::load(settings.tls.clone())?;
     let id = tls.id();
     let own = node_number(&id.id) == Some(settings.node);
-    if id.class != Class::Node || !own || id.region != settings.region.as_str() {
+    if id.class != IdentityClass::Node || !own || id.region != settings.region.as_str() {
         let NodeSettings { node, region, .. } = settings;
         return Err(NodeStartError::Identity { found: id.to_string(), node, region });
     }
@@ -202,7 +202,7 @@ async fn serve(
 ) -> Result<(), NodeStartError> {
     let ServiceDeps { log, platform, history, leases, .. } = service.deps();
     let (stop, spawn) = (CancellationToken::new(), &platform.spawn);
-    log.set_forward_handler(Arc::new(PeerHandler(service.clone())));
+    log.set_forward_handler(Arc::new(NodeRequestHandler(service.clone())));
     metrics::export(service, &service.deps().metrics);
     leases.follow(log.clone(), &**spawn);
     let plain = health::routes(service.clone());

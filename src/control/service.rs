@@ -35,7 +35,7 @@ use crate::expiries::Expiries;
 use crate::history::ReportHistory;
 use crate::log::{ReplicatedLog, read_machine};
 use crate::peer_directory::PeerDirectory;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
 use cryptorun_core::machine::Machine;
@@ -161,8 +161,8 @@ impl Service {
     }
 
     /// Returns the error that redirects a client to the leader `node`.
-    pub(crate) fn redirect_to_leader(&self, node: u64) -> ApiError {
-        ApiError::NotLeader { node, api: self.api_address_of(node) }
+    pub(crate) fn redirect_to_leader(&self, node: u64) -> RequestFailure {
+        RequestFailure::NotLeader { node, api: self.api_address_of(node) }
     }
 
     /// Fails unless this node is the leader, for operations that must be authorized against the latest state.
@@ -171,15 +171,15 @@ impl Service {
         match leadership.leader {
             _ if leadership.may_propose => Ok(()),
             Some(leader) if leader != self.deps.log.node() => Err(self.redirect_to_leader(leader)),
-            _ => Err(ApiError::NoLeader),
+            _ => Err(RequestFailure::NoLeader),
         }
     }
 }
 
 /// Resolves a region's name or alias. The error lists the known regions.
 pub(crate) fn resolve_region(machine: &Machine, typed: &str) -> ApiResult<RegionName> {
-    let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
-    resolve(typed, &cluster.config.region_aliases()).map_err(ApiError::bad_request)
+    let cluster = machine.cluster().ok_or_else(RequestFailure::no_local_state)?;
+    resolve(typed, &cluster.config.region_aliases()).map_err(RequestFailure::bad_request)
 }
 
 /// Resolves a scope by tier and group. The error lists the known scopes.
@@ -188,7 +188,7 @@ pub(crate) fn resolve_scope(machine: &Machine, tier: Tier, group: &str) -> ApiRe
     if let Ok(named) = id.resolve(machine.scopes().keys()) {
         return Ok(named);
     }
-    machine.cluster().ok_or_else(ApiError::no_local_state)?;
+    machine.cluster().ok_or_else(RequestFailure::no_local_state)?;
     let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
     Err(Refusal::NoScope { scope: id, known: known.join(", ") }.into())
 }

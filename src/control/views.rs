@@ -21,7 +21,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose, health};
 use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::Extended;
-use cryptorun_core::model::notify::Event;
+use cryptorun_core::model::notify::NoticeEvent;
 use cryptorun_core::model::promotion::{Kind, Promotion, State};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::{Role, format_missing_approvers};
@@ -167,7 +167,7 @@ fn pending_actions(
     for call in due_deliveries(machine).into_iter().filter(|call| call.notice.urgent) {
         if let Some(why) = &call.failed {
             let verb = match call.notice.key.event {
-                Event::Leads => "does not follow",
+                NoticeEvent::Leads => "does not follow",
                 _ => "could not be notified of",
             };
             let subject = &call.notice.key.subject;

@@ -13,7 +13,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::decimal::SCALE_MAX;
-use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
+use super::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
     BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging, TradeCursor,
@@ -172,7 +172,10 @@ fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, D
     fields.trade(VenueId::Binance, data.a, (data.p, data.q), Some(taker), at_us)
 }
 
-fn parse_levels(instrument: &Instrument, data: &[(&str, &str)]) -> Result<Vec<Level>, DecodeError> {
+fn parse_levels(
+    instrument: &Instrument,
+    data: &[(&str, &str)],
+) -> Result<Vec<BookLevel>, DecodeError> {
     let fields = FieldParser { channel: Channel::Book, instrument };
     data.iter().map(|(price, qty)| fields.level(price, qty)).collect()
 }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::model::Level;
+use super::model::BookLevel;
 
 /// Levels kept per side. Coinbase's deepest book has about 40 000.
 const LEVELS_MAX: usize = 200_000;
@@ -37,7 +37,7 @@ impl Book {
     }
 
     /// Replaces the book with a complete snapshot.
-    pub fn load_snapshot(&mut self, bids: &[Level], asks: &[Level]) {
+    pub fn load_snapshot(&mut self, bids: &[BookLevel], asks: &[BookLevel]) {
         *self = Self { max_depth: self.max_depth, ..Self::default() };
         self.apply(bids, asks);
     }
@@ -54,7 +54,7 @@ impl Book {
 
     /// Applies one update. If a price occurs twice, the later entry wins. Levels beyond the book's maximum depth are
     /// removed after the whole update is applied, because venues send no deletion for them.
-    pub fn apply(&mut self, bids: &[Level], asks: &[Level]) {
+    pub fn apply(&mut self, bids: &[BookLevel], asks: &[BookLevel]) {
         let (bid_end, ask_end) = (self.lowest_known_bid, self.highest_known_ask);
         set_levels(&mut self.bids, bids.iter().filter(|it| bid_end.is_none_or(|e| it.price >= e)));
         set_levels(&mut self.asks, asks.iter().filter(|it| ask_end.is_none_or(|e| it.price <= e)));
@@ -75,20 +75,20 @@ impl Book {
     }
 
     /// Returns the asks, lowest price first.
-    pub fn asks(&self) -> impl Iterator<Item = Level> + '_ {
-        self.asks.iter().map(|(&price, &qty)| Level { price, qty })
+    pub fn asks(&self) -> impl Iterator<Item = BookLevel> + '_ {
+        self.asks.iter().map(|(&price, &qty)| BookLevel { price, qty })
     }
 
     /// Returns the bids, highest price first.
-    pub fn bids(&self) -> impl Iterator<Item = Level> + '_ {
-        self.bids.iter().rev().map(|(&price, &qty)| Level { price, qty })
+    pub fn bids(&self) -> impl Iterator<Item = BookLevel> + '_ {
+        self.bids.iter().rev().map(|(&price, &qty)| BookLevel { price, qty })
     }
 
-    pub fn best_ask(&self) -> Option<Level> {
+    pub fn best_ask(&self) -> Option<BookLevel> {
         self.asks().next()
     }
 
-    pub fn best_bid(&self) -> Option<Level> {
+    pub fn best_bid(&self) -> Option<BookLevel> {
         self.bids().next()
     }
 
@@ -98,7 +98,7 @@ impl Book {
     }
 }
 
-fn set_levels<'a>(side: &mut BTreeMap<i64, i64>, levels: impl IntoIterator<Item = &'a Level>) {
+fn set_levels<'a>(side: &mut BTreeMap<i64, i64>, levels: impl IntoIterator<Item = &'a BookLevel>) {
     for level in levels {
         if level.qty == 0 {
             side.remove(&level.price);
@@ -113,8 +113,8 @@ mod tests {
     use super::*;
     use cryptorun_platform::random::{Random, SeededRandom};
 
-    fn level(price: i64, qty: i64) -> Level {
-        Level { price, qty }
+    fn level(price: i64, qty: i64) -> BookLevel {
+        BookLevel { price, qty }
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
         let random = SeededRandom::new(7);
         let draw = |below| i64::try_from(random.below(below)).expect("a small number");
         let (mut kept, mut all) = (Book::default(), Book::default());
-        let dense: Vec<Level> = (0..200).map(|price| level(price, 1)).collect();
+        let dense: Vec<BookLevel> = (0..200).map(|price| level(price, 1)).collect();
         all.load_snapshot(&dense, &dense);
         let mut refills = 0;
         for step in 0..20_000 {
@@ -166,9 +166,9 @@ mod tests {
     #[test]
     fn a_complete_book_keeps_every_level_however_far_the_price_moves() {
         let mut book = Book::default();
-        let bids: Vec<Level> = (1..=40_000).map(|price| level(price, 1)).collect();
+        let bids: Vec<BookLevel> = (1..=40_000).map(|price| level(price, 1)).collect();
         book.load_snapshot(&bids, &[level(50_000, 1)]);
-        let swept: Vec<Level> = (11..=40_000).map(|price| level(price, 0)).collect();
+        let swept: Vec<BookLevel> = (11..=40_000).map(|price| level(price, 0)).collect();
         book.apply(&swept, &[]);
         assert_eq!((book.best_bid(), book.needs_refill()), (Some(level(10, 1)), false));
     }

@@ -1,7 +1,7 @@
 //! Parses a pair's fields from venue messages at the pair's precision. Errors name the pair and the field.
 
 use super::decimal::{SCALE_MAX, count_decimals, parse_fixed};
-use super::model::{Instrument, Level, Side, Source, Symbol, Trade, VenueId};
+use super::model::{BookLevel, Instrument, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -43,8 +43,8 @@ impl FieldParser<'_> {
     }
 
     /// Parses a price level. A zero quantity means that the level is deleted.
-    pub fn level(&self, price: &str, qty: &str) -> Result<Level, DecodeError> {
-        let level = Level {
+    pub fn level(&self, price: &str, qty: &str) -> Result<BookLevel, DecodeError> {
+        let level = BookLevel {
             price: self.number("price", price, self.instrument.price_scale)?,
             qty: self.number("qty", qty, self.instrument.qty_scale)?,
         };

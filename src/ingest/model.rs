@@ -164,7 +164,7 @@ pub struct Trade {
 
 /// A price level with its current quantity. In an update, a zero quantity deletes the level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Level {
+pub struct BookLevel {
     pub price: i64,
     pub qty: i64,
 }
@@ -172,8 +172,8 @@ pub struct Level {
 /// The best levels of a verified book.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quote {
-    pub bid: Level,
-    pub ask: Level,
+    pub bid: BookLevel,
+    pub ask: BookLevel,
     pub price_scale: u8,
     pub qty_scale: u8,
     /// The venue's time of the last book update; 0 if the venue has not sent a time yet.

@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 
 use super::book::Book;
 use super::decimal::render;
-use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
+use super::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
     BookMessage, Capabilities, Channel, ChecksumResult, DecodeError, LATEST_TRADES_COUNT, Paging,
@@ -174,7 +174,7 @@ impl Okx {
         }
         for data in parse_array::<BookData<'_>>(channel, envelope.data)? {
             let fields = FieldParser { channel, instrument };
-            let side = |levels: &[LevelData<'_>]| -> Result<Vec<Level>, DecodeError> {
+            let side = |levels: &[LevelData<'_>]| -> Result<Vec<BookLevel>, DecodeError> {
                 levels.iter().map(|(price, qty, ..)| fields.level(price, qty)).collect()
             };
             let number = |id: i64| u64::try_from(id).ok();
@@ -224,7 +224,7 @@ fn checksum(book: &Book, instrument: &Instrument) -> u32 {
             false => text,
         }
     };
-    let level = |level: Level| {
+    let level = |level: BookLevel| {
         [text(level.price, instrument.price_scale), text(level.qty, instrument.qty_scale)].join(":")
     };
     let (mut bids, mut asks) =

@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use super::book::Book;
 use super::decimal::DecimalError;
 use super::ids::IdSet;
-use super::model::{IdRange, Instrument, Level, Symbol, Trade, VenueId};
+use super::model::{BookLevel, IdRange, Instrument, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::series::venue_id;
 
@@ -253,8 +253,8 @@ pub enum VenueEvent {
 pub struct BookMessage {
     pub symbol: Symbol,
     pub snapshot: bool,
-    pub bids: Vec<Level>,
-    pub asks: Vec<Level>,
+    pub bids: Vec<BookLevel>,
+    pub asks: Vec<BookLevel>,
     pub checksum: Option<u32>,
     /// The sequence numbers that the message covers, if the venue numbers book updates.
     pub update_range: Option<UpdateRange>,

@@ -8,27 +8,27 @@ use std::time::Duration;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub type Result<T = (), E = Failure> = std::result::Result<T, E>;
+pub type Result<T = (), E = ProbeError> = std::result::Result<T, E>;
 
 /// The reason why a check failed or could not run. The reason is only ever printed.
 ///
 /// Every error converts into a `Failure`, which therefore cannot implement `Error` itself.
 #[derive(Debug)]
-pub struct Failure(String);
+pub struct ProbeError(String);
 
-impl Failure {
+impl ProbeError {
     pub fn new(reason: impl Display) -> Self {
         Self(reason.to_string())
     }
 }
 
-impl Display for Failure {
+impl Display for ProbeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl<E: std::error::Error> From<E> for Failure {
+impl<E: std::error::Error> From<E> for ProbeError {
     fn from(error: E) -> Self {
         Self(error_chain(&error))
     }
@@ -41,12 +41,12 @@ pub trait OrFail<T> {
 
 impl<T> OrFail<T> for Option<T> {
     fn or_fail(self, reason: impl Display) -> Result<T> {
-        self.ok_or_else(|| Failure::new(reason))
+        self.ok_or_else(|| ProbeError::new(reason))
     }
 }
 
 pub fn fail<T>(reason: impl Display) -> Result<T> {
-    Err(Failure::new(reason))
+    Err(ProbeError::new(reason))
 }
 
 /// Fails with `reason` unless the condition holds.
@@ -84,6 +84,6 @@ pub async fn wait_for<T>(
     within: Millis,
     probe: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
-    let timed_out = |last| Failure(format!("{event}: not within {within}; last seen: {last}"));
+    let timed_out = |last| ProbeError(format!("{event}: not within {within}; last seen: {last}"));
     poll(within, probe).await.map_err(timed_out)
 }

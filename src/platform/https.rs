@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::tls::{ClientTls, DialError, Expect, Protocol, TlsStore, error_chain, refused_by_peer};
 
 use sse::Parser;
-pub use sse::{Event, Events};
+pub use sse::{SseEvent, SseStream};
 
 mod sse;
 #[cfg(test)]
@@ -45,7 +45,7 @@ const IDLE_CONNECTIONS_MAX: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct HttpsRequest {
     pub method: Method,
     /// Path and query, such as `/v1/status?consistency=stale`.
     pub path: String,
@@ -53,7 +53,7 @@ pub struct Request {
     pub body: Bytes,
 }
 
-impl Request {
+impl HttpsRequest {
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: Method::GET, path: path.into(), headers: Vec::new(), body: Bytes::new() }
     }
@@ -159,7 +159,7 @@ impl HttpsClient {
     pub async fn send(
         &self,
         endpoint: &str,
-        request: Request,
+        request: HttpsRequest,
         timeout: Duration,
     ) -> Result<Response, HttpError> {
         let deadline = Deadline { at: Instant::now() + timeout, timeout };
@@ -178,9 +178,9 @@ impl HttpsClient {
         path: &str,
         last_event_id: Option<&str>,
         idle: Duration,
-    ) -> Result<Events, HttpError> {
+    ) -> Result<SseStream, HttpError> {
         let deadline = Deadline { at: Instant::now() + idle, timeout: idle };
-        let mut request = Request::get(path).header(ACCEPT.as_str(), "text/event-stream");
+        let mut request = HttpsRequest::get(path).header(ACCEPT.as_str(), "text/event-stream");
         if let Some(id) = last_event_id {
             request = request.header("last-event-id", id);
         }
@@ -191,7 +191,7 @@ impl HttpsClient {
         if answer.status() == StatusCode::OK && is_events {
             let sender = connection.map(|connection| connection.sender);
             let (endpoint, body) = (endpoint.to_owned(), answer.into_body());
-            return Ok(Events {
+            return Ok(SseStream {
                 endpoint,
                 body,
                 parser: Parser::default(),
@@ -214,7 +214,7 @@ impl HttpsClient {
     ) -> Result<Result<BoxStream<'static, Result<Bytes, Cause>>, Response>, HttpError> {
         let deadline = Deadline { at: Instant::now() + idle, timeout: idle };
         let (answer, connection) =
-            self.send_request(endpoint, Request::get(path), deadline).await?;
+            self.send_request(endpoint, HttpsRequest::get(path), deadline).await?;
         if answer.status() != StatusCode::OK {
             return Ok(Err(read_response(endpoint, answer, deadline).await?));
         }
@@ -230,7 +230,7 @@ impl HttpsClient {
     async fn send_request(
         &self,
         endpoint: &str,
-        request: Request,
+        request: HttpsRequest,
         deadline: Deadline,
     ) -> Result<(hyper::Response<Incoming>, Option<PooledConnection>), HttpError> {
         let mut outgoing = outgoing(endpoint, request)?;
@@ -326,7 +326,7 @@ fn cause_of(error: hyper::Error) -> Cause {
     refused_by_peer(&error).map_or(Cause::Http(error), Cause::Refused)
 }
 
-fn outgoing(endpoint: &str, request: Request) -> Result<Outgoing, HttpError> {
+fn outgoing(endpoint: &str, request: HttpsRequest) -> Result<Outgoing, HttpError> {
     let invalid = |reason: String| not_sent(endpoint, Cause::Request(reason));
     let mut built = hyper::Request::builder()
         .method(request.method)

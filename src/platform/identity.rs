@@ -18,7 +18,7 @@ const ID_BYTES_MAX: usize = 2048;
 const PART_BYTES_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Class {
+pub enum IdentityClass {
     Node,
     Worker,
     /// A human user of the CLI.
@@ -27,30 +27,31 @@ pub enum Class {
     Service,
 }
 
-impl Class {
-    pub const ALL: [Class; 4] = [Class::Node, Class::Worker, Class::Person, Class::Service];
+impl IdentityClass {
+    pub const ALL: [IdentityClass; 4] =
+        [IdentityClass::Node, IdentityClass::Worker, IdentityClass::Person, IdentityClass::Service];
 
     pub fn as_str(self) -> &'static str {
         match self {
-            Class::Node => "node",
-            Class::Worker => "worker",
-            Class::Person => "person",
-            Class::Service => "service",
+            IdentityClass::Node => "node",
+            IdentityClass::Worker => "worker",
+            IdentityClass::Person => "person",
+            IdentityClass::Service => "service",
         }
     }
 }
 
-impl fmt::Display for Class {
+impl fmt::Display for IdentityClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl FromStr for Class {
+impl FromStr for IdentityClass {
     type Err = IdentityError;
 
     fn from_str(text: &str) -> Result<Self, IdentityError> {
-        Class::ALL
+        IdentityClass::ALL
             .into_iter()
             .find(|class| class.as_str() == text)
             .ok_or_else(|| IdentityError::Class { class: text.to_owned() })
@@ -61,7 +62,7 @@ impl FromStr for Class {
 pub struct SpiffeId {
     pub trust_domain: String,
     pub cluster: String,
-    pub class: Class,
+    pub class: IdentityClass,
     pub region: String,
     pub id: String,
 }
@@ -82,7 +83,7 @@ impl SpiffeId {
     pub fn new(
         trust_domain: &str,
         cluster: &str,
-        class: Class,
+        class: IdentityClass,
         region: &str,
         id: &str,
     ) -> Result<Self, IdentityError> {
@@ -144,12 +145,12 @@ mod tests {
 
     #[test]
     fn id_round_trips_through_text() {
-        for class in Class::ALL {
+        for class in IdentityClass::ALL {
             let id = SpiffeId::new("trading.example", "prod", class, "us-east-1", "n1").unwrap();
             assert_eq!(id.to_string().parse(), Ok(id));
         }
         let ana = "spiffe://trading.example/cryptorun/prod/person/eu-west-1/ana";
-        assert_eq!(ana.parse::<SpiffeId>().unwrap().class, Class::Person);
+        assert_eq!(ana.parse::<SpiffeId>().unwrap().class, IdentityClass::Person);
     }
 
     #[test]

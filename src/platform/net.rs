@@ -103,7 +103,7 @@ impl Peers for NoPeers {
 
 /// Handles calls and streams from peers.
 #[async_trait]
-pub trait Service: Send + Sync {
+pub trait PeerHandler: Send + Sync {
     async fn call(&self, from: &Peer, kind: u8, body: Bytes) -> Result<Bytes, ServiceError>;
 
     /// Serves one stream, which ends when this method returns. For an unknown `kind`, return immediately.

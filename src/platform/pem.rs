@@ -167,7 +167,7 @@ fn reject_damaged_delimiters(text: &str) -> Result<(), PemDefect> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Class;
+    use crate::identity::IdentityClass;
     use crate::pki::Authority;
     use crate::testkit::{CLUSTER, DOMAIN, id, one_hour_validity};
 
@@ -240,7 +240,8 @@ mod tests {
     #[test]
     fn key_parameters_are_skipped_and_encrypted_keys_are_detected() {
         let authority = Authority::new(DOMAIN, CLUSTER).unwrap();
-        let key = authority.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap().key_pem;
+        let key =
+            authority.issue(&id(IdentityClass::Node, "n1"), one_hour_validity()).unwrap().key_pem;
         let parameters =
             "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
         let read = PemBlocks::parse(format!("{parameters}{key}").as_bytes()).unwrap();

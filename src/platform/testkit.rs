@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::identity::{Class, SpiffeId};
+use crate::identity::{IdentityClass, SpiffeId};
 use crate::listener::{ListenerLimits, MtlsListener};
 use crate::pki::{Authority, Leaf, Validity};
 use crate::tls::{Expect, Protocol, TlsFiles, TlsStore};
@@ -19,7 +19,7 @@ pub const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 /// Timeout that only detects hangs. Passing tests do not wait this long.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub fn id(class: Class, id: &str) -> SpiffeId {
+pub fn id(class: IdentityClass, id: &str) -> SpiffeId {
     SpiffeId::new(DOMAIN, CLUSTER, class, "us-east-1", id).unwrap()
 }
 
@@ -61,13 +61,13 @@ impl TestPki {
         load_store(&self.write(name, leaf))
     }
 
-    pub fn store(&self, class: Class, name: &str) -> Arc<TlsStore> {
+    pub fn store(&self, class: IdentityClass, name: &str) -> Arc<TlsStore> {
         self.store_with_leaf(name, &self.leaf(&id(class, name)))
     }
 
     /// Writes the credentials of a node, with a list that revokes `revoked`, and returns their folder.
     pub fn write_node(&self, name: &str, revoked: &[&Leaf]) -> PathBuf {
-        let folder = self.write(name, &self.leaf(&id(Class::Node, name)));
+        let folder = self.write(name, &self.leaf(&id(IdentityClass::Node, name)));
         self.write_crl(&folder, revoked);
         folder
     }

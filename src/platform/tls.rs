@@ -37,7 +37,7 @@ pub(crate) use dial::refused_by_peer;
 pub use dial::{DialError, ServerStream, TlsIo};
 pub use expect::{Expect, Mismatch};
 pub use material::TlsError;
-pub use refusals::{DeniedLogin, Reason, Refusals};
+pub use refusals::{DeniedLogin, Reason, RefusedHandshakes};
 pub use verify::spiffe_of;
 
 use material::{Fingerprint, LoadedCredentials};
@@ -119,7 +119,7 @@ pub struct TlsStore {
     current: ArcSwap<LoadedCredentials>,
     generation: watch::Sender<u64>,
     last_load_attempt: Mutex<LoadAttempt>,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RefusedHandshakes>,
     peer_certificates: credentials::PeerCertificates,
 }
 
@@ -153,7 +153,7 @@ impl TlsStore {
         self.current.load().not_after_unix_s
     }
 
-    pub fn refusals(&self) -> &Arc<Refusals> {
+    pub fn refusals(&self) -> &Arc<RefusedHandshakes> {
         &self.refusals
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a search covers every retained entry in its range, or reports the unavailable ones as gaps.
 
-use crate::client::{Client, query};
+use crate::client::{CliClient, query};
 use crate::failure::Failure;
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter, verify};
 use cryptorun_core::types::position::Position;
@@ -63,7 +63,7 @@ pub async fn find(
     filter: &AuditFilter,
     first: u64,
     to: Option<u64>,
-    client: &Client,
+    client: &CliClient,
 ) -> Result<AuditMatches, Failure> {
     let params = filter_query(filter);
     let mut found = AuditMatches { first, ..AuditMatches::default() };
@@ -100,7 +100,7 @@ fn last_contiguous(entries: &[AuditEntry], next: u64) -> u64 {
 }
 
 /// Returns the sequence number of the first available entry after the gap at `next`.
-async fn first_after_gap(next: u64, client: &Client) -> Result<Option<u64>, Failure> {
+async fn first_after_gap(next: u64, client: &CliClient) -> Result<Option<u64>, Failure> {
     let page: AuditPage = client.get(&format!("/v1/audit?from={next}&limit=1")).await?;
     Ok(page.entries.first().map(|entry| entry.seq).filter(|seq| *seq > next))
 }
@@ -122,7 +122,7 @@ fn filter_query(filter: &AuditFilter) -> String {
 pub async fn verify_chain(
     mut at: Position,
     end: Position,
-    client: &Client,
+    client: &CliClient,
 ) -> Result<Option<u64>, Failure> {
     let page = async |from| {
         client.get::<AuditPage>(&format!("/v1/audit?from={from}&limit={PAGE_MAX}")).await

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub use cryptorun_client::api::query;
 
 /// The API client, with the command line's error type.
-pub type Client = cryptorun_client::api::Client<Failure>;
+pub type CliClient = cryptorun_client::api::Client<Failure>;
 
 /// How long a read waits for one node before it is also sent to the next.
 pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
@@ -20,9 +20,9 @@ pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
 const CREDENTIALS_HINT: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
 
 /// Builds a client from the command-line options, environment variables and the saved context (`cryptorun context`).
-pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
+pub fn connect(args: &ClientArgs) -> Result<CliClient, Failure> {
     let (endpoints, tls) = credentials(args)?;
-    Ok(Client::over_tls(endpoints, &tls)
+    Ok(CliClient::over_tls(endpoints, &tls)
         .with_hedged_reads(HEDGE_AFTER)
         .with_request(args.request.clone()))
 }

@@ -17,7 +17,7 @@ pub const CURRENT_CONTEXT_FILE: &str = "current-context";
 
 /// The content of a context file.
 #[derive(Clone, Debug, Serialize)]
-pub struct Profile {
+pub struct ContextFile {
     pub name: String,
     pub endpoints: Vec<String>,
     pub ca: PathBuf,
@@ -87,7 +87,7 @@ pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
     let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
     let missing =
         |option| Failure::usage(format!("a context needs a bundle, or the option {option}"));
-    let profile = Profile {
+    let profile = ContextFile {
         endpoints: crate::client::endpoints(&client.endpoints)?,
         ca: absolute(&client.ca).ok_or_else(|| missing("--ca"))?,
         cert: absolute(&client.cert).ok_or_else(|| missing("--cert"))?,
@@ -105,7 +105,7 @@ pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
     Ok(profile.name)
 }
 
-pub fn read(path: &Path) -> Result<Profile, Failure> {
+pub fn read(path: &Path) -> Result<ContextFile, Failure> {
     let real = path.canonicalize().unwrap_or_else(|_| path.read_link().unwrap_or(path.to_owned()));
     let base = real.parent().unwrap_or(Path::new(""));
     let profile = Reader::open(&real).map_err(settings_failure)?.build(|r| {
@@ -113,7 +113,7 @@ pub fn read(path: &Path) -> Result<Profile, Failure> {
             ["ca", "cert", "key"].map(|key| r.path(key).required().map(|it| base.join(it)));
         let crl = r.path("crl").optional().map(|it| base.join(it));
         let (name, endpoints) = (r.string("name").required(), r.strings("endpoints"));
-        Some(Profile { name: name?, endpoints, ca: ca?, cert: cert?, key: key?, crl })
+        Some(ContextFile { name: name?, endpoints, ca: ca?, cert: cert?, key: key?, crl })
     });
     profile.map_err(Failure::usage)
 }

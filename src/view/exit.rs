@@ -1,6 +1,6 @@
 //! Process exit codes. Scripts depend on them, so the numbers are stable; `docs/cli.md` lists them.
 
-use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::promotion::{PromotionOutcome, State};
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,14 +35,14 @@ impl Exit {
     pub fn of(state: &State) -> Self {
         match state {
             State::Waiting | State::Running => Self::Pending,
-            State::Ended(Outcome::Done) => Self::Done,
-            State::Ended(Outcome::RolledBack { .. }) => Self::RolledBack,
+            State::Ended(PromotionOutcome::Done) => Self::Done,
+            State::Ended(PromotionOutcome::RolledBack { .. }) => Self::RolledBack,
             State::Ended(
-                Outcome::Superseded { .. }
-                | Outcome::Denied { .. }
-                | Outcome::Cancelled { .. }
-                | Outcome::Expired
-                | Outcome::Void { .. },
+                PromotionOutcome::Superseded { .. }
+                | PromotionOutcome::Denied { .. }
+                | PromotionOutcome::Cancelled { .. }
+                | PromotionOutcome::Expired
+                | PromotionOutcome::Void { .. },
             ) => Self::Refused,
         }
     }

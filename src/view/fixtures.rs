@@ -13,7 +13,7 @@ use cryptorun_core::model::promotion::{
 };
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::{
-    Mode, PartitionWrites, Phase, Role, ScopeId, ScopePolicy, Tier,
+    Mode, PartitionWrites, Phase, ScopeId, ScopePolicy, SinkRole, Tier,
 };
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::severity::Severity;
@@ -78,7 +78,7 @@ pub fn read_at() -> ReadAt {
     }
 }
 
-pub fn sink(role: Role, age: u64, level: Level) -> SinkStatus {
+pub fn sink(role: SinkRole, age: u64, level: Level) -> SinkStatus {
     SinkStatus {
         checks: Vec::new(),
         role,
@@ -93,7 +93,7 @@ pub fn sink(role: Role, age: u64, level: Level) -> SinkStatus {
 }
 
 pub fn scope(id: ScopeId, holder: &str, regions: &[&str]) -> ScopeStatus {
-    let role = |name: &str| if name == holder { Role::Primary } else { Role::Replica };
+    let role = |name: &str| if name == holder { SinkRole::Primary } else { SinkRole::Replica };
     let copy = |name: &&str| (region(name), sink(role(name), 8, Level::Ok));
     let proof_age = Some(Millis(900));
     let candidate =
@@ -343,7 +343,7 @@ pub fn running_promotion() -> Promotion {
 /// Returns the sample promotion P-3 after it completed.
 pub fn completed_promotion() -> Promotion {
     let mut p = running_promotion();
-    p.state = State::Ended(cryptorun_core::model::promotion::Outcome::Done);
+    p.state = State::Ended(cryptorun_core::model::promotion::PromotionOutcome::Done);
     for (n, record) in (0u64..).zip(&mut p.steps) {
         record.attempt = 1;
         record.started = Some(at(9_000 + n * 70));

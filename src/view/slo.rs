@@ -1,6 +1,6 @@
 //! Measures each service level objective: its worst current value across all regions, and where that occurs.
 
-use crate::client::Client;
+use crate::client::CliClient;
 use crate::failure::Failure;
 use crate::render::status::tone;
 use crate::render::table::{Cell, Tone};
@@ -62,7 +62,7 @@ pub struct SloStatus {
 }
 
 /// Measures every objective in all regions.
-pub async fn measure(client: &Client) -> Result<[SloStatus; 8], Failure> {
+pub async fn measure(client: &CliClient) -> Result<[SloStatus; 8], Failure> {
     let (status, regions) = (client.get("/v1/status").await?, client.get("/v1/regions").await?);
     let (streams, caches, tables, samples) = tokio::join!(
         query_all_regions("/v1/hot/streams", None, client),

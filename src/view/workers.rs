@@ -1,6 +1,6 @@
 //! Finds workers through their sessions in the cluster, and queries their data APIs.
 
-use crate::client::Client;
+use crate::client::CliClient;
 use crate::failure::Failure;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::{RegionName, resolve};
@@ -20,7 +20,7 @@ pub const STATUS_HINT: &str = "see: cryptorun replication status";
 /// Clients for a set of one region's workers that together have a copy of each of the region's scopes.
 pub struct Workers {
     pub region: RegionName,
-    pub clients: Vec<Client>,
+    pub clients: Vec<CliClient>,
 }
 
 impl Workers {
@@ -28,7 +28,7 @@ impl Workers {
     /// only if all refuse.
     pub async fn query_all<T>(
         &self,
-        ask: impl AsyncFn(&Client) -> Result<Vec<T>, Failure>,
+        ask: impl AsyncFn(&CliClient) -> Result<Vec<T>, Failure>,
     ) -> Result<Vec<T>, Failure> {
         self.merge(join_all(self.clients.iter().map(|worker| ask(worker))).await)
     }
@@ -57,7 +57,7 @@ impl Workers {
 
 /// Reads cluster metadata, such as the list of workers, that is needed to find data. Falls back to a stale read,
 /// because workers serve data without a quorum.
-pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<T, Failure> {
+pub async fn lookup<T: DeserializeOwned>(path: &str, client: &CliClient) -> Result<T, Failure> {
     match tokio::time::timeout(QUORUM_TIMEOUT, client.get(path)).await {
         Ok(Err(Failure::Unreachable { .. })) | Err(_) => {
             client.get(&format!("{path}?consistency=stale")).await
@@ -70,7 +70,7 @@ pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<
 pub async fn resolve_scope(
     given: &ScopeId,
     sessions: &[SessionStatus],
-    client: &Client,
+    client: &CliClient,
 ) -> Result<ScopeId, Failure> {
     let held = sessions.iter().flat_map(|it| &it.holds).map(|lease| &lease.scope);
     if let Ok(scope) = given.resolve(held.chain(sessions.iter().flat_map(|it| &it.scopes))) {
@@ -83,7 +83,7 @@ pub async fn resolve_scope(
 /// Resolves a region name or alias to its canonical name.
 pub async fn resolve_region(
     typed: Option<&RegionName>,
-    client: &Client,
+    client: &CliClient,
 ) -> Result<Option<RegionName>, Failure> {
     let Some(typed) = typed else { return Ok(None) };
     let regions: Vec<RegionStatus> = lookup("/v1/regions", client).await?;
@@ -94,7 +94,7 @@ pub async fn resolve_region(
 /// Returns the workers of every region, or only of `region`.
 pub async fn workers(
     region: Option<&RegionName>,
-    client: &Client,
+    client: &CliClient,
 ) -> Result<Vec<Workers>, Failure> {
     let region = resolve_region(region, client).await?;
     let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", client).await?;
@@ -108,7 +108,7 @@ pub async fn workers(
 }
 
 /// Returns, for each region, clients of the fewest workers that together keep all its scopes.
-pub fn group_workers_by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
+pub fn group_workers_by_region(sessions: &[SessionStatus], client: &CliClient) -> Vec<Workers> {
     let all = covering_sessions(sessions).into_iter().map(|(region, sessions)| Workers {
         region: region.clone(),
         clients: sessions.iter().map(|it| client.at(&it.addresses.api)).collect(),
@@ -140,7 +140,7 @@ impl<T> RegionResponses<T> {
 pub async fn query_all_regions<T: DeserializeOwned>(
     path: &str,
     region: Option<&RegionName>,
-    client: &Client,
+    client: &CliClient,
 ) -> Result<RegionResponses<T>, Failure> {
     let reached = match workers(region, client).await {
         Err(Failure::Check { .. }) => Vec::new(),
@@ -170,7 +170,7 @@ pub async fn query_all_regions<T: DeserializeOwned>(
 pub async fn regions_without_worker(
     reached: &[Workers],
     only: Option<&RegionName>,
-    client: &Client,
+    client: &CliClient,
 ) -> Result<BTreeMap<RegionName, String>, Failure> {
     let (only, status) =
         (resolve_region(only, client).await?, lookup::<Status>("/v1/status", client).await?);

@@ -26,7 +26,7 @@ use cryptorun_client::session::client::{ReleaseOutcome, SessionClient};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
 use cryptorun_core::model::reconcile::ReconcileResult;
-use cryptorun_core::model::scope::{PartitionWrites, Role};
+use cryptorun_core::model::scope::{PartitionWrites, SinkRole};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
@@ -51,7 +51,7 @@ const CAUGHT_UP_LAG_MAX: u64 = 1;
 /// The state that a worker reports for a scope, in addition to the state of the scope's sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScopeWorkerStatus {
-    pub role: Role,
+    pub role: SinkRole,
     /// The revision of the directive being carried out.
     pub rev: u64,
     /// The token under which the worker writes or follows.
@@ -200,7 +200,7 @@ impl<T: TierWriter> ScopeWorker<T> {
                 if cut {
                     self.rejoining = true;
                     let token = self.context.status.borrow().token; // Release the borrow before `set_role` writes.
-                    self.set_role(Role::Rejoining, token);
+                    self.set_role(SinkRole::Rejoining, token);
                     self.context.session.renew_now();
                 }
             }
@@ -217,7 +217,7 @@ impl<T: TierWriter> ScopeWorker<T> {
         let held = self.context.session.holds(&directive.scope);
         match &directive.want {
             Want::Idle => {
-                self.set_role(Role::CatchingUp, Token::NONE);
+                self.set_role(SinkRole::CatchingUp, Token::NONE);
                 wait_for_change(changed).await;
             }
             Want::Primary { token, start } => match held {
@@ -289,10 +289,10 @@ impl<T: TierWriter> ScopeWorker<T> {
             Err(error) => EpochEnd::Failed(error.to_string()),
         };
         let role = match end {
-            EpochEnd::Fenced => Role::Fenced,
+            EpochEnd::Fenced => SinkRole::Fenced,
             // After a write failure, the worker keeps the lease and serves its existing data.
             EpochEnd::Failed(_) => self.context.status.borrow().role,
-            _ => Role::CatchingUp,
+            _ => SinkRole::CatchingUp,
         };
         self.context.status.send_modify(|status| status.role = role);
         if let EpochEnd::Failed(why) = &end {
@@ -358,7 +358,7 @@ impl<T: TierWriter> ScopeWorker<T> {
         changed: impl Future<Output = ()>,
     ) {
         if self.context.status.borrow().token != token {
-            let role = if self.rejoining { Role::Rejoining } else { Role::CatchingUp };
+            let role = if self.rejoining { SinkRole::Rejoining } else { SinkRole::CatchingUp };
             self.set_role(role, token);
         }
         tokio::pin!(changed);
@@ -400,7 +400,7 @@ impl<T: TierWriter> ScopeWorker<T> {
                 // nothing about the link.
                 let delivery = view
                     .last_header
-                    .filter(|_| was == Role::Replica)
+                    .filter(|_| was == SinkRole::Replica)
                     .map(|it| now.since(it.sealed_at));
                 self.context.status.send_modify(|status| status.delivery_latency = delivery);
                 self.update_replica_role(behind, token);
@@ -437,17 +437,17 @@ impl<T: TierWriter> ScopeWorker<T> {
         if behind <= CAUGHT_UP_LAG_MAX {
             self.rejoining = false;
             self.context.sink.set_degraded(None);
-            self.set_role(Role::Replica, token);
-        } else if self.context.status.borrow().role == Role::Replica {
-            self.set_role(Role::CatchingUp, token);
+            self.set_role(SinkRole::Replica, token);
+        } else if self.context.status.borrow().role == SinkRole::Replica {
+            self.set_role(SinkRole::CatchingUp, token);
         }
     }
 
-    fn set_role(&self, role: Role, token: Token) {
+    fn set_role(&self, role: SinkRole, token: Token) {
         self.context.status.send_if_modified(|status| {
             let changed = status.role != role || status.token != token;
             (status.role, status.token) = (role, token);
-            if role != Role::Primary && changed {
+            if role != SinkRole::Primary && changed {
                 status.barrier = None;
             }
             changed

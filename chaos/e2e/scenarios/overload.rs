@@ -11,8 +11,8 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::CLUSTER;
 use cryptorun_lab::demo::stages::{scope_of, warm_scope};
 use cryptorun_lab::probe::{Result, ensure, now, since, sleep_until_elapsed};
-use cryptorun_platform::https::{HttpsClient, Request};
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::https::{HttpsClient, HttpsRequest};
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::tls::{ClientTls, Expect, Protocol, TlsFiles, TlsStore};
 use futures_util::future::join_all;
 use hyper::Method;
@@ -120,7 +120,7 @@ struct UserClient {
 impl UserClient {
     fn new(world: &World, name: &str, endpoint: &str) -> Result<Self> {
         let store = TlsStore::load(TlsFiles::in_folder(&world.lab.identity_folder(name)))?;
-        let nodes = Expect::any_of(CLUSTER, &[Class::Node]);
+        let nodes = Expect::any_of(CLUSTER, &[IdentityClass::Node]);
         Ok(Self {
             client: HttpsClient::new(&store, nodes.clone()),
             tls: Arc::new(store.client(nodes, Protocol::Http)),
@@ -133,7 +133,7 @@ impl UserClient {
         let (end, mut latencies) = (now() + span.to_duration(), Vec::new());
         while now() < end {
             let begun = now();
-            let request = Request::get("/v1/status");
+            let request = HttpsRequest::get("/v1/status");
             let response = self.client.send(&self.endpoint, request, REQUEST_TIMEOUT).await?;
             let (status, body) = (response.status, String::from_utf8_lossy(&response.body));
             ensure(
@@ -147,7 +147,11 @@ impl UserClient {
         Ok(latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default())
     }
 
-    async fn send_and_count(&self, request: Request, status_counts: &RefCell<BTreeMap<u16, u64>>) {
+    async fn send_and_count(
+        &self,
+        request: HttpsRequest,
+        status_counts: &RefCell<BTreeMap<u16, u64>>,
+    ) {
         // The node may close an overloading connection without a response. The next request reconnects.
         if let Ok(response) = self.client.send(&self.endpoint, request, REQUEST_TIMEOUT).await {
             *status_counts.borrow_mut().entry(response.status.as_u16()).or_default() += 1;
@@ -158,7 +162,7 @@ impl UserClient {
         let body = br#"{"tier":"warm","to":"us-west-2"}"#;
         while !finished.get() {
             let begun = now();
-            let request = Request::json(Method::POST, "/v1/promotions", body.as_slice());
+            let request = HttpsRequest::json(Method::POST, "/v1/promotions", body.as_slice());
             self.send_and_count(request, status_counts).await;
             sleep(FLOOD_INTERVAL.saturating_sub(now() - begun)).await;
         }
@@ -171,7 +175,7 @@ impl UserClient {
     ) {
         let body = vec![b' '; OVERSIZED_BODY_BYTES];
         while !finished.get() {
-            let request = Request::json(Method::POST, "/v1/promotions", body.clone());
+            let request = HttpsRequest::json(Method::POST, "/v1/promotions", body.clone());
             self.send_and_count(request, status_counts).await;
             sleep(OVERSIZED_BODY_INTERVAL).await;
         }

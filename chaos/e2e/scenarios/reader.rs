@@ -4,8 +4,8 @@ use crate::world::World;
 use cryptorun_core::wire::{CandleRow, Candles};
 use cryptorun_lab::demo::CLUSTER;
 use cryptorun_lab::probe::{Result, fail};
-use cryptorun_platform::https::{HttpsClient, Request};
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::https::{HttpsClient, HttpsRequest};
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl CandleClient {
     /// Creates a reader with the certificate of `identity`, which determines the region that the reader belongs to.
     pub fn with_identity(world: &World, region: &str, identity: &str) -> Result<Self> {
         let tls = TlsStore::load(TlsFiles::in_folder(&world.lab.identity_folder(identity)))?;
-        let client = HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[Class::Worker]));
+        let client = HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[IdentityClass::Worker]));
         Ok(Self { client, endpoint: world.site(region)?.worker_api.to_string() })
     }
 
@@ -39,7 +39,7 @@ impl CandleClient {
     }
 
     async fn latest(&self, symbol: &str, count: usize) -> Result<Candles> {
-        let request = Request::get(format!("/v1/warm/candles?symbol={symbol}&limit={count}"));
+        let request = HttpsRequest::get(format!("/v1/warm/candles?symbol={symbol}&limit={count}"));
         let response = self.client.send(&self.endpoint, request, REQUEST_TIMEOUT).await?;
         serde_json::from_slice(&response.body).or(fail(format!("status {}", response.status)))
     }

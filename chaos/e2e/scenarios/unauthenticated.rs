@@ -13,10 +13,10 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{AuditPage, NodeSeen};
 use cryptorun_lab::demo::stages::warm_scope;
 use cryptorun_lab::demo::{CLUSTER, REGIONS, Site};
-use cryptorun_lab::probe::{Failure, OrFail, Result, fail, now, since};
+use cryptorun_lab::probe::{OrFail, ProbeError, Result, fail, now, since};
 use cryptorun_platform::framed::{FramedPeers, FramedTiming, PeerTarget};
-use cryptorun_platform::https::{HttpsClient, Request};
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::https::{HttpsClient, HttpsRequest};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::net::Peers;
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::random::OsRandom;
@@ -192,7 +192,8 @@ impl InvalidCredentials {
         let domain = ours.trust_domain().to_owned();
         let other = Authority::new(&domain, CLUSTER)?;
         let validity = Validity::from_now(Duration::from_secs(3600));
-        let node = |cluster: &str| SpiffeId::new(&domain, cluster, Class::Node, REGIONS[1], "2");
+        let node =
+            |cluster: &str| SpiffeId::new(&domain, cluster, IdentityClass::Node, REGIONS[1], "2");
         let leaf = other.issue(&node(CLUSTER)?, validity)?;
         leaf.write(&other, &folder.join("other-ca"))?;
         let leaf = ours.issue(&node("another")?, validity)?;
@@ -212,13 +213,13 @@ impl InvalidCredentials {
 
 /// Connects with the certificate in `store`. Returns `Ok` with the cause if the server rejects the connection.
 async fn connect_with(port: &Port, store: &Arc<TlsStore>) -> Result<String> {
-    let expect = Expect::any_of(CLUSTER, &Class::ALL);
+    let expect = Expect::any_of(CLUSTER, &IdentityClass::ALL);
     if port.protocol == HTTP_ALPN {
         let client = HttpsClient::new(store, expect);
-        let request = Request::get("/v1/status");
+        let request = HttpsRequest::get("/v1/status");
         return match client.send(&port.address.to_string(), request, REQUEST_TIMEOUT).await {
             Ok(response) => fail(format!("responded with {}", response.status)),
-            Err(error) => Ok(Failure::from(error).to_string()),
+            Err(error) => Ok(ProbeError::from(error).to_string()),
         };
     }
     let peers = framed_client(store, expect, port.address);

@@ -3,7 +3,7 @@
 use crate::invariants::Violation;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::AuditEntry;
-use cryptorun_core::model::promotion::{Outcome, Promotion, State, StepState};
+use cryptorun_core::model::promotion::{Promotion, PromotionOutcome, State, StepState};
 use cryptorun_core::model::users::Actor;
 
 /// Returns an error for the first promotion whose audit entries are missing or differ from its record.
@@ -85,8 +85,11 @@ impl<'a> PromotionAudit<'a> {
     }
 
     fn check_outcome(&self, promotion: &Promotion) -> Result<(), Violation> {
-        let ends: Vec<_> =
-            self.0.iter().filter(|entry| Outcome::NAMES.contains(&entry.action.as_str())).collect();
+        let ends: Vec<_> = self
+            .0
+            .iter()
+            .filter(|entry| PromotionOutcome::NAMES.contains(&entry.action.as_str()))
+            .collect();
         let State::Ended(outcome) = &promotion.state else {
             return if ends.is_empty() { Ok(()) } else { Err("it ended only in the audit".into()) };
         };
@@ -101,8 +104,8 @@ impl<'a> PromotionAudit<'a> {
         }
         self.at_most_one("settled")?;
         let reason = match outcome {
-            Outcome::RolledBack { why: reason } => reason.clone(),
-            Outcome::Superseded { by } => format!("by {by}"),
+            PromotionOutcome::RolledBack { why: reason } => reason.clone(),
+            PromotionOutcome::Superseded { by } => format!("by {by}"),
             _ => end.detail.clone(),
         };
         if reason.trim().is_empty() || end.detail != reason {
@@ -110,7 +113,8 @@ impl<'a> PromotionAudit<'a> {
         }
         let over =
             |state: &StepState| matches!(state, StepState::Done { .. } | StepState::Skipped { .. });
-        match *outcome == Outcome::Done && !promotion.steps.iter().all(|s| over(&s.state)) {
+        match *outcome == PromotionOutcome::Done && !promotion.steps.iter().all(|s| over(&s.state))
+        {
             true => Err("it is done and a step is not".to_owned()),
             false => Ok(()),
         }

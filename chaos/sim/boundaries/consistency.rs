@@ -5,8 +5,8 @@ use crate::invariants::Violation;
 use crate::network::WORKER;
 use crate::world::World;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::promotion::{Kind, Outcome, State};
-use cryptorun_core::model::scope::{Phase, Role, Scope};
+use cryptorun_core::model::promotion::{Kind, PromotionOutcome, State};
+use cryptorun_core::model::scope::{Phase, Scope, SinkRole};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
 use std::time::Duration;
@@ -44,7 +44,8 @@ pub(super) fn check_scope(machine: &Machine) -> Result<(), Violation> {
 /// Checks that every completed switchover continues exactly at the record where the old holder stopped.
 fn check_lossless_switchovers(machine: &Machine) -> Result<(), Violation> {
     let mut done = machine.promotions().values().filter(|promotion| {
-        promotion.kind == Kind::Switchover && promotion.state == State::Ended(Outcome::Done)
+        promotion.kind == Kind::Switchover
+            && promotion.state == State::Ended(PromotionOutcome::Done)
     });
     match done.find(|promotion| promotion.start != promotion.barrier) {
         Some(p) => Err(format!("{} stopped at {:?}, goes on at {:?}", p.id, p.barrier, p.start)),
@@ -102,7 +103,7 @@ fn verify_sinks(world: &World, cluster: &Cluster) -> Result<(), Violation> {
             let (highest, sealed) = (view.highest_token, view.sealed);
             return Err(format!("{end}'s sink is at {highest}, {sealed:?}; {token} is granted"));
         }
-        let wanted = if own { Role::Primary } else { Role::Replica };
+        let wanted = if own { SinkRole::Primary } else { SinkRole::Replica };
         if status.role != wanted || status.barrier.is_some() {
             return Err(format!("{end} should be {wanted} and is {status:?}"));
         }

@@ -8,9 +8,9 @@ use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::drain::Drain;
-use cryptorun_core::model::notify::Event as NoticeEvent;
+use cryptorun_core::model::notify::NoticeEvent;
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
-use cryptorun_core::model::rules::{Change, RuleChange, RuleId};
+use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::time::LogTime;
@@ -61,7 +61,7 @@ impl RequiredApprovals {
                 [&promotion.from, &promotion.to].contains(&&drain.region) && signed(&drain.rule)
             };
             let moves = |rule: &RuleChange| match &rule.change {
-                Change::Switchover { scope, to, at } => {
+                RuleDiff::Switchover { scope, to, at } => {
                     (scope, to) == (&promotion.scope, &promotion.to)
                         && *at <= promotion.opened.wall
                         && signed(&rule.id)

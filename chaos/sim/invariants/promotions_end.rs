@@ -3,7 +3,9 @@
 
 use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::model::command::{Cancel, Command, Deny};
-use cryptorun_core::model::promotion::{Outcome, Promotion, PromotionId, State, StepState};
+use cryptorun_core::model::promotion::{
+    Promotion, PromotionId, PromotionOutcome, State, StepState,
+};
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct PromotionsEnd {
     /// The number of finished steps of each open promotion.
     open: BTreeMap<PromotionId, usize>,
-    ended: BTreeMap<PromotionId, (Outcome, Option<Token>)>,
+    ended: BTreeMap<PromotionId, (PromotionOutcome, Option<Token>)>,
     /// The promotions whose denial or cancellation was acknowledged to a client.
     withdrawn: BTreeSet<PromotionId>,
 }
@@ -39,14 +41,14 @@ impl PromotionsEnd {
         self.ended.insert(id, (outcome.clone(), promotion.token));
         let granted = promotion.is_past_grant();
         let fits = match outcome {
-            Outcome::Done => granted,
+            PromotionOutcome::Done => granted,
             // A promotion may be superseded only after its grant, or while it is still waiting for approval.
-            Outcome::Superseded { .. } => granted || promotion.token.is_none(),
-            Outcome::RolledBack { .. } => !granted,
-            Outcome::Denied { .. }
-            | Outcome::Cancelled { .. }
-            | Outcome::Expired
-            | Outcome::Void { .. } => promotion.token.is_none(),
+            PromotionOutcome::Superseded { .. } => granted || promotion.token.is_none(),
+            PromotionOutcome::RolledBack { .. } => !granted,
+            PromotionOutcome::Denied { .. }
+            | PromotionOutcome::Cancelled { .. }
+            | PromotionOutcome::Expired
+            | PromotionOutcome::Void { .. } => promotion.token.is_none(),
         };
         if fits { Ok(()) } else { Err(format!("{id} ended as {outcome:?}: {promotion:?}")) }
     }

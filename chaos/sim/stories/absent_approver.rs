@@ -13,8 +13,8 @@ use crate::pager::{PAGER, PHONE};
 use cryptorun_control::service::ReadQuery;
 use cryptorun_core::model::change::Change;
 use cryptorun_core::model::decision::Choice;
-use cryptorun_core::model::notify::Event;
-use cryptorun_core::model::promotion::{Outcome, Promotion, State};
+use cryptorun_core::model::notify::NoticeEvent;
+use cryptorun_core::model::promotion::{Promotion, PromotionOutcome, State};
 use cryptorun_core::model::scope::Tier;
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
             return;
         }
     }
-    let expired = |p: &&Promotion| p.state == State::Ended(Outcome::Expired);
+    let expired = |p: &&Promotion| p.state == State::Ended(PromotionOutcome::Expired);
     let expired: Vec<Promotion> = run.promotions().iter().filter(expired).cloned().collect();
     run.count("requests that expired", expired.len() as u64);
     run.result.incident_occurred = expired.len() >= 2;
@@ -107,8 +107,9 @@ async fn check_explanation(run: &mut Run<'_>, region_id: u64) {
 /// were notified both shortly before it expired and when it ended.
 fn check_escalation(run: &mut Run<'_>, promotion: &Promotion) {
     let notified = |driver, event| run.notified_at(driver, promotion, event);
-    let (pager, phone) = (notified(PAGER, Event::Asked), notified(PHONE, Event::Asked));
-    let (soon, over) = (notified(PHONE, Event::Expiring), notified(PAGER, Event::Ended));
+    let (pager, phone) = (notified(PAGER, NoticeEvent::Asked), notified(PHONE, NoticeEvent::Asked));
+    let (soon, over) =
+        (notified(PHONE, NoticeEvent::Expiring), notified(PAGER, NoticeEvent::Ended));
     let (Some(pager), Some(phone), Some(_), Some(_)) = (pager, phone, soon, over) else {
         let times = (pager, phone, soon, over);
         return run.fail(format_args!("{} was not escalated: {times:?}", promotion.id));
@@ -126,7 +127,7 @@ async fn approve_and_complete(run: &mut Run<'_>) {
     while run.world.now() < end && !run.world.has_violation() {
         tokio::time::sleep(run.world.random_ms(300, 900)).await;
         let promotions = run.promotions();
-        if promotions.iter().any(|p| p.state == State::Ended(Outcome::Done)) {
+        if promotions.iter().any(|p| p.state == State::Ended(PromotionOutcome::Done)) {
             return;
         }
         let Some(waits) = awaiting_approval(&promotions).next() else { continue };

@@ -40,8 +40,9 @@ pub(super) async fn run(run: &mut Run<'_>) {
         run.count("regions switched off", 1);
     }
     run.result.incident_occurred = true;
-    let own =
-        |p: &Promotion| p.is_preapproved() && p.state == State::Ended(promotion::Outcome::Done);
+    let own = |p: &Promotion| {
+        p.is_preapproved() && p.state == State::Ended(promotion::PromotionOutcome::Done)
+    };
     if let Some(other) = run.promotions().iter().find(|p| !own(p)) {
         run.fail(format_args!("{} of {}: {:?}", other.id, other.requester, other.state));
     }

@@ -15,7 +15,7 @@ use crate::directed::other_regions;
 use cryptorun_control::caller::Caller;
 use cryptorun_control::service::Service;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::promotion::{PromotionOutcome, State};
 use cryptorun_core::model::reconcile::{End, Fates, digest};
 use cryptorun_core::model::scope::{PartitionWrites, Tier};
 use cryptorun_core::wire::ReconcileRequest;
@@ -50,7 +50,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     run.approve_as_both(other_regions(old)[0], &asked).await;
     let moved = |machine: &Machine| {
         let state = machine.promotions().get(&asked.id).map(|p| &p.state);
-        state == Some(&State::Ended(Outcome::Done))
+        state == Some(&State::Ended(PromotionOutcome::Done))
     };
     if !run.wait_until("the scope is moved", PROMOTION_TIMEOUT, moved).await {
         return;

@@ -12,7 +12,7 @@ use crate::cluster::{NODES, region, warm_scope};
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::applicable_kind;
-use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State};
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionOutcome, State};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
@@ -115,7 +115,7 @@ fn check_requests_voided_or_expired(run: &mut Run<'_>) {
     for promotion in run.promotions() {
         run.count("asked for by the controller", 1);
         match promotion.state {
-            State::Ended(Outcome::Void { .. } | Outcome::Expired) => {}
+            State::Ended(PromotionOutcome::Void { .. } | PromotionOutcome::Expired) => {}
             other => run.fail(format_args!("{} ended as {other:?}", promotion.id)),
         }
     }
@@ -153,7 +153,7 @@ async fn check_tail_replicated(run: &Run<'_>, region_id: u64, end: Position) {
 
 /// Returns the completed promotion, if there is one.
 fn completed_promotion(run: &Run<'_>) -> Option<Promotion> {
-    run.promotions().into_iter().find(|p| p.state == State::Ended(Outcome::Done))
+    run.promotions().into_iter().find(|p| p.state == State::Ended(PromotionOutcome::Done))
 }
 
 /// Approves the waiting promotion as both users. If none is waiting and `users_request` is set, requests one as ana.

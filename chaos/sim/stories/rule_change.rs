@@ -9,7 +9,7 @@ use crate::cluster::warm_scope;
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::ClusterConfig;
-use cryptorun_core::model::promotion::{Outcome, PromotionId, State};
+use cryptorun_core::model::promotion::{PromotionId, PromotionOutcome, State};
 use cryptorun_core::model::scope::Mode;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
@@ -59,7 +59,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let id = first.id;
     let void = move |machine: &Machine| {
         let first = machine.promotions().get(&id);
-        first.is_some_and(|p| matches!(p.state, State::Ended(Outcome::Void { .. })))
+        first.is_some_and(|p| matches!(p.state, State::Ended(PromotionOutcome::Void { .. })))
     };
     if !run.wait_until("the request under the old rules is void", VOID_TIMEOUT, void).await {
         return;
@@ -101,7 +101,7 @@ async fn change_config(run: &Run<'_>, user_region: u64, new: PolicyChange) -> bo
 /// Checks that a later promotion than `first` completes, with exactly the approvals that the new rules require.
 async fn check_promotion(run: &mut Run<'_>, first: PromotionId, new: PolicyChange) {
     let done = |machine: &Machine| {
-        machine.promotions().values().any(|p| p.state == State::Ended(Outcome::Done))
+        machine.promotions().values().any(|p| p.state == State::Ended(PromotionOutcome::Done))
     };
     if !run.wait_until("it is done under the new rules", PROMOTION_TIMEOUT, done).await {
         return;

@@ -7,7 +7,7 @@ use super::{Run, is_held_and_idle};
 use crate::cluster::{region, warm_scope};
 use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::promotion::{PromotionOutcome, State};
 use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::schedule::ATTEMPT_WINDOW;
 use cryptorun_core::model::scope::Tier;
@@ -146,7 +146,7 @@ async fn check_completed(run: &mut Run<'_>, to: u64) {
     let promotions = run.promotions();
     let people = ["ana", "ben"].map(OperatorId::from);
     let as_agreed = promotions.len() == 1
-        && promotions[0].state == State::Ended(Outcome::Done)
+        && promotions[0].state == State::Ended(PromotionOutcome::Done)
         && promotions[0].approvals.keys().eq(&people);
     if !as_agreed {
         run.fail(format_args!("it took more than what was agreed to: {promotions:?}"));

@@ -9,8 +9,8 @@ use super::Run;
 use crate::directed::{other_regions, transfer_leadership};
 use crate::pager::{MAX_LOSS_ROWS, PAGER, PHONE};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::notify::Event;
-use cryptorun_core::model::promotion::{Outcome, Promotion, State};
+use cryptorun_core::model::notify::NoticeEvent;
+use cryptorun_core::model::promotion::{Promotion, PromotionOutcome, State};
 use std::time::Duration;
 
 const CUT_LABEL: &str = "story_silence";
@@ -84,7 +84,8 @@ async fn cut_replication(run: &Run<'_>) {
 async fn wait_for_notification(run: &mut Run<'_>, request: &Promotion) -> Option<Duration> {
     let end = run.world.now() + DELIVERY_TIMEOUT;
     while run.world.now() < end && !run.world.has_violation() {
-        let taken = [PAGER, PHONE].map(|driver| run.notified_at(driver, request, Event::Asked));
+        let taken =
+            [PAGER, PHONE].map(|driver| run.notified_at(driver, request, NoticeEvent::Asked));
         if let Some(first) = taken.into_iter().flatten().min() {
             return Some(first);
         }
@@ -109,7 +110,10 @@ async fn move_leadership(run: &Run<'_>) {
 async fn check_completed(run: &mut Run<'_>, request: &Promotion) {
     let id = request.id;
     let is_done = |machine: &Machine| {
-        machine.promotions().get(&id).is_some_and(|p| p.state == State::Ended(Outcome::Done))
+        machine
+            .promotions()
+            .get(&id)
+            .is_some_and(|p| p.state == State::Ended(PromotionOutcome::Done))
     };
     let done = run.wait_until("it is done", PROMOTION_TIMEOUT, is_done).await;
     let alone = run.promotions().iter().any(|p| p.id == id && p.approvals.len() == 1);

@@ -9,7 +9,7 @@ use super::state::RenderState;
 use super::{DeployError, file_error};
 use cryptorun_control::settings::sources_beside;
 use cryptorun_platform::disk::private;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::pki::{self, PkiError};
 use cryptorun_view::contexts::BUNDLE_FILE;
 use serde_json::json;
@@ -70,8 +70,8 @@ impl<'a> Bundles<'a> {
         for host in &deployment.read_hosts {
             let (region, bundle) = (&host.region, bundles.host_folder(&host.region));
             for (class, name) in [
-                (Class::Node, state.node(region).to_string()),
-                (Class::Worker, format!("w-{region}")),
+                (IdentityClass::Node, state.node(region).to_string()),
+                (IdentityClass::Worker, format!("w-{region}")),
             ] {
                 let (hosts, folder) = (vec![host.address.clone()], bundle.join(class.as_str()));
                 let id = id(class, region, &name)?;
@@ -81,7 +81,7 @@ impl<'a> Bundles<'a> {
         for User { name, region, .. } in &deployment.read_users {
             let (class, short) = name
                 .strip_prefix("service:")
-                .map_or((Class::Person, name.as_str()), |it| (Class::Service, it));
+                .map_or((IdentityClass::Person, name.as_str()), |it| (IdentityClass::Service, it));
             let id = id(class, region.as_deref().unwrap_or(NO_REGION), short)?;
             bundles.identities.push(Identity::of_client(id, bundles.user_folder(name)));
         }
@@ -89,7 +89,7 @@ impl<'a> Bundles<'a> {
             let folder = bundles.candidate_folder(&service, region);
             bundles
                 .identities
-                .push(Identity::of_client(id(Class::Service, region, &service)?, folder));
+                .push(Identity::of_client(id(IdentityClass::Service, region, &service)?, folder));
         }
         Ok(bundles)
     }

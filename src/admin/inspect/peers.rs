@@ -5,7 +5,7 @@ use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_control::settings::PeerSettings;
 use cryptorun_core::wire::{ScopeStatus, WhoAmI};
 use cryptorun_platform::clock::{Clock, SystemClock};
-use cryptorun_platform::https::{HttpsClient, Request};
+use cryptorun_platform::https::{HttpsClient, HttpsRequest};
 use cryptorun_platform::tls::{Expect, Protocol, TlsStore, error_chain};
 use cryptorun_worker::app::settings::WorkerSettings;
 use futures_util::future::join_all;
@@ -80,7 +80,7 @@ async fn get<T: DeserializeOwned>(
     address: &str,
     path: &str,
 ) -> io::Result<T> {
-    let response = client.send(address, Request::get(path), TIMEOUT).await;
+    let response = client.send(address, HttpsRequest::get(path), TIMEOUT).await;
     let response = response.map_err(|error| io::Error::other(error_chain(&error)))?;
     serde_json::from_slice(&response.body)
         .map_err(|_| io::Error::other(format!("unexpected response: {}", response.status)))

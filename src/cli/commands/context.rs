@@ -6,7 +6,7 @@ use crate::{CommandResult, Exit};
 use clap::Subcommand;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::contexts::{
-    CURRENT_CONTEXT_FILE, Profile, add_from_bundle, cannot_write, current_context_name,
+    CURRENT_CONTEXT_FILE, ContextFile, add_from_bundle, cannot_write, current_context_name,
     existing_context_path, list_context_names, make_current, read, save, user_config_folder,
 };
 use cryptorun_view::render::table::Table;
@@ -42,7 +42,7 @@ pub enum Verb {
 struct ContextRow {
     current: bool,
     #[serde(flatten)]
-    profile: Profile,
+    profile: ContextFile,
 }
 
 pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
@@ -82,7 +82,7 @@ fn list(client: &ClientArgs, screen: &mut Screen) -> CommandResult {
             Ok(profile) => {
                 all.push(ContextRow {
                     current: current.as_ref() == Some(&name),
-                    profile: Profile { name, ..profile },
+                    profile: ContextFile { name, ..profile },
                 });
             }
             Err(failure) => screen.print_stderr(format_args!("warning: context {name}: {failure}")),

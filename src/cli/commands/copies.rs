@@ -7,7 +7,7 @@ use crate::{Context, Failure};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::workers::{
     STATUS_HINT, Workers, lookup, regions_without_worker, resolve_region, resolve_scope, workers,
 };
@@ -38,7 +38,7 @@ pub(crate) async fn connect_to_scope(
     requested: &ScopeId,
     region: Option<&RegionName>,
     context: &mut Context,
-) -> Result<(Client, ScopeId), Failure> {
+) -> Result<(CliClient, ScopeId), Failure> {
     let region = resolve_region(region, &context.client).await?;
     let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", &context.client).await?;
     let scope = resolve_scope(requested, &sessions, &context.client).await?;
@@ -55,7 +55,7 @@ pub(crate) async fn connect_to_scope(
         return Err(Failure::check_hint(message, STATUS_HINT));
     };
     let client = |it: &SessionStatus| context.client.at(&it.addresses.api);
-    let mut clients: Vec<Vec<Client>> = sessions.iter().map(|it| vec![client(it)]).collect();
+    let mut clients: Vec<Vec<CliClient>> = sessions.iter().map(|it| vec![client(it)]).collect();
     let chosen = first_responding(clients.iter().map(Vec::as_slice)).await?;
     let cause = match holds(preferred) {
         true => format!("the holder of {scope} in {} does not respond", preferred.region),
@@ -119,13 +119,13 @@ pub(crate) async fn connect_to_each_region(
 }
 
 /// Returns whether a worker responds within [`PREFERRED_COPY_TIMEOUT`].
-pub(crate) async fn is_responding(worker: &Client) -> bool {
+pub(crate) async fn is_responding(worker: &CliClient) -> bool {
     probe(&[worker.clone().within(PREFERRED_COPY_TIMEOUT)]).await.is_ok()
 }
 
 /// Succeeds if all of these workers respond. A worker that refuses the request counts as responding.
-async fn probe(workers: &[Client]) -> Result<(), Failure> {
-    let one = async |worker: &Client| match worker.get::<IgnoredAny>(PROBE_PATH).await {
+async fn probe(workers: &[CliClient]) -> Result<(), Failure> {
+    let one = async |worker: &CliClient| match worker.get::<IgnoredAny>(PROBE_PATH).await {
         Ok(_) | Err(Failure::Refused(_)) => Ok(()),
         Err(failure) => Err(failure),
     };
@@ -134,7 +134,9 @@ async fn probe(workers: &[Client]) -> Result<(), Failure> {
 
 /// Returns the index of the first group of workers, in list order, that responds within [`PREFERRED_COPY_TIMEOUT`]. If
 /// no group does, returns the index of the group that responds soonest.
-async fn first_responding(candidates: impl Iterator<Item = &[Client]>) -> Result<usize, Failure> {
+async fn first_responding(
+    candidates: impl Iterator<Item = &[CliClient]>,
+) -> Result<usize, Failure> {
     let numbered = candidates.enumerate().map(async |(at, workers)| (at, probe(workers).await));
     let mut probes: FuturesUnordered<_> = numbered.collect();
     let (deadline, mut results) = (Instant::now() + PREFERRED_COPY_TIMEOUT, BTreeMap::new());

@@ -8,7 +8,7 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_view::client::{Client, query};
+use cryptorun_view::client::{CliClient, query};
 use cryptorun_view::render::text::format_time;
 use std::str::FromStr;
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl CopyArgs {
         tier: Tier,
         group: &str,
         context: &mut Context,
-    ) -> Result<(Client, String), Failure> {
+    ) -> Result<(CliClient, String), Failure> {
         let requested = ScopeId::new(tier, group);
         let (worker, scope) = match &self.worker {
             Some(worker) => (context.client.at(worker), requested),

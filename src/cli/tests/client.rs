@@ -1,7 +1,7 @@
 //! Tests of the client against endpoints that redirect, are down, refuse, or lose the response.
 
 use super::fixtures::{problem, promotion, promotion_status, status};
-use super::harness::{MockCluster, Node, assert_contains, run, serve};
+use super::harness::{MockCluster, TestNode, assert_contains, run, serve};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -67,9 +67,9 @@ fn promotion_opened_result() -> CommandResult {
 #[tokio::test]
 async fn endpoints_are_tried_in_order_and_each_failure_is_listed() {
     let cluster = MockCluster::default()
-        .node("a:1", Node::Down)
-        .node("b:1", Node::Up(status_router()))
-        .node("c:1", Node::Up(status_router()));
+        .node("a:1", TestNode::Down)
+        .node("b:1", TestNode::Up(status_router()))
+        .node("c:1", TestNode::Up(status_router()));
     assert_eq!(run(&cluster, "cryptorun replication status").await.exit, Exit::Done);
     assert_eq!(cluster.sent_requests().len(), 2, "{:?}", cluster.sent_requests());
 
@@ -77,7 +77,7 @@ async fn endpoints_are_tried_in_order_and_each_failure_is_listed() {
         "/v1/status",
         get(async || problem_response(503, "no_leader", "no leader is known to this node")),
     );
-    let gone = MockCluster::default().node("a:1", Node::Down).node("b:1", Node::Up(busy));
+    let gone = MockCluster::default().node("a:1", TestNode::Down).node("b:1", TestNode::Up(busy));
     let ran = run(&gone, "cryptorun replication status").await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unreachable, ""));
     assert_eq!(
@@ -90,8 +90,9 @@ async fn endpoints_are_tried_in_order_and_each_failure_is_listed() {
 
 #[tokio::test]
 async fn local_queries_only_the_first_endpoint() {
-    let cluster =
-        MockCluster::default().node("a:1", Node::Down).node("b:1", Node::Up(status_router()));
+    let cluster = MockCluster::default()
+        .node("a:1", TestNode::Down)
+        .node("b:1", TestNode::Up(status_router()));
     let ran = run(&cluster, "cryptorun replication status --local").await;
     assert_eq!(ran.exit, Exit::Unreachable);
     assert_eq!(cluster.sent_requests(), ["a:1 GET /v1/status?consistency=stale"]);
@@ -107,8 +108,10 @@ async fn a_redirect_leads_to_the_leader() {
         .route("/v1/promotions", post(elsewhere))
         .route("/v1/promotions/P-3", serve(promotion_status(promotion())));
     let log = RequestLog::default();
-    let cluster = MockCluster::of(follower)
-        .unlisted_node("l:9", Node::Up(promotion_router(log.clone(), promotion_opened_result())));
+    let cluster = MockCluster::of(follower).unlisted_node(
+        "l:9",
+        TestNode::Up(promotion_router(log.clone(), promotion_opened_result())),
+    );
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
     let sent = cluster.sent_requests();
@@ -126,7 +129,7 @@ async fn redirect_loop_is_abandoned() {
             get(async move || (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)])),
         )
     };
-    let cluster = MockCluster::of(to("b:1")).unlisted_node("b:1", Node::Up(to("a:1")));
+    let cluster = MockCluster::of(to("b:1")).unlisted_node("b:1", TestNode::Up(to("a:1")));
     let ran = run(&cluster, "cryptorun replication status").await;
     assert_eq!(ran.exit, Exit::Unreachable);
     assert_contains(&ran.err, "redirected more than 3 times");
@@ -137,7 +140,7 @@ async fn lost_response_is_recovered_by_idempotency_key() {
     let log = RequestLog::default();
     let cluster = MockCluster::default().node(
         "a:1",
-        Node::LosesResponses(promotion_router(log.clone(), promotion_opened_result())),
+        TestNode::LosesResponses(promotion_router(log.clone(), promotion_opened_result())),
     );
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
@@ -151,7 +154,7 @@ async fn refusal_is_reported_even_if_its_response_was_lost() {
         cryptorun_core::model::refusal::Refusal::AlreadyAsked { promotion: PromotionId(2) };
     let log = RequestLog::default();
     let cluster = MockCluster::default()
-        .node("a:1", Node::LosesResponses(promotion_router(log, Err(refusal))));
+        .node("a:1", TestNode::LosesResponses(promotion_router(log, Err(refusal))));
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(
         (ran.exit, ran.err.as_str()),
@@ -165,8 +168,8 @@ async fn unreceived_request_is_resent_with_the_same_key() {
         Router::new().fallback(async || problem_response(503, "no_leader", "no leader"));
     let log = RequestLog::default();
     let cluster = MockCluster::default()
-        .node("a:1", Node::LosesResponses(black_hole))
-        .node("b:1", Node::Up(promotion_router(log.clone(), promotion_opened_result())));
+        .node("a:1", TestNode::LosesResponses(black_hole))
+        .node("b:1", TestNode::Up(promotion_router(log.clone(), promotion_opened_result())));
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
     let log = log.lock().unwrap();
@@ -177,7 +180,7 @@ async fn unreceived_request_is_resent_with_the_same_key() {
 async fn unknown_outcome_is_reported_with_its_idempotency_key() {
     let black_hole =
         Router::new().fallback(async || problem_response(503, "no_leader", "no leader"));
-    let cluster = MockCluster::default().node("a:1", Node::LosesResponses(black_hole));
+    let cluster = MockCluster::default().node("a:1", TestNode::LosesResponses(black_hole));
     let ran = run(&cluster, &format!("{FAILOVER_COMMAND} --request my-key")).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unknown, ""));
     assert_eq!(

@@ -15,7 +15,7 @@ use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::settings::{Reader, SettingsError};
 use cryptorun_view::args::ClientArgs;
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::terminal::TerminalInfo;
@@ -50,7 +50,7 @@ pub enum ProgramCommand {
 
 /// The behaviour of one mock endpoint.
 #[derive(Clone)]
-pub enum Node {
+pub enum TestNode {
     /// Responds through the router.
     Up(Router),
     /// Refuses connections.
@@ -64,7 +64,7 @@ pub enum Node {
 /// Mock endpoints by address, with the order in which the client tries them.
 #[derive(Clone, Default)]
 pub struct MockCluster {
-    nodes: BTreeMap<String, Node>,
+    nodes: BTreeMap<String, TestNode>,
     endpoint_order: Vec<String>,
     sent_requests: Arc<Mutex<Vec<String>>>,
 }
@@ -72,7 +72,7 @@ pub struct MockCluster {
 impl MockCluster {
     /// Returns a cluster of one healthy node.
     pub fn of(router: Router) -> Self {
-        Self::default().node("a:1", Node::Up(router))
+        Self::default().node("a:1", TestNode::Up(router))
     }
 
     /// Returns a cluster of one healthy node with these routes.
@@ -83,14 +83,14 @@ impl MockCluster {
     }
 
     /// Appends an endpoint to the client's list.
-    pub fn node(self, at: &str, node: Node) -> Self {
+    pub fn node(self, at: &str, node: TestNode) -> Self {
         let mut more = self.unlisted_node(at, node);
         more.endpoint_order.push(at.to_owned());
         more
     }
 
     /// Adds a process that is not in the client's endpoint list, such as a worker or a redirect target.
-    pub fn unlisted_node(mut self, at: &str, node: Node) -> Self {
+    pub fn unlisted_node(mut self, at: &str, node: TestNode) -> Self {
         self.nodes.insert(at.to_owned(), node);
         self
     }
@@ -100,9 +100,9 @@ impl MockCluster {
         self.sent_requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn client(&self) -> Client {
+    pub fn client(&self) -> CliClient {
         let random = Arc::new(SeededRandom::new(7));
-        Client::new(self.endpoint_order.clone(), Arc::new(self.clone()), random)
+        CliClient::new(self.endpoint_order.clone(), Arc::new(self.clone()), random)
             .with_hedged_reads(cryptorun_view::client::HEDGE_AFTER)
     }
 }
@@ -119,13 +119,15 @@ impl Transport for MockCluster {
         self.sent_requests.lock().unwrap_or_else(PoisonError::into_inner).push(line);
         let (router, delivers_response) = match self.nodes.get(at) {
             None => return Err(SendError::NotSent(format!("{at} is no host"))),
-            Some(Node::Down) => return Err(SendError::NotSent("connection refused".to_owned())),
-            Some(Node::Frozen) => {
+            Some(TestNode::Down) => {
+                return Err(SendError::NotSent("connection refused".to_owned()));
+            }
+            Some(TestNode::Frozen) => {
                 tokio::time::sleep(within).await;
                 return Err(SendError::NoAnswer("timed out".to_owned()));
             }
-            Some(Node::Up(router)) => (router, true),
-            Some(Node::LosesResponses(router)) => (router, request.method == Method::Get),
+            Some(TestNode::Up(router)) => (router, true),
+            Some(TestNode::LosesResponses(router)) => (router, request.method == Method::Get),
         };
         let mut made =
             axum::http::Request::builder().method(request.method.as_str()).uri(&request.path);
@@ -203,7 +205,7 @@ pub async fn run_on(
 
 /// Like [`run_on`], but builds the client with `connect`.
 pub async fn run_with(
-    connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
+    connect: &(dyn Fn(&ClientArgs) -> Result<CliClient, Failure> + Sync),
     line: &str,
     terminal: TerminalInfo,
     input: &str,
@@ -215,7 +217,7 @@ pub async fn run_with(
 
 /// Like [`run_with`], but writes stdout to `out`. Returns the exit code and stderr.
 pub async fn run_to(
-    connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
+    connect: &(dyn Fn(&ClientArgs) -> Result<CliClient, Failure> + Sync),
     line: &str,
     terminal: TerminalInfo,
     input: &str,

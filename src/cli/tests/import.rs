@@ -1,6 +1,6 @@
 //! Tests of `cold import`.
 
-use super::harness::{MockCluster, Node, assert_contains, run};
+use super::harness::{MockCluster, TestNode, assert_contains, run};
 use super::rendering::sessions;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -50,8 +50,8 @@ fn cluster() -> (MockCluster, Arc<Mutex<Vec<Group>>>) {
     let finish = post(async || r#"{"done":true}"#);
     let holder = Router::new().route(path, post(writer)).route("/v1/cold/imports/finish", finish);
     let cluster = MockCluster::with_routes([("/v1/sessions", get(listed))])
-        .unlisted_node("w1:7410", Node::Up(Router::new().route(path, post(former))))
-        .unlisted_node("w2:7410", Node::Up(holder));
+        .unlisted_node("w1:7410", TestNode::Up(Router::new().route(path, post(former))))
+        .unlisted_node("w2:7410", TestNode::Up(holder));
     (cluster, received)
 }
 

@@ -1,7 +1,7 @@
 //! Tests of reads while a region is frozen or down, or a scope has no holder.
 
 use super::fixtures;
-use super::harness::{MockCluster, Node, run, serve};
+use super::harness::{MockCluster, TestNode, run, serve};
 use super::rendering::{regions, sessions};
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
@@ -27,7 +27,7 @@ const READ_COMMANDS: [(&str, &str); 10] = [
 
 /// Builds a two-region cluster. us-east-1 has the first endpoint and the worker `w1`, which holds both scopes unless
 /// `is_vacant` is set.
-fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> MockCluster {
+fn cluster(east: &TestNode, is_vacant: bool, has_quorum: bool) -> MockCluster {
     let mut listed = sessions();
     let mut cold = listed[0].holds[0].clone();
     cold.scope = "cold/global".parse().unwrap();
@@ -46,9 +46,9 @@ fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> MockCluster {
         .route("/v1/status", serve(fixtures::status()));
     MockCluster::default()
         .node("east:1", east.clone())
-        .node("west:1", Node::Up(node))
+        .node("west:1", TestNode::Up(node))
         .unlisted_node("w1:7410", east.clone())
-        .unlisted_node("w2:7410", Node::Up(Router::new().fallback(async || "[]")))
+        .unlisted_node("w2:7410", TestNode::Up(Router::new().fallback(async || "[]")))
 }
 
 fn was_requested(cluster: &MockCluster, worker: &str, route: &str) -> bool {
@@ -60,7 +60,9 @@ fn was_requested(cluster: &MockCluster, worker: &str, route: &str) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn every_read_falls_back_to_another_region_and_warns() {
-    for (east, has_quorum) in [(Node::Frozen, true), (Node::Down, true), (Node::Frozen, false)] {
+    for (east, has_quorum) in
+        [(TestNode::Frozen, true), (TestNode::Down, true), (TestNode::Frozen, false)]
+    {
         for (read, route) in READ_COMMANDS {
             let (cluster, begun) = (cluster(&east, false, has_quorum), Instant::now());
             let ran = run(&cluster, &format!("cryptorun {read}")).await;
@@ -77,7 +79,7 @@ async fn every_read_falls_back_to_another_region_and_warns() {
 
 #[tokio::test(start_paused = true)]
 async fn a_vacant_scope_is_read_from_a_replica() {
-    let ran = run(&cluster(&Node::Down, true, true), "cryptorun cold imports").await;
+    let ran = run(&cluster(&TestNode::Down, true, true), "cryptorun cold imports").await;
     let warning = "warning: cold/global has no holder; reading the copy in us-west-2\n";
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, warning));
 }
@@ -85,7 +87,7 @@ async fn a_vacant_scope_is_read_from_a_replica() {
 #[tokio::test(start_paused = true)]
 async fn read_of_an_explicit_region_does_not_fall_back() {
     for (read, _) in READ_COMMANDS {
-        let cluster = cluster(&Node::Frozen, false, true);
+        let cluster = cluster(&TestNode::Frozen, false, true);
         let ran = run(&cluster, &format!("cryptorun {read} --region us-east-1")).await;
         assert_eq!(ran.exit, Exit::Unreachable, "{read}: {ran:?}");
         assert!(!was_requested(&cluster, "w2", "/"), "{read}");
@@ -94,7 +96,7 @@ async fn read_of_an_explicit_region_does_not_fall_back() {
 
 #[tokio::test(start_paused = true)]
 async fn checks_fail_while_a_region_is_unavailable() {
-    let cluster = cluster(&Node::Frozen, false, true);
+    let cluster = cluster(&TestNode::Frozen, false, true);
     assert_eq!(run(&cluster, "cryptorun cold ls").await.exit, Exit::Done);
     for check in ["cold verify", "hot gaps"] {
         let ran = run(&cluster, &format!("cryptorun {check}")).await;
@@ -108,8 +110,8 @@ async fn a_holder_that_is_slower_than_a_replica_is_still_preferred() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         "[]"
     };
-    let cluster = cluster(&Node::Down, false, true)
-        .unlisted_node("w1:7410", Node::Up(Router::new().fallback(slow)));
+    let cluster = cluster(&TestNode::Down, false, true)
+        .unlisted_node("w1:7410", TestNode::Up(Router::new().fallback(slow)));
     let ran = run(&cluster, "cryptorun cold imports").await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""));
     assert!(was_requested(&cluster, "w1", "/v1/cold/imports"));

@@ -1,7 +1,7 @@
 //! Tests of name resolution: letter case, full names and typos.
 
 use super::fixtures::{config, promotion, promotion_status, status, warm_scope};
-use super::harness::{MockCluster, Node, run, serve};
+use super::harness::{MockCluster, TestNode, run, serve};
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -102,7 +102,7 @@ async fn symbol_is_requested_by_its_canonical_name() {
             rows: Vec::new(),
         })
     };
-    let worker = Node::Up(Router::new().route("/v1/warm/candles", get(candles)));
+    let worker = TestNode::Up(Router::new().route("/v1/warm/candles", get(candles)));
     let cluster = MockCluster::of(Router::new()).unlisted_node("w1:7410", worker);
     for symbol in ["btc/usd", "XBT/USD", "BTC-USD"] {
         let line = format!(

@@ -5,7 +5,7 @@ use super::harness::{MockCluster, run, serve};
 use axum::routing::post;
 use axum::{Json, Router};
 use cryptorun_core::machine::silence::Silence;
-use cryptorun_core::model::notify::{CallKey, EscalationLevel, Event, NoticeKey, Receipt};
+use cryptorun_core::model::notify::{CallKey, EscalationLevel, NoticeEvent, NoticeKey, Receipt};
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{CallDue, DriverStatus, DriverTried, NotifyStatus};
@@ -13,7 +13,7 @@ use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
 
 fn notice() -> NoticeKey {
-    NoticeKey { subject: Name::new("P-3"), event: Event::Asked, at: at(0).log }
+    NoticeKey { subject: Name::new("P-3"), event: NoticeEvent::Asked, at: at(0).log }
 }
 
 fn receipt(driver: &str, ms: u64, tries: u32, failed: Option<&str>) -> Receipt {

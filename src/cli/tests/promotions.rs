@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::model::promotion::{Kind, Outcome as End, Promotion, State};
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionOutcome as End, State};
 use cryptorun_core::model::scope::Pause;
 use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest, WhoAmI,

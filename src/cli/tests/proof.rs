@@ -8,7 +8,7 @@ use cryptorun_core::model::audit::{
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
 use cryptorun_view::exit::Exit;
@@ -25,7 +25,7 @@ fn build_audit_chain(detail: &str) -> (Vec<AuditEntry>, AuditHead) {
 /// Signs a checkpoint as a node of a new cluster, and writes its certificate and CA to `folder`.
 fn sign_checkpoint(head: &AuditHead, folder: &Path) -> Signed {
     let authority = Authority::new("test.example", "demo").unwrap();
-    let id = SpiffeId::new("test.example", "demo", Class::Node, "us-east-1", "n1").unwrap();
+    let id = SpiffeId::new("test.example", "demo", IdentityClass::Node, "us-east-1", "n1").unwrap();
     let validity = Validity::from_now(Duration::from_secs(3600));
     authority.issue(&id, validity).unwrap().write(&authority, folder).unwrap();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();

@@ -1,7 +1,7 @@
 //! Tests of `reconcile plan` and `reconcile apply`.
 
 use super::fixtures::{NOW, at, fork, region, warm_scope};
-use super::harness::{MockCluster, Node, assert_contains, run, serve};
+use super::harness::{MockCluster, TestNode, assert_contains, run, serve};
 use super::rendering::sessions;
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
@@ -72,7 +72,7 @@ fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>)
     let control = Router::new()
         .route("/v1/sessions", serve(sessions()))
         .route("/v1/reconciliations", serve([known]).post(order));
-    (MockCluster::of(control).unlisted_node("w1:7410", Node::Up(worker)), requests)
+    (MockCluster::of(control).unlisted_node("w1:7410", TestNode::Up(worker)), requests)
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use super::fixtures::{
     self, completed_promotion, dry_run, explanation, promotion, promotion_status,
     region_lost_status, status,
 };
-use super::harness::{CliOutput, MockCluster, Node, assert_contains, run, run_on, serve};
+use super::harness::{CliOutput, MockCluster, TestNode, assert_contains, run, run_on, serve};
 use super::reconcile::row;
 use crate::output::screen::Screen;
 use axum::extract::Query;
@@ -450,7 +450,7 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
             watermark: WallTime(fixtures::NOW),
             rows: vec![CandleRow { state: "revised".to_owned(), revision: 1, ..row(17) }],
         };
-        Node::Up(Router::new().route("/v1/warm/candles", serve(candles)))
+        TestNode::Up(Router::new().route("/v1/warm/candles", serve(candles)))
     };
     let control = Router::new()
         .route("/v1/sessions", serve(sessions()))

@@ -6,7 +6,7 @@ use axum::extract::ConnectInfo;
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::wire::WhoAmI;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, MtlsListener};
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::pki::{Authority, Validity};
@@ -23,7 +23,7 @@ fn authority(cluster: &str) -> Authority {
 }
 
 /// Issues a certificate into a new folder under `root`, and returns that folder.
-fn issue(authority: &Authority, root: &Path, class: Class, name: &str) -> PathBuf {
+fn issue(authority: &Authority, root: &Path, class: IdentityClass, name: &str) -> PathBuf {
     let id = SpiffeId::new("test.example", authority.cluster(), class, "us-east-1", name).unwrap();
     let folder = root.join(format!("{}-{name}", authority.cluster()));
     let validity = Validity::from_now(Duration::from_secs(3600));
@@ -73,8 +73,8 @@ async fn run_over_tls(line: &str, endpoints: &str, credentials: &Path) -> CliOut
 async fn client_certificate_identifies_the_user_to_first_reachable_node() {
     let root = tempfile::tempdir().unwrap();
     let authority = authority("demo");
-    let at = node(&issue(&authority, root.path(), Class::Node, "1")).await;
-    let ana = issue(&authority, root.path(), Class::Person, "ana");
+    let at = node(&issue(&authority, root.path(), IdentityClass::Node, "1")).await;
+    let ana = issue(&authority, root.path(), IdentityClass::Person, "ana");
     // Nothing listens on port 1, so the client moves on to the next endpoint.
     let ran = run_over_tls("cryptorun whoami", &format!("127.0.0.1:1,https://{at}"), &ana).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
@@ -85,8 +85,8 @@ async fn client_certificate_identifies_the_user_to_first_reachable_node() {
 async fn error_lists_the_cause_for_each_endpoint() {
     let root = tempfile::tempdir().unwrap();
     let (demo, other) = (authority("demo"), authority("other"));
-    let at = node(&issue(&other, root.path(), Class::Node, "1")).await;
-    let ana = issue(&demo, root.path(), Class::Person, "ana");
+    let at = node(&issue(&other, root.path(), IdentityClass::Node, "1")).await;
+    let ana = issue(&demo, root.path(), IdentityClass::Person, "ana");
     let endpoints = format!("127.0.0.1:1,{at}");
     let ran = run_over_tls("cryptorun replication status", &endpoints, &ana).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unreachable, ""));
@@ -100,7 +100,7 @@ async fn error_lists_the_cause_for_each_endpoint() {
 #[tokio::test]
 async fn invalid_endpoint_or_missing_file_is_a_usage_error() {
     let root = tempfile::tempdir().unwrap();
-    let ana = issue(&authority("demo"), root.path(), Class::Person, "ana");
+    let ana = issue(&authority("demo"), root.path(), IdentityClass::Person, "ana");
     let ran = run_over_tls("cryptorun whoami", "localhost", &ana).await;
     assert_eq!(ran.exit, Exit::Usage);
     assert_contains(&ran.err, "'localhost' is not an endpoint like");
@@ -114,9 +114,9 @@ async fn node_with_revoked_certificate_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let (authority, folder) = (authority("demo"), root.path().join("authority"));
     authority.write(&folder).unwrap();
-    let credentials = issue(&authority, root.path(), Class::Node, "1");
+    let credentials = issue(&authority, root.path(), IdentityClass::Node, "1");
     let at = node(&credentials).await.to_string();
-    let ana = issue(&authority, root.path(), Class::Person, "ana");
+    let ana = issue(&authority, root.path(), IdentityClass::Person, "ana");
     let whoami = async || {
         std::fs::copy(folder.join("crl.pem"), ana.join("crl.pem")).unwrap();
         run_over_tls("cryptorun whoami", &at, &ana).await

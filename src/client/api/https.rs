@@ -4,7 +4,7 @@ use super::transport::{Download, Event, Events, Method, Reply, Request, SendErro
 use super::{ApiError, Client};
 use async_trait::async_trait;
 use cryptorun_platform::https::{self, HttpError, HttpsClient};
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::random::OsRandom;
 use cryptorun_platform::tls::{Expect, TlsStore};
 use futures_util::StreamExt;
@@ -17,7 +17,8 @@ const EVENTS_IDLE: Duration = Duration::from_secs(30);
 impl<E: From<ApiError>> Client<E> {
     /// Returns a client that tries these `host:port` endpoints in order.
     pub fn over_tls(endpoints: Vec<String>, tls: &Arc<TlsStore>) -> Self {
-        let expect = Expect::any_of(&tls.id().cluster, &[Class::Node, Class::Worker]);
+        let expect =
+            Expect::any_of(&tls.id().cluster, &[IdentityClass::Node, IdentityClass::Worker]);
         let transport = Https { client: HttpsClient::new(tls, expect) };
         Self::new(endpoints, Arc::new(transport), Arc::new(OsRandom))
     }
@@ -35,7 +36,7 @@ impl Transport for Https {
         request: &Request,
         timeout: Duration,
     ) -> Result<Reply, SendError> {
-        let request = https::Request {
+        let request = https::HttpsRequest {
             method: match request.method {
                 Method::Get => hyper::Method::GET,
                 Method::Post => hyper::Method::POST,

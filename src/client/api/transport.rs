@@ -100,7 +100,7 @@ pub struct Event {
 impl Event {
     /// Parses a body that contains a single event.
     pub fn parse(body: &str) -> Option<Self> {
-        let https::Event { name, data, .. } = https::Event::parse(body)?;
+        let https::SseEvent { name, data, .. } = https::SseEvent::parse(body)?;
         (!data.is_empty()).then_some(Self { name, data })
     }
 }

@@ -6,7 +6,7 @@ use crate::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
 use cryptorun_core::model::application::JobState;
 use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
-use cryptorun_core::model::scope::{Role, ScopeId};
+use cryptorun_core::model::scope::{ScopeId, SinkRole};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Profile, Timing, WallTime};
 use cryptorun_core::types::token::Token;
@@ -145,7 +145,7 @@ impl CandidateState {
             _ => (None, None),
         };
         let mut report = ScopeReport {
-            role: if held.is_some() { Role::Primary } else { Role::Replica },
+            role: if held.is_some() { SinkRole::Primary } else { SinkRole::Replica },
             rev: directive.as_ref().map_or(0, |directive| directive.rev),
             ..ScopeReport::default()
         };

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::refusal::NOT_GRANTED;
 use cryptorun_core::wire::Problem;
-use cryptorun_platform::https::{Events, HttpError, HttpsClient, Request};
+use cryptorun_platform::https::{HttpError, HttpsClient, HttpsRequest, SseStream};
 use hyper::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -30,7 +30,7 @@ pub trait Control: Send + Sync {
 
     /// Opens the event stream on which the controller sends its directives for this session, or returns `None` if the
     /// stream is unavailable.
-    async fn directives(&self, endpoint: usize, session: &str) -> Option<Events>;
+    async fn directives(&self, endpoint: usize, session: &str) -> Option<SseStream>;
 }
 
 #[derive(Clone, Debug)]
@@ -87,8 +87,8 @@ impl Control for HttpsControl {
         timeout: Duration,
     ) -> Result<(u16, Bytes), CallFailed> {
         let mut request = match call.body.is_empty() {
-            true => Request { method: call.method, ..Request::get(call.path) },
-            false => Request::json(call.method, call.path, call.body),
+            true => HttpsRequest { method: call.method, ..HttpsRequest::get(call.path) },
+            false => HttpsRequest::json(call.method, call.path, call.body),
         };
         if let Some(key) = call.idempotency {
             request = request.header("idempotency-key", key);
@@ -100,7 +100,7 @@ impl Control for HttpsControl {
         })
     }
 
-    async fn directives(&self, endpoint: usize, session: &str) -> Option<Events> {
+    async fn directives(&self, endpoint: usize, session: &str) -> Option<SseStream> {
         let path = format!("/v1/sessions/{session}/directives");
         match self.client.events(&self.endpoints[endpoint], &path, None, EVENTS_IDLE).await {
             Ok(events) => Some(events),

@@ -7,7 +7,7 @@ use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_view::args::parse_time_or_age;
 use cryptorun_view::audit::{AuditGap, find, period_filter, verify_chain};
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl AuditSource {
     }
 }
 
-async fn search(page: PageAddress, client: Client) -> Result<Results, Failure> {
+async fn search(page: PageAddress, client: CliClient) -> Result<Results, Failure> {
     let time = |name| page.get(name).map(parse_time_or_age).transpose();
     let search = page.get("search").map(str::to_owned);
     let filter = AuditFilter { search, ..period_filter(time("since")?, time("until")?)? };
@@ -77,7 +77,7 @@ async fn search(page: PageAddress, client: Client) -> Result<Results, Failure> {
 /// Verifies the hash chain as `audit verify` does, but downloads only the entries that are not yet verified.
 async fn verify(
     previous: Option<Arc<AuditVerdict>>,
-    client: Client,
+    client: CliClient,
 ) -> Result<AuditVerdict, Failure> {
     let mut verdict: AuditVerdict =
         client.clone().within(VERIFY_TIMEOUT).get("/v1/audit/verify").await?;

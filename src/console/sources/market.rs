@@ -8,7 +8,7 @@ use cryptorun_archive::responses::{DataCandles, DataFactors};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{SessionStatus, SourceCoverage};
-use cryptorun_view::client::{Client, query};
+use cryptorun_view::client::{CliClient, query};
 use cryptorun_view::failure::Failure;
 use cryptorun_view::workers::group_workers_by_region;
 use serde::de::DeserializeOwned;
@@ -40,7 +40,7 @@ impl Default for MarketSource {
 pub struct ScopeCopy {
     pub region: RegionName,
     pub scope: ScopeId,
-    worker: Client,
+    worker: CliClient,
 }
 
 impl ScopeCopy {

@@ -16,7 +16,7 @@ use cryptorun_core::model::users::{Grant, Role};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{Consistency, DryRun, PromotionStatus, Status};
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_view::client::{Client, query};
+use cryptorun_view::client::{CliClient, query};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,7 +174,7 @@ impl TestConsole {
         let script = Arc::new(Mutex::new(script));
         let transport = Arc::new(ScriptedTransport(Arc::clone(&script)));
         let connect = move |endpoints| {
-            Client::new(endpoints, transport.clone(), Arc::new(SeededRandom::new(1)))
+            CliClient::new(endpoints, transport.clone(), Arc::new(SeededRandom::new(1)))
         };
         let monitor = Monitor::new(NODES.map(String::from).into(), connect);
         let console = Arc::new(Console::new(monitor, "ben".to_owned()));

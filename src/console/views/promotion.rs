@@ -10,7 +10,7 @@ use crate::monitor::NodeSnapshot;
 use crate::page::{PageAddress, ViewKind};
 use crate::sources::promotions::PromotionSource;
 use cryptorun_core::model::promotion::{
-    Outcome, Promotion, PromotionId, State, StepRecord, StepState,
+    Promotion, PromotionId, PromotionOutcome, State, StepRecord, StepState,
 };
 use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_core::wire::PromotionStatus;
@@ -77,9 +77,9 @@ fn write_pause(promotion: &Promotion) -> String {
 fn state_badge(promotion: &Promotion) -> Markup {
     let severity = match promotion.state {
         State::Waiting | State::Running => Busy,
-        State::Ended(Outcome::Done) => Good,
-        State::Ended(Outcome::RolledBack { .. }) => Bad,
-        State::Ended(Outcome::Expired | Outcome::Void { .. }) => Warn,
+        State::Ended(PromotionOutcome::Done) => Good,
+        State::Ended(PromotionOutcome::RolledBack { .. }) => Bad,
+        State::Ended(PromotionOutcome::Expired | PromotionOutcome::Void { .. }) => Warn,
         State::Ended(_) => Neutral,
     };
     badge(severity, short_state(promotion))

@@ -3,7 +3,7 @@
 //! PagerDuty and Opsgenie keep one alert per key. A paging notice opens or updates the alert, and a resolving notice
 //! closes it. Other notices are not sent to these two services, because each would open an alert that is never closed.
 
-use cryptorun_core::model::notify::Event;
+use cryptorun_core::model::notify::NoticeEvent;
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::wire::NoticeSent;
 use serde_json::{Value, json};
@@ -100,7 +100,7 @@ fn alert_action(notice: &NoticeSent) -> Option<AlertAction> {
     match notice.severity {
         _ if notice.resolves => Some(AlertAction::Resolve),
         Some(Severity::Page) => Some(AlertAction::Page),
-        _ => (notice.event == Event::Test.as_str()).then_some(AlertAction::Test),
+        _ => (notice.event == NoticeEvent::Test.as_str()).then_some(AlertAction::Test),
     }
 }
 

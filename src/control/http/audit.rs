@@ -2,7 +2,7 @@
 
 use super::extract::parse_optional_time;
 use super::{ApiCall, Json, JsonResult};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::service::AuditQuery;
 use cryptorun_core::model::audit::{AuditFilter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
@@ -26,7 +26,7 @@ struct PageQuery {
 pub(super) async fn page(call: ApiCall) -> JsonResult<AuditPage> {
     let (query, read): (PageQuery, _) = (call.query()?, call.read_options()?);
     let filter = AuditFilter {
-        by: query.by.map(|by| by.parse()).transpose().map_err(ApiError::bad_request)?,
+        by: query.by.map(|by| by.parse()).transpose().map_err(RequestFailure::bad_request)?,
         mentioned_object: query.about,
         search: query.search.map(check_search_length).transpose()?,
         since: parse_optional_time(query.since)?,
@@ -51,7 +51,7 @@ pub(super) async fn proof(call: ApiCall) -> JsonResult<Proof> {
 fn check_search_length(search: String) -> ApiResult<String> {
     if search.len() > SEARCH_BYTES_MAX {
         let reason = format!("a search may have at most {SEARCH_BYTES_MAX} bytes");
-        return Err(ApiError::bad_request(reason));
+        return Err(RequestFailure::bad_request(reason));
     }
     Ok(search)
 }

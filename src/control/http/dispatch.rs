@@ -9,7 +9,7 @@ use super::reads::scope_response;
 use super::responses::with_request_limits;
 use super::{HttpState, route};
 use crate::caller::Caller;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use axum::Router;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Uri, header};
@@ -55,7 +55,7 @@ impl Dispatcher {
         let identity = from.id.clone();
         let answer = async {
             let answer = self.handle_fast(&head, body, from).await;
-            answer.unwrap_or_else(ApiError::into_response)
+            answer.unwrap_or_else(RequestFailure::into_response)
         };
         // Pin the future in place. Passing it by value would store it twice in this function's future.
         with_request_limits(&self.web, &head.uri, Some(&identity), pin!(answer)).await
@@ -78,7 +78,7 @@ impl Dispatcher {
                 let caller = self.web.admit(&from, route)?;
                 scope_response(&self.web, &caller, tier, group, parse_query(&head.uri)?).await
             }
-            None => Err(ApiError::not_found(head.uri.path())),
+            None => Err(RequestFailure::not_found(head.uri.path())),
         }
     }
 
@@ -90,10 +90,10 @@ impl Dispatcher {
         body: RequestBody,
     ) -> ApiResult<Response> {
         let body = read_body(body).await?;
-        let session: SessionKey = session.parse().map_err(ApiError::bad_request)?;
+        let session: SessionKey = session.parse().map_err(RequestFailure::bad_request)?;
         let (known, request) = (parse_query(uri)?, parse_body(&body)?);
         let response = self.web.service.renew(caller, session, request, known).await?;
-        let json = serde_json::to_vec(&response).map_err(ApiError::internal)?;
+        let json = serde_json::to_vec(&response).map_err(RequestFailure::internal)?;
         Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
     }
 }

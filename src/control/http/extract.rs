@@ -2,7 +2,7 @@
 
 use super::{BODY_BYTES_MAX, HttpState};
 use crate::caller::Caller;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::service::{ReadQuery, Service};
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
@@ -30,11 +30,11 @@ pub(super) struct ApiCall {
 }
 
 impl FromRequest<HttpState> for ApiCall {
-    type Rejection = ApiError;
+    type Rejection = RequestFailure;
 
     async fn from_request(request: Request, web: &HttpState) -> ApiResult<Self> {
         let (mut head, body) = request.into_parts();
-        let unchecked = || ApiError::internal("the route has no authorization check");
+        let unchecked = || RequestFailure::internal("the route has no authorization check");
         let caller = head.extensions.remove::<Caller>().ok_or_else(unchecked)?;
         let parameter = Path::from_request_parts(&mut head, web).await;
         Ok(Self {
@@ -51,23 +51,24 @@ impl ApiCall {
     /// Returns the optional `Idempotency-Key` header.
     pub fn idempotency_key(&self) -> ApiResult<Option<&str>> {
         let key = self.head.headers.get("idempotency-key").map(|value| value.to_str()).transpose();
-        key.map_err(|_| ApiError::bad_request("Idempotency-Key is not printable text"))
+        key.map_err(|_| RequestFailure::bad_request("Idempotency-Key is not printable text"))
     }
 
     /// Parses the path parameter as the id of a promotion, rule change or session.
     pub fn id<T: FromStr<Err: Display>>(&self) -> ApiResult<T> {
-        self.parameter()?.parse().map_err(ApiError::bad_request)
+        self.parameter()?.parse().map_err(RequestFailure::bad_request)
     }
 
     /// Parses the path parameter as a review id or an audit sequence number.
     pub fn number(&self) -> ApiResult<u64> {
         let text = self.parameter()?;
-        text.parse().map_err(|_| ApiError::bad_request(format!("'{text}' is not a number")))
+        text.parse().map_err(|_| RequestFailure::bad_request(format!("'{text}' is not a number")))
     }
 
     pub fn node_id(&self) -> ApiResult<u64> {
         let text = self.parameter()?;
-        text.parse().map_err(|_| ApiError::bad_request(format!("'{text}' is not a node's number")))
+        text.parse()
+            .map_err(|_| RequestFailure::bad_request(format!("'{text}' is not a node's number")))
     }
 
     pub fn query<T: DeserializeOwned>(&self) -> ApiResult<T> {
@@ -88,7 +89,7 @@ impl ApiCall {
         self.parameter
             .as_ref()
             .map(|text| text.as_str())
-            .map_err(|error| ApiError::bad_request(error.body_text()))
+            .map_err(|error| RequestFailure::bad_request(error.body_text()))
     }
 }
 
@@ -111,7 +112,7 @@ pub(super) fn peer_of(extensions: &Extensions) -> Option<&Peer> {
 
 pub(super) fn parse_query<T: DeserializeOwned>(uri: &Uri) -> ApiResult<T> {
     Query::try_from_uri(uri).map(|Query(value)| value).map_err(|error| {
-        ApiError::bad_request(format!("the query cannot be read: {}", error.body_text()))
+        RequestFailure::bad_request(format!("the query cannot be read: {}", error.body_text()))
     })
 }
 
@@ -124,9 +125,9 @@ where
     match Limited::new(body, BODY_BYTES_MAX).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(ApiError::TooLarge { max: BODY_BYTES_MAX })
+            Err(RequestFailure::TooLarge { max: BODY_BYTES_MAX })
         }
-        Err(_) => Err(ApiError::bad_request("the request body is incomplete")),
+        Err(_) => Err(RequestFailure::bad_request("the request body is incomplete")),
     }
 }
 
@@ -135,10 +136,10 @@ pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8]) -> ApiResult<T> {
     // A request without arguments may omit the body.
     let bytes = if bytes.is_empty() { b"{}" } else { bytes };
     serde_json::from_slice(bytes)
-        .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))
+        .map_err(|error| RequestFailure::bad_request(format!("invalid request body: {error}")))
 }
 
 /// Parses an optional timestamp from a query parameter.
 pub(super) fn parse_optional_time(text: Option<String>) -> ApiResult<Option<WallTime>> {
-    text.as_deref().map(WallTime::parse).transpose().map_err(ApiError::bad_request)
+    text.as_deref().map(WallTime::parse).transpose().map_err(RequestFailure::bad_request)
 }

@@ -2,7 +2,7 @@
 
 use super::extract::{ScopeQuery, parse_optional_time};
 use super::{ApiCall, Json, JsonResult};
-use crate::problem::ApiError;
+use crate::problem::RequestFailure;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Incident, Refusals, Simulation};
 use serde::Deserialize;
@@ -20,7 +20,7 @@ pub(super) async fn simulate(call: ApiCall) -> JsonResult<Simulation> {
 
 pub(super) async fn incident(call: ApiCall) -> JsonResult<Incident> {
     let WindowQuery::<String> { since, until } = call.query()?;
-    let parse = |text: &str| WallTime::parse(text).map_err(ApiError::bad_request);
+    let parse = |text: &str| WallTime::parse(text).map_err(RequestFailure::bad_request);
     call.service.incident((parse(&since)?, parse(&until)?)).await.map(Json)
 }
 

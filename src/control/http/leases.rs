@@ -8,7 +8,7 @@
 
 use super::sessions::event_stream;
 use super::{ApiCall, HttpState};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::service::Service;
 use crate::watch::{LeaseWatch, WatchStart};
 use axum::extract::State;
@@ -42,7 +42,7 @@ pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiRes
     let (WatchQuery { watch_from }, service) = (call.query()?, web.service.clone());
     let opened = service.boot_time();
     if service.partition().partition_mode {
-        return Err(ApiError::not_ready("this node has no quorum"));
+        return Err(RequestFailure::not_ready("this node has no quorum"));
     }
     refresh_clock(&service).await;
     let (first, from) = match service.deps().leases.start(watch_from) {
@@ -148,7 +148,7 @@ fn lease_event(
 }
 
 fn gone_response(event: &LeaseEvent) -> ApiResult<Response> {
-    let lease_event = serde_json::to_string(event).map_err(ApiError::internal)?;
+    let lease_event = serde_json::to_string(event).map_err(RequestFailure::internal)?;
     let body = format!("event: state\nid: {}\ndata: {lease_event}\n\n", event.index);
     Ok((StatusCode::GONE, [(header::CONTENT_TYPE, "text/event-stream")], body).into_response())
 }

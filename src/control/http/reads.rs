@@ -3,7 +3,7 @@
 use super::extract::ScopeQuery;
 use super::{ApiCall, HttpState, Json, JsonResult};
 use crate::caller::Caller;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::service::{ReadQuery, StatusInputs};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -43,7 +43,7 @@ pub(super) async fn scope_response(
     group: &str,
     read: ReadQuery,
 ) -> ApiResult<Response> {
-    let tier: Tier = tier.parse().map_err(ApiError::bad_request)?;
+    let tier: Tier = tier.parse().map_err(RequestFailure::bad_request)?;
     let show = |inputs, status: &dyn Fn() -> ScopeStatus| web.scope_cache.json(inputs, status);
     let json = web.service.with_scope_status(caller, tier, group, read, show).await??;
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
@@ -76,7 +76,7 @@ impl ScopeCache {
             return Ok(text.clone());
         }
         let text = serde_json::to_vec(&status());
-        let text = Bytes::from(text.map_err(ApiError::internal)?);
+        let text = Bytes::from(text.map_err(RequestFailure::internal)?);
         cache.texts.insert(inputs.scope_and_user, text.clone());
         Ok(text)
     }
@@ -112,9 +112,9 @@ struct JournalQuery {
 /// Redirects the client to the worker that stores the scope's journal.
 pub(super) async fn journal(call: ApiCall) -> ApiResult<Response> {
     let JournalQuery { scope, region } = call.query()?;
-    let scope: ScopeId = scope.parse().map_err(ApiError::bad_request)?;
+    let scope: ScopeId = scope.parse().map_err(RequestFailure::bad_request)?;
     let (at, path) = call.service.journal_address(&scope, region.as_deref())?;
-    Err(ApiError::Moved { at, path })
+    Err(RequestFailure::Moved { at, path })
 }
 
 pub(super) async fn whoami(call: ApiCall) -> Json<WhoAmI> {

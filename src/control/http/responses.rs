@@ -4,7 +4,7 @@ use super::HttpState;
 use super::extract::{peer_of, read_body};
 use super::json::Json;
 use crate::caller::Caller;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
@@ -37,7 +37,7 @@ impl Limiter {
     }
 
     fn check(&self, identity: &Arc<SpiffeId>) -> ApiResult<()> {
-        let too_many = |_| ApiError::RateLimited { per_second: self.per_second.get() };
+        let too_many = |_| RequestFailure::RateLimited { per_second: self.per_second.get() };
         self.by_identity.check_key(identity).map_err(too_many)
     }
 }
@@ -53,7 +53,7 @@ struct RedirectTarget {
 #[derive(Clone)]
 struct AccessDenied(String);
 
-impl IntoResponse for ApiError {
+impl IntoResponse for RequestFailure {
     fn into_response(self) -> Response {
         let problem = self.problem();
         let mut response = problem_response(&problem);
@@ -114,7 +114,7 @@ pub(super) async fn with_request_limits(
         // The timeout covers only the response head, so it does not end streams.
         None => tokio::time::timeout(timeout, handler)
             .await
-            .unwrap_or_else(|_| ApiError::OutcomeUnknown.into_response()),
+            .unwrap_or_else(|_| RequestFailure::OutcomeUnknown.into_response()),
     };
     let denial = response.extensions_mut().remove::<AccessDenied>();
     if let (Some(AccessDenied(why)), Some(identity)) = (denial, identity) {
@@ -148,11 +148,11 @@ fn audit_subject(path: &str) -> &str {
     id.and_then(|rest| rest.split('/').next()).filter(|id| !id.is_empty()).unwrap_or(path)
 }
 
-pub(super) async fn route_not_found(request: Request) -> ApiError {
+pub(super) async fn route_not_found(request: Request) -> RequestFailure {
     let path = request.uri().path();
     let of_workers =
         ["/v1/warm", "/v1/journal", "/v1/beliefs"].iter().any(|it| path.starts_with(it));
-    ApiError::not_found(match of_workers {
+    RequestFailure::not_found(match of_workers {
         true => format!(
             "no route {path}: this is a node; data is served by workers, whose addresses are in GET /v1/sessions"
         ),

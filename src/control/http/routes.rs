@@ -11,7 +11,7 @@ use super::{
 };
 use crate::authz::check_route;
 use crate::caller::{Caller, Permission};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
@@ -230,7 +230,7 @@ async fn authorize_request(
     next: Next,
 ) -> ApiResult<Response> {
     let peer = peer_of(request.extensions())
-        .ok_or_else(|| ApiError::forbidden("this connection carries no identity"))?;
+        .ok_or_else(|| RequestFailure::forbidden("this connection carries no identity"))?;
     let caller = web.admit(peer, route)?;
     request.extensions_mut().insert(caller);
     Ok(next.run(request).await)

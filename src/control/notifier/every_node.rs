@@ -7,7 +7,7 @@ use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError};
 use crate::log::MemberView;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use crate::service::Service;
-use cryptorun_core::model::notify::{Event, Way};
+use cryptorun_core::model::notify::{NoticeEvent, Way};
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::NoticeSent;
@@ -35,7 +35,7 @@ pub(super) async fn deliver(
         let driver = machine.cluster().and_then(|cluster| cluster.config.driver(driver));
         driver.is_some_and(|it| matches!(it.way, Way::Command { .. }))
     });
-    if !is_command || notice.event != Event::Leads.as_str() {
+    if !is_command || notice.event != NoticeEvent::Leads.as_str() {
         return deliver_here(service, driver, notice).await;
     }
     // A node that is unavailable now gets the notice when it is next repeated.

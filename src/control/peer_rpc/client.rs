@@ -2,7 +2,7 @@
 
 use super::messages::{PeerReply, PeerRequest, Propose, decode, encode};
 use crate::log::{CallError, Committed, Proposal, ReplicatedLog};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -53,14 +53,14 @@ async fn send(
     ttl: Duration,
 ) -> ApiResult<PeerReply> {
     match log.forward(to, body, ttl).await {
-        Ok(reply) => decode(&reply).map_err(|_| ApiError::OutcomeUnknown),
-        Err(CallError::Unreachable) => Err(ApiError::NoLeader),
-        Err(CallError::TimedOut) => Err(ApiError::OutcomeUnknown),
+        Ok(reply) => decode(&reply).map_err(|_| RequestFailure::OutcomeUnknown),
+        Err(CallError::Unreachable) => Err(RequestFailure::NoLeader),
+        Err(CallError::TimedOut) => Err(RequestFailure::OutcomeUnknown),
         // The peer refuses this node because one of the two was wiped or replaced, so the peer cannot be this node's
         // leader.
         Err(CallError::Refused(why)) => {
             tracing::warn!(to, why, "the leader rejected this node");
-            Err(ApiError::NoLeader)
+            Err(RequestFailure::NoLeader)
         }
     }
 }

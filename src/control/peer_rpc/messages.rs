@@ -5,7 +5,7 @@
 
 use crate::history::OwnReport;
 use crate::log::{Committed, ProposeError};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use bytes::Bytes;
 use cryptorun_core::model::command::{Command, CommandResult, codec};
 use cryptorun_core::model::config::ClusterId;
@@ -169,18 +169,18 @@ impl PeerReply {
             Self::Committed { index, stamp, answer } => Ok(Committed { index, stamp, answer }),
             Self::Failed(failed) => Err(match failed {
                 ForwardError::NotLeader { leader } => {
-                    ApiError::NotLeader { node: leader, api: None }
+                    RequestFailure::NotLeader { node: leader, api: None }
                 }
-                ForwardError::NoLeader => ApiError::NoLeader,
-                ForwardError::NoSpace { why } => ApiError::NoSpace(why),
-                ForwardError::Overloaded => ApiError::Overloaded,
-                ForwardError::TooLarge { why } => ApiError::bad_request(why),
-                ForwardError::OutcomeUnknown => ApiError::OutcomeUnknown,
+                ForwardError::NoLeader => RequestFailure::NoLeader,
+                ForwardError::NoSpace { why } => RequestFailure::NoSpace(why),
+                ForwardError::Overloaded => RequestFailure::Overloaded,
+                ForwardError::TooLarge { why } => RequestFailure::bad_request(why),
+                ForwardError::OutcomeUnknown => RequestFailure::OutcomeUnknown,
                 // The leader is shutting down. Report "no leader", so that the client retries and finds the new leader.
-                ForwardError::Stopped => ApiError::NoLeader,
-                ForwardError::Refused { why } => ApiError::forbidden(why),
+                ForwardError::Stopped => RequestFailure::NoLeader,
+                ForwardError::Refused { why } => RequestFailure::forbidden(why),
             }),
-            _ => Err(ApiError::OutcomeUnknown),
+            _ => Err(RequestFailure::OutcomeUnknown),
         }
     }
 }
@@ -260,8 +260,8 @@ pub(super) fn encode<T: Serialize>(message: &T) -> ApiResult<Bytes> {
     Ok(bytes.into())
 }
 
-fn encode_error(error: impl std::fmt::Display) -> ApiError {
-    ApiError::internal(format!("cannot encode a message: {error}"))
+fn encode_error(error: impl std::fmt::Display) -> RequestFailure {
+    RequestFailure::internal(format!("cannot encode a message: {error}"))
 }
 
 pub(super) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, MessageError> {

@@ -34,10 +34,10 @@ impl RejectReason {
 }
 
 /// Responds to the requests of other nodes.
-pub struct PeerHandler(pub Service);
+pub struct NodeRequestHandler(pub Service);
 
 #[async_trait]
-impl ForwardHandler for PeerHandler {
+impl ForwardHandler for NodeRequestHandler {
     async fn handle(&self, from: u64, body: Bytes) -> Bytes {
         let reply = match PeerRequest::decode(&body) {
             Ok(message) => self.respond(from, message).await,
@@ -52,7 +52,7 @@ fn refusal(why: String) -> PeerReply {
     PeerReply::Failed(ForwardError::Refused { why })
 }
 
-impl PeerHandler {
+impl NodeRequestHandler {
     /// Records the health reports that node `from` could not commit while it had no quorum. Rejects reports for any
     /// region other than the sender's.
     fn record_late_reports(&self, from: u64, reports: Vec<OwnReport>) -> PeerReply {

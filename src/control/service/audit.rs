@@ -1,7 +1,7 @@
 //! Audit log operations: paging, signed checkpoints, inclusion proofs and hash chain verification.
 
 use super::{ReadQuery, Service};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::model::audit::{
     AuditEntry, AuditFilter, Checkpoint, Proof, ProofBuilder, Signed, verify,
 };
@@ -93,7 +93,7 @@ impl Service {
             return Ok(in_memory);
         }
         let from_files = self.log().audit(from, max).await.map_err(|error| {
-            ApiError::internal(format!("cannot read this node's audit log: {error}"))
+            RequestFailure::internal(format!("cannot read this node's audit log: {error}"))
         })?;
         let mut entries: Vec<_> =
             from_files.into_iter().filter(|entry| entry.seq < oldest).collect();
@@ -106,7 +106,7 @@ impl Service {
     pub async fn audit_checkpoint(&self, query: ReadQuery) -> ApiResult<Signed> {
         self.prepare_read(query).await?;
         self.checkpoint().ok_or_else(|| {
-            ApiError::conflict("this node has no certificate to sign with, or no audit yet")
+            RequestFailure::conflict("this node has no certificate to sign with, or no audit yet")
         })
     }
 
@@ -128,8 +128,9 @@ impl Service {
         let start = self.read_machine(|machine, _| machine.audit_start());
         let under = self.audit_checkpoint(query).await?;
         let (first, end) = (start.end.seq + 1, under.checkpoint.end.seq);
-        let none =
-            || ApiError::not_found(format!("no entry {seq}: the audit log has {first} to {end}"));
+        let none = || {
+            RequestFailure::not_found(format!("no entry {seq}: the audit log has {first} to {end}"))
+        };
         if !(first..=end).contains(&seq) {
             return Err(none());
         }
@@ -192,6 +193,6 @@ impl Service {
     }
 }
 
-fn entry_not_fetched_error(entry: u64) -> ApiError {
-    ApiError::conflict(format!("entry {entry} is not on this node yet: ask another"))
+fn entry_not_fetched_error(entry: u64) -> RequestFailure {
+    RequestFailure::conflict(format!("entry {entry} is not on this node yet: ask another"))
 }

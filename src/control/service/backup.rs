@@ -7,7 +7,7 @@
 use super::init::node_addresses;
 use super::{ReadQuery, Service};
 use crate::caller::Caller;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cryptorun_core::machine::Machine;
@@ -29,7 +29,8 @@ impl Service {
     /// including uncommitted entries.
     pub async fn backup(&self, alone: bool) -> ApiResult<Backup> {
         if alone {
-            let unreadable = |error| ApiError::internal(format!("cannot read the log: {error}"));
+            let unreadable =
+                |error| RequestFailure::internal(format!("cannot read the log: {error}"));
             let alone = self.log().local_snapshot().await.map_err(unreadable)?;
             return encode_backup(&alone.machine, alone.index, alone.committed);
         }
@@ -43,11 +44,11 @@ impl Service {
         let begin = decode_begin(&request.begin)?;
         let person = begin.cluster.config.people.get(caller.require_user(Role::Admin)?);
         if !person.is_some_and(|person| person.has_global_role(Role::Admin)) {
-            return Err(ApiError::not_allowed(&caller.actor, Role::Admin));
+            return Err(RequestFailure::not_allowed(&caller.actor, Role::Admin));
         }
         let addresses = self.node_addresses_of(&begin, &request.seats)?;
         if usize::try_from(request.expect) != Ok(addresses.len()) {
-            return Err(ApiError::bad_request(format!(
+            return Err(RequestFailure::bad_request(format!(
                 "expect {}: the backup is of a cluster with {} nodes",
                 request.expect,
                 addresses.len()
@@ -56,7 +57,7 @@ impl Service {
         let initial = self.gather_voters(&addresses).await?;
         let needs = begin.cluster.version;
         if initial.version < needs {
-            return Err(ApiError::conflict(format!(
+            return Err(RequestFailure::conflict(format!(
                 "the backup needs cluster version {needs}, and a node supports only up to {}",
                 initial.version
             )));
@@ -104,7 +105,7 @@ impl Service {
         let begin =
             self.read_machine(|machine, _| match machine.restored().map(|r| &r.progress) {
                 Some(Progress::Arriving { begin, .. }) => Ok(begin.clone()),
-                _ => Err(ApiError::conflict("no restore is under way")),
+                _ => Err(RequestFailure::conflict("no restore is under way")),
             })?;
         let second = self.deps().platform.clock.wall().0 / 1000;
         let act = Act::Finish(Finish {
@@ -132,7 +133,7 @@ impl Service {
         if let Some(region) =
             moved.iter().map(|it| &it.region).find(|it| !config.regions.contains_key(*it))
         {
-            return Err(ApiError::bad_request(format!("the backup has no region {region}")));
+            return Err(RequestFailure::bad_request(format!("the backup has no region {region}")));
         }
         let addresses = node_addresses(config).into_iter().map(|address| {
             let region = &address.region;
@@ -142,7 +143,7 @@ impl Service {
             let Some(&(_, node)) = nodes.iter().find(|(at, _)| *at == region) else {
                 let reason =
                     format!("this node's file names no peer in {region}, as the backup does");
-                return Err(ApiError::bad_request(reason));
+                return Err(RequestFailure::bad_request(reason));
             };
             Ok(NodeAddress { node, ..address })
         });
@@ -179,13 +180,13 @@ fn encode_backup(machine: &Machine, index: u64, committed: u64) -> ApiResult<Bac
 
 fn encode_record(record: &Record) -> ApiResult<String> {
     let bytes = record::encode(record)
-        .map_err(|error| ApiError::internal(format!("cannot write a record: {error}")))?;
+        .map_err(|error| RequestFailure::internal(format!("cannot write a record: {error}")))?;
     Ok(STANDARD.encode(bytes))
 }
 
 fn decode_record(text: &str) -> ApiResult<Record> {
     let bad = |why: String| {
-        ApiError::bad_request(format!("a record of the backup cannot be read: {why}"))
+        RequestFailure::bad_request(format!("a record of the backup cannot be read: {why}"))
     };
     let bytes = STANDARD.decode(text).map_err(|error| bad(error.to_string()))?;
     record::decode(&bytes).map_err(|error| bad(error.to_string()))
@@ -199,7 +200,7 @@ fn decode_begin(texts: &[String]) -> ApiResult<Begin> {
         <[Record; 4]>::try_from(records)
     else {
         let reason = "a backup begins with cluster, clock, and the audit's head and marks";
-        return Err(ApiError::bad_request(reason));
+        return Err(RequestFailure::bad_request(reason));
     };
     Ok(Begin { cluster, clock, audit, marks })
 }

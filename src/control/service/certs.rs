@@ -3,7 +3,7 @@
 use super::Service;
 use super::nodes::PeerQueryError;
 use crate::peer_rpc::{PeerReply, PeerRequest};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::wire::{Credentials, NodeCredentials};
 use futures_util::future::join_all;
 
@@ -11,7 +11,7 @@ impl Service {
     /// Handles `GET /v1/certs`: returns this process's certificates, or an error if it runs without TLS.
     pub fn node_certs(&self) -> ApiResult<Credentials> {
         self.own_credentials()
-            .ok_or_else(|| ApiError::conflict("this node runs without certificates"))
+            .ok_or_else(|| RequestFailure::conflict("this node runs without certificates"))
     }
 
     /// Handles `GET /v1/cluster/certs`: collects the certificates of every member.

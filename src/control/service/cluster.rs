@@ -5,7 +5,7 @@ use crate::caller::Caller;
 use crate::clock_sync::is_clock_wrong;
 use crate::log::MemberView;
 use crate::peer_rpc::{PeerReply, PeerRequest};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::views::{self, ReadContext};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
@@ -86,11 +86,11 @@ impl Service {
             let region = resolve_region(machine, &request.to)?;
             if is_clock_wrong(machine, &region) {
                 let why = format!("the node in {region} cannot lead until its clock is corrected");
-                return Err(ApiError::conflict(why));
+                return Err(RequestFailure::conflict(why));
             }
             let node =
                 machine.cluster().and_then(|c| c.config.regions.get(&region)).map(|r| r.node);
-            Ok::<_, ApiError>((region, node.ok_or(Refusal::NotFounded)?))
+            Ok::<_, RequestFailure>((region, node.ok_or(Refusal::NotFounded)?))
         })?;
         self.log().transfer_leader(node).await?;
         tracing::info!(actor = %caller.actor, to = %region, "leadership transferred");

@@ -6,7 +6,7 @@ use crate::caller::Caller;
 use crate::problem::ApiResult;
 use cryptorun_core::machine::drain_plan;
 use cryptorun_core::model::command::{Command, ProposeRules, RestoreRegion};
-use cryptorun_core::model::rules::Change;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, DrainRequest, DrainStatus};
@@ -41,7 +41,7 @@ impl Service {
     ) -> ApiResult<Accepted> {
         check_reason_length(request.reason.as_deref())?;
         let region = self.read_machine(|machine, _| resolve_region(machine, region))?;
-        let change = Change::Drain { region, span: Millis(request.for_ms) };
+        let change = RuleDiff::Drain { region, span: Millis(request.for_ms) };
         let command = Command::ProposeRules(ProposeRules { change, reason: request.reason });
         self.submit(caller, key, command).await
     }

@@ -3,7 +3,7 @@
 
 use super::{Service, resolve_region, resolve_scope};
 use crate::history::{ReportHistory, day_of};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::refusals::refusals;
 use crate::replay;
 use crate::simulate::{self, SimulationWindow};
@@ -45,7 +45,9 @@ impl Service {
         });
         let days = days.await?.ok_or_else(|| {
             let most = INCIDENT_BYTES_MAX >> 20;
-            ApiError::bad_request(format!("the export exceeds {most} MiB; choose a shorter window"))
+            RequestFailure::bad_request(format!(
+                "the export exceeds {most} MiB; choose a shorter window"
+            ))
         })?;
         Ok(Incident { start, end, days })
     }
@@ -73,8 +75,8 @@ impl Service {
         let history = self.deps().history.with_cancellation(cancel.clone());
         let _cancel_on_drop = cancel.drop_guard();
         let task = tokio::task::spawn_blocking(move || read(&history)).await;
-        task.map_err(|_| ApiError::internal("reading the history was stopped"))?
-            .map_err(|e| ApiError::internal(format!("cannot read the recorded history: {e}")))
+        task.map_err(|_| RequestFailure::internal("reading the history was stopped"))?
+            .map_err(|e| RequestFailure::internal(format!("cannot read the recorded history: {e}")))
     }
 }
 
@@ -89,7 +91,7 @@ fn resolve_simulation_window(
     check_window(request.start, request.end)?;
     let policy = request.policy.clone();
     if policy.as_ref().is_some_and(|policy| !policy.scopes.contains_key(&scope)) {
-        return Err(ApiError::bad_request(format!(
+        return Err(RequestFailure::bad_request(format!(
             "the policy to compare with has no scope {scope}"
         )));
     }
@@ -105,7 +107,7 @@ pub enum OfflineSimulationError {
     #[error("{} has no incident that covers {}", .0.display(), .1)]
     NotCovered(PathBuf, WallTime),
     #[error(transparent)]
-    InvalidRequest(Box<ApiError>),
+    InvalidRequest(Box<RequestFailure>),
 }
 
 /// Replays an exported incident without a cluster.
@@ -126,7 +128,7 @@ pub fn simulate_offline(
 fn check_window(start: WallTime, end: WallTime) -> ApiResult<()> {
     match start < end {
         true => Ok(()),
-        false => Err(ApiError::bad_request(format!(
+        false => Err(RequestFailure::bad_request(format!(
             "the window ends at {end}, which is not after its start {start}"
         ))),
     }

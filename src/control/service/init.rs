@@ -8,7 +8,7 @@ use crate::authz::authorize;
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::{self, Hello, PeerReply, PeerRequest};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::model::command::{Command, Found, Initialize, SetClusterVersion};
 use cryptorun_core::model::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::refusal::Refusal;
@@ -53,7 +53,7 @@ impl Service {
         let version = initial.version;
         if version < config.min_cluster_version() {
             let why = "a node runs an older program that cannot replicate symbols or application scopes; upgrade it first";
-            return Err(ApiError::conflict(why));
+            return Err(RequestFailure::conflict(why));
         }
         self.start_raft(&initial).await?;
         let initialize = Command::Initialize(Initialize { cluster, version });
@@ -99,14 +99,16 @@ impl Service {
         let first = async {
             loop {
                 match self.submit(caller, None, command.clone()).await {
-                    Err(ApiError::NoLeader | ApiError::NotLeader { .. }) => {
+                    Err(RequestFailure::NoLeader | RequestFailure::NotLeader { .. }) => {
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }
                     other => return other,
                 }
             }
         };
-        tokio::time::timeout(FIRST_COMMIT_TIMEOUT, first).await.map_err(|_| ApiError::NoLeader)?
+        tokio::time::timeout(FIRST_COMMIT_TIMEOUT, first)
+            .await
+            .map_err(|_| RequestFailure::NoLeader)?
     }
 
     /// Checks that the configuration has `expect` nodes and lists this node in its own region.
@@ -122,7 +124,7 @@ impl Service {
             }
             None => format!("the configuration does not name this node's region, {region}"),
         };
-        Err(ApiError::bad_request(problem))
+        Err(RequestFailure::bad_request(problem))
     }
 
     /// Waits for a [`Hello`] from every node, and checks its identity and that it belongs to no cluster.
@@ -142,7 +144,7 @@ impl Service {
                     return Err(Refusal::AlreadyFounded { id: cluster }.into());
                 }
                 if hello.region != address.region || hello.node != address.node {
-                    return Err(ApiError::bad_request(format!(
+                    return Err(RequestFailure::bad_request(format!(
                         "the address of {} leads to node {} of {}, not to node {}",
                         address.region, hello.node, hello.region, address.node
                     )));
@@ -151,7 +153,7 @@ impl Service {
                 initial.version = initial.version.min(hello.versions.max);
                 initial.voters.insert(address.node, member(address, &hello));
             }
-            Ok::<(), ApiError>(())
+            Ok::<(), RequestFailure>(())
         };
         if let Ok(result) = tokio::time::timeout(INIT_TIMEOUT, gathering).await {
             return result.map(|()| initial);
@@ -161,7 +163,7 @@ impl Service {
             .filter(|address| !initial.voters.contains_key(&address.node))
             .map(|address| format!("node {} in {}", address.node, address.region))
             .collect();
-        Err(ApiError::not_ready(format!(
+        Err(RequestFailure::not_ready(format!(
             "these nodes did not respond with an empty disk within {} s: {}; nothing was initialized",
             INIT_TIMEOUT.as_secs(),
             missing.join(", ")

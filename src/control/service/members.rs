@@ -12,7 +12,7 @@ use super::{Service, resolve_region};
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::Hello;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::model::command::{Command, RemoveNode};
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::model::users::Role;
@@ -49,7 +49,7 @@ impl Service {
                 None => self.log().promote(node).await?,
                 Some(old) => self.log().replace(old, node).await?,
             }
-            Ok::<_, ApiError>(())
+            Ok::<_, RequestFailure>(())
         };
         // Record the region's new node in the log. A repeated request records it again.
         let command = Command::SetNodeAddress(address.clone());
@@ -73,13 +73,13 @@ impl Service {
 
     /// Checks that the state machine would accept this membership command from the caller.
     fn check_membership_command(&self, caller: &Caller, command: &Command) -> ApiResult<()> {
-        let denied = || ApiError::not_allowed(&caller.actor, Role::Admin);
+        let denied = || RequestFailure::not_allowed(&caller.actor, Role::Admin);
         let who = caller.operator().ok_or_else(denied)?;
         self.read_machine(|machine, _| match command {
             Command::SetNodeAddress(address) => {
-                machine.may_set_node_address(who, address).map_err(ApiError::from)
+                machine.may_set_node_address(who, address).map_err(RequestFailure::from)
             }
-            Command::RemoveNode(_) => machine.may_remove_node(who).map_err(ApiError::from),
+            Command::RemoveNode(_) => machine.may_remove_node(who).map_err(RequestFailure::from),
             _ => Err(denied()),
         })
     }
@@ -94,20 +94,20 @@ impl Service {
         if let Some(old) = replaces {
             let Some(member) = members.iter().find(|member| member.node == old) else {
                 let reason = format!("node {old} is not a member, so it cannot be replaced");
-                return Err(ApiError::bad_request(reason));
+                return Err(RequestFailure::bad_request(reason));
             };
             let old_region = &member.member.region;
             if old_region != region {
                 let reason =
                     format!("node {old} is in {old_region}, but the new node is in {region}");
-                return Err(ApiError::bad_request(reason));
+                return Err(RequestFailure::bad_request(reason));
             }
         }
         let mut in_region =
             members.iter().filter(|it| it.member.region == *region).map(|it| it.node);
         match in_region.find(|other| other != node && Some(*other) != replaces) {
             None => Ok(()),
-            Some(other) => Err(ApiError::conflict(format!(
+            Some(other) => Err(RequestFailure::conflict(format!(
                 "node {other} is already in {region}; to replace it with node {node}: cryptorun cluster replace \
                  --old {other} --node {node} …"
             ))),
@@ -123,12 +123,12 @@ impl Service {
                 "the process in {} runs as node {found}; set `node: {wanted}` in its node.yaml and restart it",
                 hello.region
             );
-            return Err(ApiError::conflict(why));
+            return Err(RequestFailure::conflict(why));
         }
         // A learner from an earlier attempt has a non-empty disk, so it is recognized by its disk id.
         let is_resuming = joined.is_some() && hello.disk == joined;
         if hello.region != address.region || !(hello.empty || is_resuming) {
-            return Err(ApiError::conflict(format!(
+            return Err(RequestFailure::conflict(format!(
                 "node {} of {} has {} disk; a new member needs an empty one and must be in {}",
                 hello.node,
                 hello.region,
@@ -148,7 +148,7 @@ impl Service {
         self.deps().peer_directory.add_candidate(address.node, &Member::from(address));
         let hello = self.wait_for_hello(address.node);
         tokio::time::timeout(CONNECT_TIMEOUT, hello).await.map_err(|_| {
-            ApiError::not_ready(format!(
+            RequestFailure::not_ready(format!(
                 "node {} does not answer at {} within {} s; is it up, and are this cluster's nodes \
                  among its peers?",
                 address.node,
@@ -164,7 +164,7 @@ impl Service {
         if (min..=max).contains(&version) {
             return Ok(());
         }
-        Err(ApiError::conflict(format!(
+        Err(RequestFailure::conflict(format!(
             "node {node} supports cluster versions {min} to {max}, and this cluster is at {version}"
         )))
     }
@@ -182,7 +182,7 @@ impl Service {
         };
         tokio::time::timeout(CATCH_UP_TIMEOUT, catching).await.map_err(|_| {
             let reached = matched().unwrap_or(0);
-            ApiError::not_ready(format!(
+            RequestFailure::not_ready(format!(
                 "node {node} is a learner and has reached index {reached} of {target}; \
                  repeat the request to make it a voter"
             ))
@@ -194,18 +194,18 @@ impl Service {
         self.require_leader()?;
         let members = self.log().members();
         let Some(member) = members.iter().find(|member| member.node == node) else {
-            return Err(ApiError::not_found(format!("node {node} is not a member")));
+            return Err(RequestFailure::not_found(format!("node {node} is not a member")));
         };
         let leave = async {
             if member.voter {
                 self.check_quorum_without(node)?;
             }
             if node == self.log().node() {
-                return Err(ApiError::conflict(format!(
+                return Err(RequestFailure::conflict(format!(
                     "node {node} is the leader; first run: cryptorun cluster transfer-leader --to …"
                 )));
             }
-            self.log().remove(node).await.map_err(ApiError::from)
+            self.log().remove(node).await.map_err(RequestFailure::from)
         };
         let command =
             Command::RemoveNode(RemoveNode { region: member.member.region.clone(), node });
@@ -224,7 +224,7 @@ impl Service {
         if answering * 2 > staying.len() {
             return Ok(());
         }
-        Err(ApiError::conflict(format!(
+        Err(RequestFailure::conflict(format!(
             "without node {node} there would be {} voters, of which {answering} respond: that is no \
                  quorum; replace the unreachable node instead",
             staying.len()

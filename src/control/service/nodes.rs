@@ -3,7 +3,7 @@
 use super::Service;
 use crate::log::CallError;
 use crate::peer_rpc::{self, ForwardError, PeerReply, PeerRequest};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{NodeSeen, NodeStatus, Versions};
@@ -17,7 +17,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerQueryError {
     #[error(transparent)]
-    Unreachable(#[from] ApiError),
+    Unreachable(#[from] RequestFailure),
     #[error("{0:?}")]
     Failed(ForwardError),
     #[error("unexpected response")]
@@ -107,8 +107,8 @@ impl Service {
     /// about the cluster.
     pub(super) fn ensure_current(&self) -> ApiResult<()> {
         match self.log().node_conditions().get(&self.log().node()) {
-            Some(condition) => Err(ApiError::not_ready(format!("this node {condition}"))),
-            None if self.log().is_empty() => Err(ApiError::no_local_state()),
+            Some(condition) => Err(RequestFailure::not_ready(format!("this node {condition}"))),
+            None if self.log().is_empty() => Err(RequestFailure::no_local_state()),
             None => Ok(()),
         }
     }
@@ -130,7 +130,7 @@ impl Service {
         if join_all(self.deps().peers.keys().map(is_member)).await.contains(&true) {
             let why = "this node has an empty disk, and its peers reject it or belong to a cluster; \
                        ask one of them, or see: cryptorun cluster replace --help";
-            return Err(ApiError::not_ready(why));
+            return Err(RequestFailure::not_ready(why));
         }
         Ok(())
     }
@@ -189,7 +189,7 @@ impl Service {
             return Ok(());
         }
         let problems = problems.join("; ");
-        Err(ApiError::conflict(format!(
+        Err(RequestFailure::conflict(format!(
             "not every node is ready for version {version}: {problems}"
         )))
     }

@@ -5,7 +5,7 @@ use crate::authz::check_global_role;
 use crate::caller::Caller;
 use crate::drivers::redacted_destination;
 use crate::notifier::every_node::{NodeResult, deliver_everywhere, describe_failures};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::views;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::notify::due::due_deliveries;
@@ -27,7 +27,7 @@ impl Service {
     pub async fn notify(&self, query: ReadQuery) -> ApiResult<NotifyStatus> {
         let context = self.read_context(query).await?;
         self.read_machine(|machine, index| {
-            let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
+            let cluster = machine.cluster().ok_or_else(RequestFailure::no_local_state)?;
             let notify = &cluster.config.notify;
             let mut receipts: Vec<Receipt> = machine.receipts().values().cloned().collect();
             receipts.sort_by_key(|receipt| std::cmp::Reverse(receipt.at.log));
@@ -65,11 +65,11 @@ impl Service {
         }
         let who = caller.require_user(Role::Operator)?;
         let (drivers, notice, sent) = self.read_machine(|machine, _| {
-            let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
+            let cluster = machine.cluster().ok_or_else(RequestFailure::no_local_state)?;
             let drivers = select_drivers(machine, request.driver.as_deref())?;
             let notice = Notice::test(machine.now(), &who.to_string());
             let sent = NoticeSent::of(&notice, cluster);
-            Ok::<_, ApiError>((drivers, notice, sent))
+            Ok::<_, RequestFailure>((drivers, notice, sent))
         })?;
         let clock = &self.deps().platform.clock;
         let tries = drivers.into_iter().map(|(name, driver)| {
@@ -97,11 +97,11 @@ impl Service {
 }
 
 fn select_drivers(machine: &Machine, named: Option<&str>) -> ApiResult<Vec<(Name, Driver)>> {
-    let Some(cluster) = machine.cluster() else { return Err(ApiError::no_local_state()) };
+    let Some(cluster) = machine.cluster() else { return Err(RequestFailure::no_local_state()) };
     let all = &cluster.config.notify.drivers;
     if all.is_empty() {
         let why = "no driver is configured: `notify` in cluster.yaml names them".to_owned();
-        return Err(ApiError::conflict(why));
+        return Err(RequestFailure::conflict(why));
     }
     let known = || all.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let found: Vec<(Name, Driver)> = all
@@ -110,7 +110,10 @@ fn select_drivers(machine: &Machine, named: Option<&str>) -> ApiResult<Vec<(Name
         .map(|(name, driver)| (name.clone(), driver.clone()))
         .collect();
     if let Some(named) = named.filter(|_| found.is_empty()) {
-        return Err(ApiError::bad_request(format!("no driver '{named}'; known: {}", known())));
+        return Err(RequestFailure::bad_request(format!(
+            "no driver '{named}'; known: {}",
+            known()
+        )));
     }
     Ok(found)
 }

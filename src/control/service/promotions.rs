@@ -2,7 +2,7 @@
 
 use super::{ReadQuery, Service, resolve_region, resolve_scope};
 use crate::caller::Caller;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::views;
 use cryptorun_core::controller::dry_run;
 use cryptorun_core::machine::Machine;
@@ -13,7 +13,7 @@ use cryptorun_core::model::command::{
 };
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::refusal::Refusal;
-use cryptorun_core::model::rules::Change;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::scope::{PAUSE_MAX, ScopeId, Tier};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -185,7 +185,10 @@ impl Service {
         check_required_reason(&request.reason, "a pause")?;
         let span = Millis(request.for_ms);
         if span == Millis::ZERO || span > PAUSE_MAX {
-            return Err(ApiError::bad_request(format!("for_ms must be from 1 to {}", PAUSE_MAX.0)));
+            return Err(RequestFailure::bad_request(format!(
+                "for_ms must be from 1 to {}",
+                PAUSE_MAX.0
+            )));
         }
         let scope = self.scope_id(request.tier, &request.group)?;
         let command = Command::Pause(PauseScope { scope, reason: request.reason, span });
@@ -222,12 +225,12 @@ fn command(
         return Ok(Command::RequestPromotion(request));
     };
     if proposed.kind != Kind::Switchover {
-        return Err(ApiError::bad_request(format!(
+        return Err(RequestFailure::bad_request(format!(
             "only a switchover can be scheduled, and this is {}",
             proposed.kind
         )));
     }
-    let change = Change::Switchover { scope: proposed.scope, to: proposed.to, at };
+    let change = RuleDiff::Switchover { scope: proposed.scope, to: proposed.to, at };
     Ok(Command::ProposeRules(ProposeRules { change, reason }))
 }
 
@@ -248,7 +251,7 @@ fn resolve_request(
 fn check_plan_hash(named: &str, current: Hash) -> ApiResult<Hash> {
     const DIGITS_MIN: usize = 4;
     if named.len() < DIGITS_MIN {
-        return Err(ApiError::bad_request(format!(
+        return Err(RequestFailure::bad_request(format!(
             "plan '{named}' needs at least {DIGITS_MIN} digits"
         )));
     }
@@ -269,7 +272,7 @@ pub(super) fn check_required_reason(reason: &str, action: &str) -> ApiResult<()>
 
 pub(super) fn check_reason_length(reason: Option<&str>) -> ApiResult<()> {
     match reason {
-        Some(text) if text.len() > REASON_BYTES_MAX => Err(ApiError::bad_request(format!(
+        Some(text) if text.len() > REASON_BYTES_MAX => Err(RequestFailure::bad_request(format!(
             "a reason may have at most {REASON_BYTES_MAX} bytes"
         ))),
         _ => Ok(()),

@@ -3,7 +3,7 @@
 use super::{Service, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::log::{ReadInfo, wait_applied};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::views::{self, ReadContext};
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::incident::LocalView;
@@ -66,12 +66,14 @@ impl Service {
         // Clients only ever learn committed indexes. If a quorum has confirmed that the log ends before the requested
         // index, the request is invalid.
         Err(match last.filter(|last| *last < index) {
-            Some(last) => {
-                ApiError::bad_request(format!("there is no index {index}: the last is {last}"))
-            }
+            Some(last) => RequestFailure::bad_request(format!(
+                "there is no index {index}: the last is {last}"
+            )),
             None => {
                 let waited = WAIT_INDEX_TIMEOUT.as_secs();
-                ApiError::not_ready(format!("timed out after {waited} s waiting for index {index}"))
+                RequestFailure::not_ready(format!(
+                    "timed out after {waited} s waiting for index {index}"
+                ))
             }
         })
     }
@@ -140,7 +142,8 @@ impl Service {
         let wall = self.cluster_time();
         self.read_machine(|machine, index| {
             let id = resolve_scope(machine, tier, group)?;
-            let scope = machine.scopes().get(&id).ok_or_else(|| ApiError::not_found("no scope"))?;
+            let scope =
+                machine.scopes().get(&id).ok_or_else(|| RequestFailure::not_found("no scope"))?;
             let by = caller.operator();
             let status = || {
                 views::scope_status((machine, index), scope, wall, by, &self.state.candidate_cache)
@@ -173,7 +176,10 @@ impl Service {
         self.prepare_read(query).await?;
         let key = RequestKey { identity: caller.spiffe.to_string(), key: key.to_owned() };
         self.read_machine(|machine, _| machine.request(&key).cloned()).ok_or_else(|| {
-            ApiError::not_found(format!("no request with key {} of {}", key.key, key.identity))
+            RequestFailure::not_found(format!(
+                "no request with key {} of {}",
+                key.key, key.identity
+            ))
         })
     }
 
@@ -236,7 +242,9 @@ impl Service {
             let sinks = views::sinks_of(machine, &scope);
             let sink = sinks.get(&region).filter(|(session, _)| session.key.is_worker());
             let (session, _) = sink.ok_or_else(|| {
-                ApiError::not_found(format!("no worker of {region} reports a sink of {scope}"))
+                RequestFailure::not_found(format!(
+                    "no worker of {region} reports a sink of {scope}"
+                ))
             })?;
             Ok((session.addresses.api.clone(), format!("/v1/journal?scope={scope}")))
         })

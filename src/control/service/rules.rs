@@ -3,7 +3,7 @@
 use super::promotions::check_reason_length;
 use super::{ReadQuery, Service, resolve_region};
 use crate::caller::Caller;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use crate::settings::check_cluster;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
@@ -13,7 +13,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::config::redacted::Secrets;
 use cryptorun_core::model::refusal::Refusal;
-use cryptorun_core::model::rules::{Change, RuleChange, RuleId};
+use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::users::Role;
 use cryptorun_core::wire::{
     Accepted, PreferenceRequest, ReasonRequest, RuleAsked, RuleRequest, RuleStatus,
@@ -36,7 +36,7 @@ impl Service {
             let is_admin = caller.person(machine).is_some_and(|it| it.has_global_role(Role::Admin));
             let known = if is_admin { config.clone() } else { config.redacted() };
             let edits = known.edits_to(&wanted.clone().comparable_to(&known));
-            let edits = edits.map_err(|fixed| ApiError::bad_request(fixed.join("; ")))?;
+            let edits = edits.map_err(|fixed| RequestFailure::bad_request(fixed.join("; ")))?;
             Ok(edits.iter().map(Edit::redacted).collect())
         })
     }
@@ -77,23 +77,23 @@ impl Service {
                 self.check_all_nodes_support(to).await?;
                 let from =
                     self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
-                Change::ClusterVersion { from, to }
+                RuleDiff::ClusterVersion { from, to }
             }
             RuleAsked::Configuration { edits } => {
                 let edits = self.read_machine(|machine, _| {
                     let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
                     let secrets = Secrets { config, rules: machine.rules() };
-                    secrets.restore(edits).map_err(ApiError::bad_request)
+                    secrets.restore(edits).map_err(RequestFailure::bad_request)
                 })?;
                 let becomes = self.read_machine(|machine, _| machine.edited_config(&edits))?;
-                check_cluster(&becomes).map_err(ApiError::bad_request)?;
+                check_cluster(&becomes).map_err(RequestFailure::bad_request)?;
                 self.check_removed_regions(&edits)?;
-                Change::Configuration { edits }
+                RuleDiff::Configuration { edits }
             }
-            RuleAsked::Adopt => Change::Adopt,
+            RuleAsked::Adopt => RuleDiff::Adopt,
             RuleAsked::Restore => self.read_machine(|machine, _| {
                 let refused =
-                    || ApiError::conflict("this cluster has no restore that awaits approval");
+                    || RequestFailure::conflict("this cluster has no restore that awaits approval");
                 let restored = machine.restored().filter(|r| r.pending_rule().is_some());
                 let restored = restored.ok_or_else(refused)?;
                 let earlier = restored.pending_rule().and_then(|id| machine.rules().get(&id));
@@ -119,8 +119,8 @@ impl Service {
         // Repeat the checks against the Raft members, because the members may have changed since the rule change was
         // requested.
         match change {
-            Some(Change::ClusterVersion { to, .. }) => self.check_all_nodes_support(to).await?,
-            Some(Change::Configuration { edits }) => self.check_removed_regions(&edits)?,
+            Some(RuleDiff::ClusterVersion { to, .. }) => self.check_all_nodes_support(to).await?,
+            Some(RuleDiff::Configuration { edits }) => self.check_removed_regions(&edits)?,
             _ => {}
         }
         let certificate = caller.certificate.as_deref().map(str::to_owned);
@@ -177,7 +177,7 @@ impl Service {
                 let why = format!(
                     "node {node} in {region} is still a member; first run: cryptorun cluster remove --node {node}"
                 );
-                return Err(ApiError::conflict(why));
+                return Err(RequestFailure::conflict(why));
             }
         }
         Ok(())

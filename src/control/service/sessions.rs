@@ -4,7 +4,7 @@
 use super::{ReadQuery, Service};
 use crate::caller::Caller;
 use crate::log::{read_machine, wait_applied};
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::controller::directive::{Directive, directives_for_session};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
@@ -61,14 +61,14 @@ impl Service {
                 SessionKey::of_application(scope, name, 0)
             }
             (other, _) => {
-                return Err(ApiError::forbidden(format!(
+                return Err(RequestFailure::forbidden(format!(
                     "{other} may not open this session: a worker names no scope, and a service names \
                      an application scope"
                 )));
             }
         };
         let boot = boot.ok_or_else(|| {
-            ApiError::bad_request(format!("boot '{}' is not 16 hex digits", request.boot))
+            RequestFailure::bad_request(format!("boot '{}' is not 16 hex digits", request.boot))
         })?;
         let session = SessionKey { boot, ..session };
         let command = Command::OpenSession(OpenSession {
@@ -102,7 +102,7 @@ impl Service {
         known: KnownVersions,
     ) -> ApiResult<RenewAnswer> {
         if self.cluster_id().is_some_and(|id| id != request.cluster) {
-            return Err(ApiError::conflict(format!(
+            return Err(RequestFailure::conflict(format!(
                 "the session belongs to another cluster, {}",
                 request.cluster
             )));
@@ -211,7 +211,7 @@ impl Service {
         };
         if caller.actor != owner {
             let why = format!("{} may not read the directives of {owner}", caller.actor);
-            return Err(ApiError::forbidden(why));
+            return Err(RequestFailure::forbidden(why));
         }
         let here = RegionName::from(caller.spiffe.region.as_str());
         let own = |machine: &Machine, _| Some(machine.live_session(&session)?.region == here);
@@ -219,7 +219,7 @@ impl Service {
             Some(true) => {}
             Some(false) => {
                 let why = format!("session {session} belongs to another region's {owner}");
-                return Err(ApiError::forbidden(why));
+                return Err(RequestFailure::forbidden(why));
             }
             None => return Err(Refusal::NoSession { session: session.to_string() }.into()),
         }
@@ -274,6 +274,6 @@ fn is_worker(caller: &Caller) -> bool {
 fn renewed(outcome: Outcome) -> ApiResult<Renewed> {
     match outcome {
         Outcome::Renewed(renewed) => Ok(renewed),
-        other => Err(ApiError::internal(format!("a renewal was answered with {other:?}"))),
+        other => Err(RequestFailure::internal(format!("a renewal was answered with {other:?}"))),
     }
 }

@@ -5,7 +5,7 @@ use crate::authz::{authorize, is_forwardable};
 use crate::caller::Caller;
 use crate::log::{Committed, Proposal, ProposeError};
 use crate::peer_rpc;
-use crate::problem::{ApiError, ApiResult};
+use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::record::RequestKey;
@@ -42,7 +42,7 @@ impl Service {
             if let Some(cluster) = machine.cluster().filter(|it| needs > it.version) {
                 return Err(Refusal::Version { needs, has: cluster.version }.into());
             }
-            Ok::<_, ApiError>(candidate.unwrap_or_else(|| actor_for_log(machine, caller)))
+            Ok::<_, RequestFailure>(candidate.unwrap_or_else(|| actor_for_log(machine, caller)))
         })?;
         let committed = self.propose(actor, request, command).await?;
         Ok(Accepted { index: committed.index, outcome: committed.answer? })
@@ -65,8 +65,8 @@ impl Service {
         let known = leadership.wait_for(|now| now.leader.is_some());
         let leader = match tokio::time::timeout(LEADER_WAIT_TIMEOUT, known).await {
             Ok(Ok(now)) => now.leader,
-            Ok(Err(_)) => return Err(ApiError::Stopping),
-            Err(_) => return Err(ApiError::NoLeader),
+            Ok(Err(_)) => return Err(RequestFailure::Stopping),
+            Err(_) => return Err(RequestFailure::NoLeader),
         };
         let proposal = Proposal { actor, via: None, request, command };
         match leader {
@@ -89,7 +89,7 @@ impl Service {
         let use_log_encoding =
             self.read_machine(|machine, _| machine.has_cluster_version(COMMAND_ENCODING_SINCE));
         match peer_rpc::propose(self.log(), leader, proposal, use_log_encoding).await {
-            Err(ApiError::NotLeader { node, .. }) => Err(self.redirect_to_leader(node)),
+            Err(RequestFailure::NotLeader { node, .. }) => Err(self.redirect_to_leader(node)),
             other => other,
         }
     }
@@ -131,7 +131,7 @@ fn request_key(caller: &Caller, key: &str) -> ApiResult<RequestKey> {
     let fits =
         !key.is_empty() && key.len() <= KEY_BYTES_MAX && key.bytes().all(|b| b.is_ascii_graphic());
     if !fits {
-        return Err(ApiError::bad_request(format!(
+        return Err(RequestFailure::bad_request(format!(
             "Idempotency-Key must be 1 to {KEY_BYTES_MAX} printable characters without spaces"
         )));
     }

@@ -11,7 +11,7 @@ use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, PromotionId, State, StepRecord, StepState};
 use cryptorun_core::model::report::{RegionReport, Sealed, WorkerReport};
-use cryptorun_core::model::scope::{Role, ScopeId};
+use cryptorun_core::model::scope::{ScopeId, SinkRole};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::clock_offset::Offset;
@@ -62,14 +62,14 @@ impl FakeWorker {
                 sink.sealed = Some(Sealed { token: *token, end: sink.end });
             }
             Want::Primary { token, .. } => {
-                (sink.role, sink.token, sink.highest) = (Role::Primary, *token, *token);
+                (sink.role, sink.token, sink.highest) = (SinkRole::Primary, *token, *token);
                 sink.end = Position { seq: sink.end.seq + 1, hash: Hash::of(b"batch") };
                 sink.rows += 1;
                 sink.sealed_at = wall;
                 sink.first_visible.get_or_insert(wall);
             }
             Want::Replica { token, .. } => {
-                (sink.role, sink.token) = (Role::Replica, *token);
+                (sink.role, sink.token) = (SinkRole::Replica, *token);
             }
             _ => {}
         }
@@ -121,7 +121,7 @@ impl Scenario {
         if let Some(fake) = self.workers.iter_mut().find(|fake| fake.region == region) {
             let mut had = std::mem::take(&mut fake.report.scopes);
             *fake = FakeWorker::start(&self.world, fake.region).await;
-            had.values_mut().for_each(|sink| sink.role = Role::Replica);
+            had.values_mut().for_each(|sink| sink.role = SinkRole::Replica);
             fake.report.scopes = had;
         }
     }
@@ -159,11 +159,12 @@ impl Scenario {
         let wall = self.world.clock.wall();
         let primary = self.workers.iter().find_map(|fake| {
             let sink = &fake.report.scopes[&warm()];
-            (sink.role == Role::Primary).then_some((sink.end, sink.rows, sink.sealed_at))
+            (sink.role == SinkRole::Primary).then_some((sink.end, sink.rows, sink.sealed_at))
         });
         let fake = &mut self.workers[at];
         let sink = fake.report.scopes.get_mut(&warm()).unwrap();
-        if let (Role::Replica, Some((end, rows, at)), None) = (sink.role, primary, self.down_region)
+        if let (SinkRole::Replica, Some((end, rows, at)), None) =
+            (sink.role, primary, self.down_region)
         {
             (sink.end, sink.rows, sink.sealed_at) = (end, rows, at);
         }

@@ -6,7 +6,7 @@ use crate::drivers::{DeliveryError, NotificationSender, redacted_destination};
 use crate::history::ReportHistory;
 use crate::http::{Limiter, dispatcher};
 use crate::log::{Proposal, ReplicatedLog};
-use crate::peer_rpc::PeerHandler;
+use crate::peer_rpc::NodeRequestHandler;
 use crate::problem::ApiResult;
 use crate::service::{KnownVersions, PeerAddress, Service, ServiceDeps};
 use crate::settings::read_cluster_text;
@@ -179,7 +179,7 @@ impl World {
             metrics: metrics.clone(),
             notification_sender: notification_sender.clone(),
         });
-        log.set_forward_handler(Arc::new(PeerHandler(service.clone())));
+        log.set_forward_handler(Arc::new(NodeRequestHandler(service.clone())));
         let stop = CancellationToken::new();
         let router = dispatcher(service.clone(), Limiter::new(per_second), stop.clone()).router;
         Self { service, log, clock, router, metrics, stop, notification_sender, config: config() }

@@ -9,7 +9,7 @@ use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::decision::{Predicate, Verdict};
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::report::ScopeReport;
-use cryptorun_core::model::scope::{Phase, Role, Scope, ScopeId, Tier};
+use cryptorun_core::model::scope::{Phase, Scope, ScopeId, SinkRole, Tier};
 use cryptorun_core::model::session::{Session, SessionKey};
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::model::users::OperatorId;
@@ -98,7 +98,7 @@ pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<Regio
     let status = |region| match reported.get(region) {
         Some((session, report)) => sink(machine, scope, (session, report), holder, wall),
         None => SinkStatus {
-            role: Role::default(),
+            role: SinkRole::default(),
             end: Position::START,
             age: None,
             behind: None,

@@ -22,7 +22,7 @@ mod tests {
     use crate::model::command::{Outcome, ProposeRules};
     use crate::model::promotion::{Kind, PromotionId};
     use crate::model::refusal::Refusal;
-    use crate::model::rules::Change;
+    use crate::model::rules::RuleDiff;
     use crate::model::scope::Mode;
     use crate::types::time::Millis;
 
@@ -33,7 +33,7 @@ mod tests {
         let request = || promotion_request(Kind::Switchover, to, None);
         let at = |span| {
             let change =
-                Change::Switchover { scope: warm(), to: to.into(), at: world.wall() + span };
+                RuleDiff::Switchover { scope: warm(), to: to.into(), at: world.wall() + span };
             Command::ProposeRules(ProposeRules { change, reason: None })
         };
         let (over, later) = (at(Millis::ZERO), at(Millis::mins(60)));

@@ -17,7 +17,7 @@ use crate::model::command::{
 use crate::model::decision::{Choice, Predicate, PredicateName, Verdict};
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, Promotion, PromotionId, State, StepRecord, StepState};
-use crate::model::scope::{Mode, Phase, Reservation, Role, Scope};
+use crate::model::scope::{Mode, Phase, Reservation, Scope, SinkRole};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::Actor;
 use crate::types::feature::RECEIPTS_SINCE;
@@ -463,8 +463,9 @@ impl<'a> StepRun<'a> {
     fn activate(&self) -> Option<Command> {
         let token = self.promotion.token?;
         let (session, report) = self.sink_session_and_report(&self.promotion.to)?;
-        let writes =
-            report.role == Role::Primary && report.token >= token && report.first_visible.is_some();
+        let writes = report.role == SinkRole::Primary
+            && report.token >= token
+            && report.first_visible.is_some();
         writes.then(|| self.done(format!("{} writes under {}", session.key.worker, report.token)))
     }
 

@@ -126,7 +126,7 @@ mod tests {
     use crate::machine::tests::world::{EAST, WEST, World, approve_command, warm};
     use crate::model::audit::AuditEntry;
     use crate::model::command::{Command, DecideReview};
-    use crate::model::promotion::{Kind, Outcome, PromotionId, State};
+    use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State};
     use crate::model::report::{Fork, WorkerReport};
     use crate::model::scope::Mode;
     use crate::types::time::Millis;
@@ -145,7 +145,7 @@ mod tests {
         world.advance(Millis::secs(40));
         let promotion = &world.machine.promotions()[&id];
         assert_eq!((promotion.kind, promotion.from.as_str()), (Kind::Failover, from));
-        assert_eq!(promotion.state, State::Ended(Outcome::Done), "{promotion:#?}");
+        assert_eq!(promotion.state, State::Ended(PromotionOutcome::Done), "{promotion:#?}");
         assert!(promotion.loss.unreported > Millis::ZERO, "the unreported period must be stated");
     }
 

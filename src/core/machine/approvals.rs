@@ -66,7 +66,7 @@ impl Machine {
         let refused = self.check_approvals_still_valid(self.promotion(id)?);
         if let Err(Refusal::Void { differences, .. }) = &refused {
             let differences = differences.clone();
-            self.end_promotion(context, id, promotion::Outcome::Void { differences });
+            self.end_promotion(context, id, promotion::PromotionOutcome::Void { differences });
         }
         refused
     }
@@ -95,7 +95,7 @@ impl Machine {
                     hint: "it runs already".to_owned(),
                 });
             }
-            State::Ended(promotion::Outcome::Superseded { by })
+            State::Ended(promotion::PromotionOutcome::Superseded { by })
                 if self.has_cluster_version(SUPERSEDING_SINCE) =>
             {
                 return Err(over(format!("superseded by {by}")));

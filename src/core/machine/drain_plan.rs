@@ -4,7 +4,7 @@ use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::decision::{Choice, Predicate};
 use crate::model::drain::{Move, Stage};
-use crate::model::promotion::{Kind, Outcome, Promotion, State};
+use crate::model::promotion::{Kind, Promotion, PromotionOutcome, State};
 use crate::model::scope::Scope;
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
@@ -109,8 +109,10 @@ fn is_backing_off(machine: &Machine, scope: &Scope) -> bool {
     let own = |p: &&&Promotion| p.scope == scope.id && p.is_preapproved();
     let recent = machine.open_and_controller_promotions(RETRY_DELAY);
     recent.iter().rev().find(own).is_some_and(|last| {
-        let failed =
-            !matches!(last.state, State::Ended(Outcome::Done | Outcome::Superseded { .. }));
+        let failed = !matches!(
+            last.state,
+            State::Ended(PromotionOutcome::Done | PromotionOutcome::Superseded { .. })
+        );
         let is_recent = |at: Stamp| machine.now().log.since(at.log) < RETRY_DELAY;
         failed && last.ended.is_none_or(is_recent)
     })

@@ -399,7 +399,7 @@ impl Machine {
         let waits = |p: &&Promotion| p.state == State::Waiting && p.scope == *id && p.id != by;
         let rivals: Vec<PromotionId> = self.open_promotions().filter(waits).map(|p| p.id).collect();
         for rival in rivals {
-            self.end_promotion(context, rival, promotion::Outcome::Superseded { by });
+            self.end_promotion(context, rival, promotion::PromotionOutcome::Superseded { by });
         }
     }
 
@@ -476,7 +476,11 @@ impl Machine {
     ) {
         let Some(scope) = self.promotions.get(&id).map(|p| p.scope.clone()) else { return };
         self.unreserve(context, &scope);
-        self.end_promotion(context, id, promotion::Outcome::RolledBack { why: why.to_owned() });
+        self.end_promotion(
+            context,
+            id,
+            promotion::PromotionOutcome::RolledBack { why: why.to_owned() },
+        );
     }
 
     fn unreserve(&mut self, context: &mut ApplyContext, id: &ScopeId) {
@@ -503,7 +507,7 @@ impl Machine {
         let is_granted =
             |p: &&Promotion| p.is_open() && p.scope == *scope && p.id != by && p.is_past_grant();
         for id in self.open_promotions().filter(is_granted).map(|p| p.id).collect::<Vec<_>>() {
-            self.end_promotion(context, id, promotion::Outcome::Superseded { by });
+            self.end_promotion(context, id, promotion::PromotionOutcome::Superseded { by });
         }
     }
 

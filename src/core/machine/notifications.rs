@@ -5,7 +5,7 @@ use crate::machine::diagnose::region_lost;
 use crate::machine::silence::Silence;
 use crate::machine::{Machine, traffic};
 use crate::model::command::{CommandResult, NotificationResult, Outcome};
-use crate::model::notify::{CallKey, Event, RECEIPT_RETENTION, Receipt};
+use crate::model::notify::{CallKey, NoticeEvent, RECEIPT_RETENTION, Receipt};
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::record::RecordKey;
 use crate::model::refusal::invalid;
@@ -25,7 +25,7 @@ impl Machine {
         result: &NotificationResult,
     ) -> CommandResult {
         let call = &result.call;
-        let is_test = call.notice.event == Event::Test;
+        let is_test = call.notice.event == NoticeEvent::Test;
         match context.actor {
             Actor::Controller if !is_test => {}
             Actor::Person(id) if is_test && self.is_operator(id) => {}
@@ -45,7 +45,7 @@ impl Machine {
             return Ok(Outcome::Done); // Already delivered or refused.
         }
         let (event, driver) = (call.notice.event, &call.driver);
-        let refused = result.refused && event == Event::Moving; // Drivers can refuse only an upcoming move.
+        let refused = result.refused && event == NoticeEvent::Moving; // Drivers can refuse only an upcoming move.
         let tries = if result.tries == 1 { "try" } else { "tries" };
         let detail = match &result.failed {
             None => {
@@ -56,8 +56,8 @@ impl Machine {
         };
         if result.failed.is_none() || refused || earlier.is_none() {
             let action = match event {
-                Event::Leads => "redirect",
-                Event::Moving => "ask",
+                NoticeEvent::Leads => "redirect",
+                NoticeEvent::Moving => "ask",
                 _ => "ring",
             };
             self.append_audit(context, action, &call.notice.subject, &detail);
@@ -90,12 +90,14 @@ impl Machine {
     fn record_first_notification(
         &mut self,
         context: &mut ApplyContext,
-        event: Event,
+        event: NoticeEvent,
         subject: &str,
     ) {
         let is_named = |it: &&Promotion| match event {
-            Event::Asked => subject.parse() == Ok(it.id),
-            Event::Isolated => it.from.as_str() == subject && shares_lost_region_page(self, it),
+            NoticeEvent::Asked => subject.parse() == Ok(it.id),
+            NoticeEvent::Isolated => {
+                it.from.as_str() == subject && shares_lost_region_page(self, it)
+            }
             _ => false,
         };
         let waiting =

@@ -158,7 +158,7 @@ impl Machine {
         }
         self.require_before_reserve(&promotion)?;
         let why = deny.reason.clone();
-        self.stop_early(context, &promotion, promotion::Outcome::Denied { by, why });
+        self.stop_early(context, &promotion, promotion::PromotionOutcome::Denied { by, why });
         Ok(Outcome::Done)
     }
 
@@ -170,7 +170,7 @@ impl Machine {
         self.require_role(&by, role, &promotion.scope, Some(&promotion.to))?;
         self.require_before_reserve(&promotion)?;
         let by = context.actor.clone();
-        self.stop_early(context, &promotion, promotion::Outcome::Cancelled { by });
+        self.stop_early(context, &promotion, promotion::PromotionOutcome::Cancelled { by });
         Ok(Outcome::Done)
     }
 
@@ -179,7 +179,7 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         promotion: &Promotion,
-        outcome: promotion::Outcome,
+        outcome: promotion::PromotionOutcome,
     ) {
         if self.scopes.get(&promotion.scope).is_some_and(|it| it.moving == Some(promotion.id)) {
             self.change_scope(context, &promotion.scope, |scope| {
@@ -196,7 +196,7 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         id: PromotionId,
-        outcome: promotion::Outcome,
+        outcome: promotion::PromotionOutcome,
     ) {
         let at = context.at;
         let (action, detail) = (outcome.as_str(), describe(&outcome));
@@ -291,7 +291,7 @@ impl Machine {
         self.change_scope(context, &promotion.scope, |_| {});
         if done.step == Step::Report {
             self.record_known_losses(context, &promotion.scope);
-            self.end_promotion(context, promotion.id, promotion::Outcome::Done);
+            self.end_promotion(context, promotion.id, promotion::PromotionOutcome::Done);
         }
         Ok(Outcome::Done)
     }
@@ -464,8 +464,8 @@ pub(super) fn is_blank(reason: &Option<String>) -> bool {
     reason.as_deref().is_none_or(|text| text.trim().is_empty())
 }
 
-fn describe(outcome: &promotion::Outcome) -> String {
-    use promotion::Outcome as End;
+fn describe(outcome: &promotion::PromotionOutcome) -> String {
+    use promotion::PromotionOutcome as End;
     match outcome {
         End::Done => "the scope is where it should be".to_owned(),
         End::RolledBack { why } => why.clone(),

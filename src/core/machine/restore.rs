@@ -9,7 +9,7 @@ use crate::model::promotion::{self, Difference, Promotion, State};
 use crate::model::record::{Record, RecordKey, RecordRef};
 use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::{Act, Begin, Finish, Progress, Restore, Restored};
-use crate::model::rules::{self, Change};
+use crate::model::rules::{self, RuleDiff};
 use crate::model::scope::{Phase, Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::users::Role;
@@ -216,7 +216,7 @@ impl Machine {
             taken.wall
         );
         self.append_audit(context, "restore", &finish.id.to_string(), &detail);
-        let change = Change::Restore { from, backup, taken };
+        let change = RuleDiff::Restore { from, backup, taken };
         let rule = self.open_rule(context, &by, change, Some("restored from a backup".to_owned()));
         let quiet_until = log + lease_duration;
         let progress = Progress::Waiting { rule, quiet_until };
@@ -236,9 +236,11 @@ impl Machine {
         let (field, bound, now) = ("cluster".to_owned(), from.to_string(), to.to_string());
         let differences = vec![Difference { field, bound, now }];
         let outcome = |it: &Promotion| match it.state {
-            _ if it.is_past_grant() => promotion::Outcome::Done,
-            State::Waiting => promotion::Outcome::Void { differences: differences.clone() },
-            _ => promotion::Outcome::RolledBack { why: REASON.to_owned() },
+            _ if it.is_past_grant() => promotion::PromotionOutcome::Done,
+            State::Waiting => {
+                promotion::PromotionOutcome::Void { differences: differences.clone() }
+            }
+            _ => promotion::PromotionOutcome::RolledBack { why: REASON.to_owned() },
         };
         let open = self.promotions.values().filter(|it| it.is_open());
         for (id, outcome) in open.map(|it| (it.id, outcome(it))).collect::<Vec<_>>() {
@@ -247,7 +249,7 @@ impl Machine {
         let rules: Vec<_> =
             self.rules.values().filter(|rule| rule.is_open()).map(|rule| rule.id).collect();
         for id in rules {
-            self.end_rule(context, id, rules::Outcome::Void { why: REASON.to_owned() });
+            self.end_rule(context, id, rules::RuleOutcome::Void { why: REASON.to_owned() });
         }
     }
 

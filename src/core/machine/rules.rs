@@ -10,7 +10,7 @@ use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::Progress;
-use crate::model::rules::{self, Change, RuleChange, RuleId, State};
+use crate::model::rules::{self, RuleChange, RuleDiff, RuleId, RuleState};
 use crate::model::users::{OperatorId, Role};
 use crate::types::feature::{COMMAND_ENCODING_SINCE, MASKED_SECRETS_SINCE, SUPERSEDING_SINCE};
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ impl Machine {
         let who = context.require_user(needs)?;
         self.require_global_role(&who, needs)?;
         self.validate_change(&proposal.change)?;
-        if let Change::Drain { region, .. } = &proposal.change {
+        if let RuleDiff::Drain { region, .. } = &proposal.change {
             self.require_drain_targets(region, &who)?;
         }
         let same = |rule: &&RuleChange| {
@@ -47,7 +47,7 @@ impl Machine {
     }
 
     /// Returns a change as the audit log shows it. Before cluster version 3, secrets in addresses are not masked.
-    fn audited_change(&self, rule: &RuleChange) -> Change {
+    fn audited_change(&self, rule: &RuleChange) -> RuleDiff {
         match self.has_cluster_version(MASKED_SECRETS_SINCE) {
             true => rule.change.redacted(rule.id),
             false => rule.change.clone(),
@@ -59,13 +59,13 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         who: &OperatorId,
-        change: Change,
+        change: RuleDiff,
         reason: Option<String>,
     ) -> RuleId {
         let id = RuleId(self.rules.last_key_value().map_or(1, |(last, _)| last.0 + 1));
         let limits = self.limits();
         // A restore request never expires, because the cluster needs it until it is approved.
-        let is_restore = matches!(change, Change::Restore { .. });
+        let is_restore = matches!(change, RuleDiff::Restore { .. });
         let expires = (!is_restore)
             .then(|| (context.now() + limits.approval, context.at.wall + limits.approval));
         let reason = reason.filter(|reason| !reason.trim().is_empty());
@@ -80,7 +80,7 @@ impl Machine {
             expires,
             people_needed: config.map_or(0, |it| it.approvals_for_rule_change()),
             approvals: BTreeMap::from([(who.clone(), approval)]),
-            state: State::Waiting,
+            state: RuleState::Waiting,
             ended: None,
         };
         let detail = format!(
@@ -114,7 +114,7 @@ impl Machine {
         });
         if let Some(refusal) = revoked.or(self.validate_change(&rule.change).err()) {
             let why = refusal.to_string();
-            self.end_rule(context, rule.id, rules::Outcome::Void { why });
+            self.end_rule(context, rule.id, rules::RuleOutcome::Void { why });
             return Err(refusal);
         }
         let approval = Approval {
@@ -139,21 +139,21 @@ impl Machine {
         let people_missing = rule.approvals_missing();
         if people_missing == 0 {
             self.apply_rule(context, &rule);
-            self.end_rule(context, id, rules::Outcome::Applied);
+            self.end_rule(context, id, rules::RuleOutcome::Applied);
         }
         Ok(Outcome::Rule { id, people_missing })
     }
 
     fn apply_rule(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
         match &rule.change {
-            Change::ClusterVersion { to, .. } => self.raise_version(context, *to),
-            Change::Restore { .. } => self.approve_restore(context),
-            Change::Adopt => self.adopt(context, rule),
-            Change::Drain { region, span } => self.begin_drain(context, rule, region, *span),
-            Change::Switchover { scope, to, at } => {
+            RuleDiff::ClusterVersion { to, .. } => self.raise_version(context, *to),
+            RuleDiff::Restore { .. } => self.approve_restore(context),
+            RuleDiff::Adopt => self.adopt(context, rule),
+            RuleDiff::Drain { region, span } => self.begin_drain(context, rule, region, *span),
+            RuleDiff::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))
             }
-            Change::Configuration { edits } => self.configure(context, edits, rule.id),
+            RuleDiff::Configuration { edits } => self.configure(context, edits, rule.id),
         }
     }
 
@@ -168,7 +168,7 @@ impl Machine {
         if deny.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: format!("denying {id}") });
         }
-        self.end_rule(context, id, rules::Outcome::Denied { by, why: deny.reason.clone() });
+        self.end_rule(context, id, rules::RuleOutcome::Denied { by, why: deny.reason.clone() });
         Ok(Outcome::Done)
     }
 
@@ -186,7 +186,7 @@ impl Machine {
         if !own {
             self.require_global_role(&by, Role::Approver)?;
         }
-        self.end_rule(context, id, rules::Outcome::Cancelled { by });
+        self.end_rule(context, id, rules::RuleOutcome::Cancelled { by });
         Ok(Outcome::Done)
     }
 
@@ -199,7 +199,7 @@ impl Machine {
         };
         let expired: Vec<RuleId> = self.rules.values().filter(over).map(|rule| rule.id).collect();
         for id in expired {
-            self.end_rule(context, id, rules::Outcome::Expired);
+            self.end_rule(context, id, rules::RuleOutcome::Expired);
         }
         if self.has_cluster_version(SUPERSEDING_SINCE) {
             let waiting = self.rules.values().filter(|rule| rule.is_open());
@@ -222,21 +222,21 @@ impl Machine {
         &self,
         context: &ApplyContext,
         rule: &RuleChange,
-    ) -> Option<rules::Outcome> {
-        let void = |why: String| rules::Outcome::Void { why };
+    ) -> Option<rules::RuleOutcome> {
+        let void = |why: String| rules::RuleOutcome::Void { why };
         match &rule.change {
-            Change::Switchover { at, .. } if context.at.wall >= *at => {
-                Some(rules::Outcome::Expired)
+            RuleDiff::Switchover { at, .. } if context.at.wall >= *at => {
+                Some(rules::RuleOutcome::Expired)
             }
-            Change::Configuration { edits } => {
+            RuleDiff::Configuration { edits } => {
                 self.edited_config(edits).err().map(|refusal| void(refusal.to_string()))
             }
             // A restore request waits indefinitely.
-            Change::Restore { .. } => None,
-            Change::ClusterVersion { .. }
-            | Change::Drain { .. }
-            | Change::Switchover { .. }
-            | Change::Adopt => self
+            RuleDiff::Restore { .. } => None,
+            RuleDiff::ClusterVersion { .. }
+            | RuleDiff::Drain { .. }
+            | RuleDiff::Switchover { .. }
+            | RuleDiff::Adopt => self
                 .revoked_rule_approver(rule)
                 .map(|revoked| void(format!("{} {}", revoked.field, revoked.now))),
         }
@@ -248,11 +248,11 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         id: RuleId,
-        outcome: rules::Outcome,
+        outcome: rules::RuleOutcome,
     ) {
         let at = context.at;
         self.change_rule(context, id, |rule| {
-            rule.state = State::Ended(outcome);
+            rule.state = RuleState::Ended(outcome);
             rule.ended = Some(at);
         });
     }
@@ -261,7 +261,7 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         id: RuleId,
-        outcome: rules::Outcome,
+        outcome: rules::RuleOutcome,
     ) {
         let (action, detail) = (outcome.as_str(), outcome.to_string());
         self.set_rule_outcome(context, id, outcome);
@@ -285,10 +285,10 @@ impl Machine {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?;
         let ended = |outcome: String| Refusal::RuleEnded { rule: id, outcome };
         match &rule.state {
-            State::Ended(outcome) => Err(ended(outcome.to_string())),
-            State::Waiting => match rule.expires {
+            RuleState::Ended(outcome) => Err(ended(outcome.to_string())),
+            RuleState::Waiting => match rule.expires {
                 Some((log, wall)) if context.now() >= log || context.at.wall >= wall => {
-                    Err(ended(rules::Outcome::Expired.to_string()))
+                    Err(ended(rules::RuleOutcome::Expired.to_string()))
                 }
                 _ => Ok(rule),
             },
@@ -296,9 +296,9 @@ impl Machine {
     }
 
     /// Checks that a change is valid in the current state.
-    fn validate_change(&self, change: &Change) -> Result<(), Refusal> {
+    fn validate_change(&self, change: &RuleDiff) -> Result<(), Refusal> {
         match change {
-            Change::ClusterVersion { from, to } => {
+            RuleDiff::ClusterVersion { from, to } => {
                 let has = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
                 match (*from == has, *to) {
                     (false, _) => Err(invalid("from", format!("the cluster's version is {has}"))),
@@ -312,7 +312,7 @@ impl Machine {
                     (true, _) => Ok(()),
                 }
             }
-            Change::Restore { backup, .. } => match &self.restored {
+            RuleDiff::Restore { backup, .. } => match &self.restored {
                 Some(restored)
                     if restored.backup == *backup
                         && matches!(restored.progress, Progress::Waiting { .. }) =>
@@ -321,10 +321,12 @@ impl Machine {
                 }
                 _ => Err(invalid("backup", "this cluster does not wait for it")),
             },
-            Change::Drain { region, span } => self.may_drain(region, *span),
-            Change::Switchover { scope, to, at } => self.may_schedule(scope, to, *at),
-            Change::Configuration { edits } => self.validate_placement(&self.edited_config(edits)?),
-            Change::Adopt => self.may_adopt(),
+            RuleDiff::Drain { region, span } => self.may_drain(region, *span),
+            RuleDiff::Switchover { scope, to, at } => self.may_schedule(scope, to, *at),
+            RuleDiff::Configuration { edits } => {
+                self.validate_placement(&self.edited_config(edits)?)
+            }
+            RuleDiff::Adopt => self.may_adopt(),
         }
     }
 

@@ -111,7 +111,7 @@ impl Machine {
         self.append_audit(context, "cancelled", &rule.to_string(), &detail);
         self.unschedule(context, &scope);
         if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
-            self.set_rule_outcome(context, rule, rules::Outcome::Cancelled { by: who.clone() });
+            self.set_rule_outcome(context, rule, rules::RuleOutcome::Cancelled { by: who.clone() });
         }
         Ok(true)
     }
@@ -133,7 +133,7 @@ impl Machine {
             let detail = format!("{} did not go to {} at {}", it.scope, it.to, it.at);
             self.append_timed_audit(context, "missed", &it.rule.to_string(), &detail);
             if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
-                self.set_rule_outcome(context, it.rule, rules::Outcome::Void { why: detail });
+                self.set_rule_outcome(context, it.rule, rules::RuleOutcome::Void { why: detail });
             }
             context.mark_record_changed(RecordKey::Scheduled(it.scope.clone()));
             self.schedule.insert(it.scope.clone(), Scheduled { missed: Some(now), ..it });

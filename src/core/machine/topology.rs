@@ -186,9 +186,10 @@ impl Machine {
         for (id, is_granted) in open.map(|it| (it.id, it.is_past_grant())).collect::<Vec<_>>() {
             let (field, bound, now) =
                 (field.to_owned(), "configured".to_owned(), "removed".to_owned());
-            let void =
-                promotion::Outcome::Void { differences: vec![Difference { field, bound, now }] };
-            let outcome = if is_granted { promotion::Outcome::Done } else { void };
+            let void = promotion::PromotionOutcome::Void {
+                differences: vec![Difference { field, bound, now }],
+            };
+            let outcome = if is_granted { promotion::PromotionOutcome::Done } else { void };
             self.end_promotion(context, id, outcome);
         }
     }

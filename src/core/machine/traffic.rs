@@ -17,7 +17,9 @@
 mod tests;
 
 use crate::machine::Machine;
-use crate::model::notify::{CallKey, Event, Lead, Notice, NoticeKey, PendingDelivery, Receipt};
+use crate::model::notify::{
+    CallKey, Lead, Notice, NoticeEvent, NoticeKey, PendingDelivery, Receipt,
+};
 use crate::model::plan::Step;
 use crate::model::promotion::{Promotion, StepState};
 use crate::model::scope::{Epoch, Scope, ScopeId};
@@ -41,7 +43,7 @@ fn redirect_notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
     if step.is_some_and(|record| record.state == StepState::Pending) {
         return None;
     }
-    let key = NoticeKey::new(&scope.id, Event::Leads, epoch.at.log);
+    let key = NoticeKey::new(&scope.id, NoticeEvent::Leads, epoch.at.log);
     let text = format!("{} leads {}, under token {}", epoch.region, scope.id, epoch.token);
     let (region, token) = (epoch.region.clone(), epoch.token);
     let new_writer = Some(Lead { region, from: from.cloned(), token });
@@ -102,7 +104,7 @@ fn preflight_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> 
     }
     let (at, scope) = (promotion.agreed?, machine.scopes().get(&promotion.scope)?);
     let Promotion { id, kind, from, to, .. } = promotion;
-    let key = NoticeKey::new(id, Event::Moving, at.log);
+    let key = NoticeKey::new(id, NoticeEvent::Moving, at.log);
     let text = format!("{id} {kind} {} {from} → {to}: may it go?", scope.id);
     let new_writer =
         Some(Lead { region: to.clone(), from: Some(from.clone()), token: scope.highest });
@@ -159,5 +161,5 @@ pub fn driver_refusal(machine: &Machine, promotion: &Promotion) -> Option<String
 pub(crate) fn names_current_primary(machine: &Machine, notice: &NoticeKey) -> bool {
     let scope = notice.subject.parse().ok().and_then(|id: ScopeId| machine.scopes().get(&id));
     let arrived_at = scope.and_then(arrival_epoch).map(|(epoch, _)| epoch.at.log);
-    notice.event == Event::Leads && arrived_at == Some(notice.at)
+    notice.event == NoticeEvent::Leads && arrived_at == Some(notice.at)
 }

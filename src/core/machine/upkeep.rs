@@ -277,7 +277,7 @@ impl Machine {
             .map(|p| p.id)
             .collect();
         for id in expired {
-            self.end_promotion(context, id, promotion::Outcome::Expired);
+            self.end_promotion(context, id, promotion::PromotionOutcome::Expired);
         }
         self.expire_rules(context);
         self.expire_scheduled(context);
@@ -303,7 +303,7 @@ impl Machine {
         let void: Vec<_> = own.filter_map(|p| Some((p.id, self.obsolete_cause(p)?))).collect();
         for (id, difference) in void {
             let differences = vec![difference];
-            self.end_promotion(context, id, promotion::Outcome::Void { differences });
+            self.end_promotion(context, id, promotion::PromotionOutcome::Void { differences });
         }
     }
 

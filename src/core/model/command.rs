@@ -155,12 +155,12 @@ impl Command {
             Self::Initialize(_) | Self::AuditDataAct(_) => 4,
             Self::OpenIncident(_) | Self::CloseIncident(_) => INCIDENTS_SINCE,
             Self::ProposeRules(request) => match &request.change {
-                rules::Change::ClusterVersion { .. } | rules::Change::Restore { .. } => 1,
-                rules::Change::Drain { .. } | rules::Change::Switchover { .. } => 2,
-                rules::Change::Configuration { edits } => {
+                rules::RuleDiff::ClusterVersion { .. } | rules::RuleDiff::Restore { .. } => 1,
+                rules::RuleDiff::Drain { .. } | rules::RuleDiff::Switchover { .. } => 2,
+                rules::RuleDiff::Configuration { edits } => {
                     edits.iter().map(Edit::min_cluster_version).fold(2, u32::max)
                 }
-                rules::Change::Adopt => 4,
+                rules::RuleDiff::Adopt => 4,
             },
             _ => 1,
         }
@@ -498,7 +498,7 @@ pub struct SetClusterVersion {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeRules {
-    pub change: rules::Change,
+    pub change: rules::RuleDiff,
     pub reason: Option<String>,
 }
 

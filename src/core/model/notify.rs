@@ -171,8 +171,7 @@ impl Way {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = NoticeEvent))]
-pub enum Event {
+pub enum NoticeEvent {
     /// A promotion waits for approvals.
     Asked,
     /// A user approved a promotion.
@@ -203,7 +202,7 @@ pub enum Event {
     Resolved,
 }
 
-impl Event {
+impl NoticeEvent {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Asked => "asked",
@@ -224,7 +223,7 @@ impl Event {
     }
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for NoticeEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }
@@ -237,12 +236,12 @@ pub struct NoticeKey {
     /// The object of the notice: a promotion such as `P-3`, a region or a scope.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub subject: Name,
-    pub event: Event,
+    pub event: NoticeEvent,
     pub at: LogTime,
 }
 
 impl NoticeKey {
-    pub(crate) fn new(subject: impl ToString, event: Event, at: LogTime) -> Self {
+    pub(crate) fn new(subject: impl ToString, event: NoticeEvent, at: LogTime) -> Self {
         Self { subject: Name::new(subject.to_string()), event, at }
     }
 }
@@ -334,7 +333,7 @@ pub struct Notice {
 impl Notice {
     /// Creates a notice for testing the drivers.
     pub fn test(at: Stamp, by: &str) -> Self {
-        let key = NoticeKey::new("notify", Event::Test, at.log);
+        let key = NoticeKey::new("notify", NoticeEvent::Test, at.log);
         let summary = format!("test notification from {by}; no action is needed");
         Self { alert: Name::new(key.to_string()), ..Self::new(key, at, summary) }
     }

@@ -178,15 +178,14 @@ pub enum State {
     /// Approved; its steps are running.
     Running,
     /// Finished, with this outcome.
-    Ended(Outcome),
+    Ended(PromotionOutcome),
 }
 
 /// The way in which a request ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = PromotionOutcome))]
-pub enum Outcome {
+pub enum PromotionOutcome {
     /// The scope moved to the target.
     Done,
     /// Undone before the grant; the old holder resumes or the scope is vacant.
@@ -209,7 +208,7 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
+impl PromotionOutcome {
     /// The [`Outcome::as_str`] name of every outcome.
     pub const NAMES: [&str; 7] =
         ["done", "rolled_back", "superseded", "denied", "cancelled", "expired", "void"];
@@ -348,12 +347,15 @@ impl Promotion {
     }
 
     pub fn was_rolled_back(&self) -> bool {
-        matches!(self.state, State::Ended(Outcome::RolledBack { .. }))
+        matches!(self.state, State::Ended(PromotionOutcome::RolledBack { .. }))
     }
 
     /// Returns whether a user denied or cancelled the promotion.
     pub fn was_denied_or_cancelled(&self) -> bool {
-        matches!(&self.state, State::Ended(Outcome::Denied { .. } | Outcome::Cancelled { .. }))
+        matches!(
+            &self.state,
+            State::Ended(PromotionOutcome::Denied { .. } | PromotionOutcome::Cancelled { .. })
+        )
     }
 
     /// Returns the record of a step, or `None` if the plan does not include the step.
@@ -392,14 +394,14 @@ mod tests {
     fn names_list_covers_every_outcome() {
         let (by, why) = (OperatorId::from("ana"), String::new());
         let all = [
-            Outcome::Done,
-            Outcome::RolledBack { why: why.clone() },
-            Outcome::Superseded { by: PromotionId(7) },
-            Outcome::Denied { by: by.clone(), why },
-            Outcome::Cancelled { by: Actor::Person(by) },
-            Outcome::Expired,
-            Outcome::Void { differences: Vec::new() },
+            PromotionOutcome::Done,
+            PromotionOutcome::RolledBack { why: why.clone() },
+            PromotionOutcome::Superseded { by: PromotionId(7) },
+            PromotionOutcome::Denied { by: by.clone(), why },
+            PromotionOutcome::Cancelled { by: Actor::Person(by) },
+            PromotionOutcome::Expired,
+            PromotionOutcome::Void { differences: Vec::new() },
         ];
-        assert_eq!(all.each_ref().map(Outcome::as_str), Outcome::NAMES);
+        assert_eq!(all.each_ref().map(PromotionOutcome::as_str), PromotionOutcome::NAMES);
     }
 }

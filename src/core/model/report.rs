@@ -4,7 +4,7 @@
 
 use crate::model::decision::Verdict;
 use crate::model::reconcile::ReconcileResult;
-use crate::model::scope::{Role, ScopeId};
+use crate::model::scope::{ScopeId, SinkRole};
 use crate::types::clock_offset::Offset;
 use crate::types::link_stats::Path;
 use crate::types::parse::ParseError;
@@ -46,7 +46,7 @@ pub struct WorkerReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeReport {
-    pub role: Role,
+    pub role: SinkRole,
     /// The revision (`rev`) of the directive that the worker follows.
     pub rev: u64,
     /// The token under which the worker writes or replicates.

@@ -43,8 +43,7 @@ crate::types::text::text_serde!(RuleId);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = RuleDiff))]
-pub enum Change {
+pub enum RuleDiff {
     /// Finalises an upgrade. Older programs can no longer join.
     ClusterVersion { from: u32, to: u32 },
     /// Allows a restored cluster to grant leases.
@@ -73,7 +72,7 @@ pub enum Change {
     Adopt,
 }
 
-impl Change {
+impl RuleDiff {
     /// Returns the role that a user needs to propose this change.
     pub fn proposer_role(&self) -> Role {
         match self {
@@ -91,7 +90,7 @@ impl Change {
     }
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for RuleDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ClusterVersion { from, to } => {
@@ -118,20 +117,18 @@ impl fmt::Display for Change {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = RuleState))]
-pub enum State {
+pub enum RuleState {
     /// Waiting for approvals.
     Waiting,
     /// Finished, with this outcome.
-    Ended(Outcome),
+    Ended(RuleOutcome),
 }
 
 /// The way in which a request ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = RuleOutcome))]
-pub enum Outcome {
+pub enum RuleOutcome {
     /// The change was applied.
     Applied,
     /// An approver denied the rule change.
@@ -144,7 +141,7 @@ pub enum Outcome {
     Void { why: String },
 }
 
-impl Outcome {
+impl RuleOutcome {
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Applied => "applied",
@@ -156,7 +153,7 @@ impl Outcome {
     }
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for RuleOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied | Self::Expired => f.pad(self.as_str()),
@@ -172,7 +169,7 @@ impl fmt::Display for Outcome {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleChange {
     pub id: RuleId,
-    pub change: Change,
+    pub change: RuleDiff,
     /// The requester. A user's own request counts as an approval.
     pub requester: Actor,
     pub reason: Option<String>,
@@ -184,7 +181,7 @@ pub struct RuleChange {
     /// The number of distinct approvers needed.
     pub people_needed: u32,
     pub approvals: BTreeMap<OperatorId, Approval>,
-    pub state: State,
+    pub state: RuleState,
     pub ended: Option<Stamp>,
 }
 
@@ -202,7 +199,7 @@ pub fn inherited_approvals(
 impl RuleChange {
     /// Returns whether the rule change is waiting for approvals.
     pub fn is_open(&self) -> bool {
-        self.state == State::Waiting
+        self.state == RuleState::Waiting
     }
 
     /// Returns the number of approvals still needed.

@@ -174,8 +174,7 @@ impl fmt::Display for Phase {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = SinkRole))]
-pub enum Role {
+pub enum SinkRole {
     /// Writes, under a live lease.
     Primary,
     /// Replicating, and caught up or nearly so.
@@ -189,7 +188,7 @@ pub enum Role {
     Rejoining,
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for SinkRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Primary => "primary",

@@ -3,7 +3,7 @@
 use super::ReadAt;
 use crate::model::audit::Signed;
 use crate::model::config::{Cluster, ClusterId};
-use crate::model::notify::{EscalationLevel, Event, Lead, Notice, NoticeKey, Receipt};
+use crate::model::notify::{EscalationLevel, Lead, Notice, NoticeEvent, NoticeKey, Receipt};
 use crate::model::severity::Severity;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::time::{Millis, WallTime};
@@ -56,7 +56,7 @@ impl NoticeSent {
     pub fn of(notice: &Notice, cluster: &Cluster) -> Self {
         let severity = match notice.key.event {
             _ if notice.urgent => Severity::Page,
-            Event::LongPause => Severity::Ticket,
+            NoticeEvent::LongPause => Severity::Ticket,
             _ => Severity::Info,
         };
         Self {

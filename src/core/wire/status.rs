@@ -6,7 +6,7 @@ use crate::model::command::Extended;
 use crate::model::loss::Loss;
 use crate::model::promotion::PromotionId;
 use crate::model::report::{Fork, RegionReport};
-use crate::model::scope::{Mode, Pause, Phase, Role, ScopeId};
+use crate::model::scope::{Mode, Pause, Phase, ScopeId, SinkRole};
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::slo::Level;
 use crate::types::position::Position;
@@ -75,7 +75,7 @@ pub struct ScopeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SinkStatus {
-    pub role: Role,
+    pub role: SinkRole,
     /// The position of the sink's last record.
     pub end: Position,
     /// The age of the sink's newest data.

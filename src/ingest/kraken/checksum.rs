@@ -6,7 +6,7 @@
 //! match.
 
 use crate::book::Book;
-use crate::model::Level;
+use crate::model::BookLevel;
 
 /// The number of levels per side that the checksum covers, regardless of the subscribed depth.
 const CHECKSUM_LEVELS: usize = 10;
@@ -18,7 +18,7 @@ const DIGITS_MAX: usize = 20;
 pub fn book_checksum(book: &Book) -> u32 {
     let mut text = [0; CHECKSUM_LEVELS * 4 * DIGITS_MAX];
     let mut end = 0;
-    for Level { price, qty } in
+    for BookLevel { price, qty } in
         book.asks().take(CHECKSUM_LEVELS).chain(book.bids().take(CHECKSUM_LEVELS))
     {
         end += write_digits(price, &mut text[end..]);
@@ -74,9 +74,9 @@ mod tests {
     fn digits_omit_leading_zeros_and_fit_the_buffer() {
         let mut book = Book::new(10);
         let qty = i64::MAX;
-        book.load_snapshot(&[Level { price: 0, qty: 7 }], &[Level { price: 5_100, qty }]);
+        book.load_snapshot(&[BookLevel { price: 0, qty: 7 }], &[BookLevel { price: 5_100, qty }]);
         assert_eq!(book_checksum(&book), crc32fast::hash(b"510092233720368547758077"));
-        let most: Vec<Level> = (0..10).map(|n| Level { price: qty - n, qty }).collect();
+        let most: Vec<BookLevel> = (0..10).map(|n| BookLevel { price: qty - n, qty }).collect();
         book.load_snapshot(&most, &most);
         assert_ne!(book_checksum(&book), 0);
     }
@@ -85,8 +85,8 @@ mod tests {
     fn text_and_book_checksums_agree() {
         let mut book = Book::new(10);
         book.load_snapshot(
-            &[Level { price: 5_000, qty: 500 }],
-            &[Level { price: 5_005, qty: 500 }],
+            &[BookLevel { price: 5_000, qty: 500 }],
+            &[BookLevel { price: 5_005, qty: 500 }],
         );
         let text = text_checksum([("0.05005", "0.00000500")], [("0.05000", "0.00000500")]);
         assert_eq!(book_checksum(&book), text);
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn only_ten_levels_of_a_side_count() {
-        let levels: Vec<Level> = (1..=12).map(|n| Level { price: n, qty: n }).collect();
+        let levels: Vec<BookLevel> = (1..=12).map(|n| BookLevel { price: n, qty: n }).collect();
         let mut deep = Book::new(1000);
         deep.load_snapshot(&[], &levels);
         let mut shallow = Book::new(10);

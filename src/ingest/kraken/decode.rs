@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use crate::decimal::SCALE_MAX;
 use crate::fields::FieldParser;
-use crate::model::{Instrument, Level, Side, Symbol, Trade, VenueId};
+use crate::model::{BookLevel, Instrument, Side, Symbol, Trade, VenueId};
 use crate::venue::{BookMessage, Channel, DecodeError, VenueEvent};
 use crate::venue_time::rfc3339_us;
 
@@ -234,7 +234,7 @@ impl Kraken {
 fn parse_levels(
     instrument: &Instrument,
     data: &[LevelData<'_>],
-) -> Result<Vec<Level>, DecodeError> {
+) -> Result<Vec<BookLevel>, DecodeError> {
     let fields = FieldParser { channel: Channel::Book, instrument };
     data.iter().map(|level| fields.level(level.price.get(), level.qty.get())).collect()
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::decimal::{DecimalError, parse_fixed};
-use crate::model::Level;
+use crate::model::BookLevel;
 
 /// A v1 book message for one pair, with its numbers as text.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -65,9 +65,9 @@ pub fn parse_levels(
     texts: &[(String, String)],
     price_scale: u8,
     qty_scale: u8,
-) -> Result<Vec<Level>, DecimalError> {
+) -> Result<Vec<BookLevel>, DecimalError> {
     let level = |(price, qty): &(String, String)| {
-        Ok(Level { price: parse_fixed(price, price_scale)?, qty: parse_fixed(qty, qty_scale)? })
+        Ok(BookLevel { price: parse_fixed(price, price_scale)?, qty: parse_fixed(qty, qty_scale)? })
     };
     texts.iter().map(level).collect()
 }

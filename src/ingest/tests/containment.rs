@@ -7,7 +7,7 @@ use crate::feed::{FeedEvent, SetAsideCause, SymbolState};
 use crate::intake::{EndReason, Fetch, FetchKind};
 use crate::kraken::Kraken;
 use crate::kraken::checksum::book_checksum;
-use crate::model::{Level, Symbol};
+use crate::model::{BookLevel, Symbol};
 use crate::okx::Okx;
 use crate::test_util::symbol;
 use crate::venue::Channel;
@@ -225,7 +225,7 @@ impl KrakenVenue {
         let is_odd = name == "ODD/USD";
         let unit = 10i64.pow(if is_odd { self.odd_usd_decimals } else { 2 });
         let mut book = Book::new(10);
-        let levels = |price: i64| [Level { price: price * unit, qty: 1 }];
+        let levels = |price: i64| [BookLevel { price: price * unit, qty: 1 }];
         book.load_snapshot(&levels(99), &levels(101));
         let checksum = book_checksum(&book) ^ u32::from(is_odd && self.is_odd_usd_book_corrupt);
         let data = json!({ "symbol": name, "bids": [{ "price": 99, "qty": 1 }],

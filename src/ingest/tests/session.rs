@@ -32,7 +32,7 @@ use crate::connections::Connections;
 use crate::history::{TradeHistory, VenueHistory};
 use crate::kraken::Kraken;
 use crate::kraken::checksum::book_checksum;
-use crate::model::{IdRange, Level, VenueId};
+use crate::model::{BookLevel, IdRange, VenueId};
 use crate::region_updates::{RegionUpdate, Update};
 use crate::rest::{RestClient, RestLimits};
 use crate::sequence::{MissingIds, ResumePoint, TradeIdAndTime};
@@ -301,7 +301,10 @@ fn resume_point_with_gap() -> ResumePoint {
 /// Returns a book frame with one level per side. Its checksum is wrong unless `is_valid`.
 fn book(kind: &str, ask: i64, is_valid: bool) -> Value {
     let mut truth = Book::new(10);
-    truth.load_snapshot(&[Level { price: 1_000, qty: 100 }], &[Level { price: ask, qty: 100 }]);
+    truth.load_snapshot(
+        &[BookLevel { price: 1_000, qty: 100 }],
+        &[BookLevel { price: ask, qty: 100 }],
+    );
     let checksum = book_checksum(&truth) ^ u32::from(!is_valid);
     let price = ask as f64 / 10.0;
     json!({"channel":"book","type":kind,"data":[{"symbol":"BTC/USD",
@@ -325,7 +328,7 @@ async fn feed_goes_live_and_deduplicates_snapshot_trades() {
     assert_eq!((btc_report(&report).trades, btc_report(&report).duplicates), (4, 1));
     assert_eq!(
         btc_report(&report).quote.map(|quote| quote.ask),
-        Some(Level { price: 1_010, qty: 100 })
+        Some(BookLevel { price: 1_010, qty: 100 })
     );
     assert!(report.maintenance.is_none() && report.summary(BootTime::default()).live);
     let mark = venue.event().await;
@@ -465,7 +468,7 @@ async fn a_failed_checksum_hides_the_book_until_a_new_snapshot_passes() {
     let report = venue.wait_until_live().await;
     assert_eq!(
         btc_report(&report).quote.map(|quote| quote.ask),
-        Some(Level { price: 1_020, qty: 100 })
+        Some(BookLevel { price: 1_020, qty: 100 })
     );
 }
 

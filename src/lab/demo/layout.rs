@@ -13,7 +13,7 @@ use crate::supervisor::{ChildSettings, Supervisor, SupervisorSettings};
 use crate::wan::{Links, PathSettings, RELAY_BUFFER_BYTES, RouteSettings, Wan, WanSettings};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::{Clock, SystemClock};
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::pki::{Authority, Validity};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -344,7 +344,7 @@ fn issue_certificates(
         let id = SpiffeId::new(TRUST_DOMAIN, CLUSTER, class, region, id)
             .map_err(|e| DemoError::cannot_start("a name in the demo is not allowed", e))?;
         // Servers need host names because curl and Python verify them.
-        let is_server = matches!(class, Class::Node | Class::Worker);
+        let is_server = matches!(class, IdentityClass::Node | IdentityClass::Worker);
         let hosts: &[&str] = if is_server { &["127.0.0.1", "localhost"] } else { &[] };
         let leaf = authority
             .issue_with_hosts(&id, hosts, Validity::from_now(CERTIFICATE_LIFETIME))
@@ -357,14 +357,19 @@ fn issue_certificates(
         Ok(())
     };
     for site in sites {
-        issue(Class::Node, site.name, &site.node.to_string(), &site.node_process_name())?;
-        issue(Class::Worker, site.name, &format!("w-{}", site.name), &site.worker_process_name())?;
+        issue(IdentityClass::Node, site.name, &site.node.to_string(), &site.node_process_name())?;
+        issue(
+            IdentityClass::Worker,
+            site.name,
+            &format!("w-{}", site.name),
+            &site.worker_process_name(),
+        )?;
         if application {
-            issue(Class::Service, site.name, SERVICE, &site.service_certificate_name())?;
+            issue(IdentityClass::Service, site.name, SERVICE, &site.service_certificate_name())?;
         }
     }
     for user in USERS {
-        issue(Class::Person, "us-east-1", user, user)?;
+        issue(IdentityClass::Person, "us-east-1", user, user)?;
     }
     Ok(issued)
 }

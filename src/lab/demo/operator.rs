@@ -9,8 +9,8 @@ use cryptorun_core::wire::{
     Status,
 };
 use cryptorun_platform::boxed;
-use cryptorun_platform::https::{HttpError, HttpsClient, Request};
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::https::{HttpError, HttpsClient, HttpsRequest};
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
 use hyper::Method;
 use serde::de::DeserializeOwned;
@@ -85,8 +85,8 @@ impl Operator {
         Ok(Self {
             name,
             tls: Arc::clone(&tls),
-            nodes: HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[Class::Node])),
-            workers: HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[Class::Worker])),
+            nodes: HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[IdentityClass::Node])),
+            workers: HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[IdentityClass::Worker])),
             endpoints: lab.sites.iter().map(|site| site.node_api.to_string()).collect(),
             identity,
             program: lab.program.clone(),
@@ -100,7 +100,7 @@ impl Operator {
         path: &str,
     ) -> Result<A, OperatorError> {
         self.reload_credentials();
-        let response = client.send(endpoint, Request::get(path), REQUEST_TIMEOUT).await?;
+        let response = client.send(endpoint, HttpsRequest::get(path), REQUEST_TIMEOUT).await?;
         let bad = |problem| OperatorError::BadResponse {
             path: path.to_owned(),
             endpoint: endpoint.to_owned(),
@@ -159,7 +159,7 @@ impl Operator {
         body: Vec<u8>,
     ) -> Result<(u16, Bytes), OperatorError> {
         let endpoint = self.endpoints.get(endpoint).ok_or(OperatorError::NoSuchNode)?;
-        let request = Request::json(Method::POST, path, body).header("idempotency-key", key);
+        let request = HttpsRequest::json(Method::POST, path, body).header("idempotency-key", key);
         self.reload_credentials();
         let response = self.nodes.send(endpoint, request, REQUEST_TIMEOUT).await?;
         Ok((response.status.as_u16(), response.body))

@@ -5,13 +5,13 @@ use super::operator::{CommandOutput, Operator};
 use super::proof::{self, TokensAroundCut};
 use super::report::{Invariant, StagePrinter};
 use super::{DemoError, tiers};
-use crate::probe::{Failure, OrFail, Result, ensure, fail, now, poll, sleep_until_elapsed};
+use crate::probe::{OrFail, ProbeError, Result, ensure, fail, now, poll, sleep_until_elapsed};
 use crate::protocol::{Direction, LinkCommand};
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::model::plan::Step;
-use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, PromotionOutcome, State};
 use cryptorun_core::model::report::FeedState;
-use cryptorun_core::model::scope::{Phase, Role, ScopeId, Tier};
+use cryptorun_core::model::scope::{Phase, ScopeId, SinkRole, Tier};
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
@@ -164,7 +164,7 @@ pub fn is_in_sync(status: &Status) -> bool {
                 && scope.regions.values().all(|sink| {
                     sink.level == Level::Ok
                         && sink.age.is_some()
-                        && matches!(sink.role, Role::Primary | Role::Replica)
+                        && matches!(sink.role, SinkRole::Primary | SinkRole::Replica)
                 })
                 && scope.unsealed.is_empty()
         });
@@ -215,7 +215,7 @@ impl Scenario<'_> {
         let init = ["cluster", "init", "--expect", "3", "--config", &config];
         let init_output =
             self.poll_until(STAGE, "a node that answers", Millis::secs(30), async |ana| {
-                let output = ana.run_cli(&init).await.map_err(Failure::new)?;
+                let output = ana.run_cli(&init).await.map_err(ProbeError::new)?;
                 ensure(output.code != EXIT_UNREACHABLE, &output.stderr).map(|()| output)
             });
         let init_output = init_output.await?;
@@ -323,9 +323,9 @@ impl Scenario<'_> {
     async fn service_levels(&self, stage: &'static str) -> Result<Vec<ServiceLevel>, DemoError> {
         let started = now();
         self.poll_until(stage, "every service level", Millis::mins(2), async |ana| {
-            let output = ana.run_cli(&["slo", "-o", "json"]).await.map_err(Failure::new)?;
-            let levels: Vec<ServiceLevel> =
-                serde_json::from_str(&output.stdout).map_err(|_| Failure::new(&output.stderr))?;
+            let output = ana.run_cli(&["slo", "-o", "json"]).await.map_err(ProbeError::new)?;
+            let levels: Vec<ServiceLevel> = serde_json::from_str(&output.stdout)
+                .map_err(|_| ProbeError::new(&output.stderr))?;
             let accepts_latency = now() - started > LATENCY_TARGET_TIMEOUT;
             let blocks =
                 |it: &&ServiceLevel| !(it.is_met() || accepts_latency && it.now_ms.is_some());
@@ -635,7 +635,7 @@ impl Scenario<'_> {
         });
         let ended = ended.await?;
         match &ended.promotion.state {
-            State::Ended(Outcome::Done) => Ok(ended),
+            State::Ended(PromotionOutcome::Done) => Ok(ended),
             other => Err(stage_error(stage, format!("{id} ended as {other:?}"))),
         }
     }

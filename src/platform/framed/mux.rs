@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::net::{CallError, Duplex, Peer, Service};
+use crate::net::{CallError, Duplex, Peer, PeerHandler};
 use crate::spawn::Spawn;
 
 use super::streams::Streams;
@@ -81,7 +81,7 @@ impl FrameSender {
 
 pub enum ConnectionRole {
     Client,
-    Server { peer: Peer, service: Arc<dyn Service>, running: TaskTracker },
+    Server { peer: Peer, service: Arc<dyn PeerHandler>, running: TaskTracker },
 }
 
 type ResponseSender = oneshot::Sender<Result<Bytes, CallError>>;
@@ -302,7 +302,7 @@ impl Mux {
         id: u64,
         body: Bytes,
         peer: &Peer,
-        service: &Arc<dyn Service>,
+        service: &Arc<dyn PeerHandler>,
         running: &TaskTracker,
     ) {
         let Ok(permit) = Arc::clone(&self.call_permits).try_acquire_owned() else {

@@ -9,7 +9,7 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use crate::listener::{MtlsIo, MtlsListener};
-use crate::net::{Peer, Service};
+use crate::net::{Peer, PeerHandler};
 use crate::spawn::{Spawn, TokioSpawn};
 
 use super::FramedTiming;
@@ -24,7 +24,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 #[boxed]
 pub async fn serve_framed(
     mut listener: MtlsListener,
-    service: Arc<dyn Service>,
+    service: Arc<dyn PeerHandler>,
     shutdown: CancellationToken,
 ) {
     let connections = TaskTracker::new();
@@ -37,7 +37,12 @@ pub async fn serve_framed(
     connections.wait().await;
 }
 
-async fn serve_one(io: MtlsIo, peer: Peer, service: Arc<dyn Service>, shutdown: CancellationToken) {
+async fn serve_one(
+    io: MtlsIo,
+    peer: Peer,
+    service: Arc<dyn PeerHandler>,
+    shutdown: CancellationToken,
+) {
     debug!(peer = %peer.id, addr = %peer.addr, "framed connection accepted");
     let (read, write) = tokio::io::split(io);
     let running = TaskTracker::new();

@@ -19,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 use super::mux::{ConnectionRole, Mux};
 use super::wire::{Frame, FrameReader, FrameType};
 use super::*;
-use crate::identity::Class;
+use crate::identity::IdentityClass;
 use crate::listener::{ListenerLimits, MtlsListener};
-use crate::net::{CallError, Duplex, Peer, Peers, Service, ServiceError};
+use crate::net::{CallError, Duplex, Peer, PeerHandler, Peers, ServiceError};
 use crate::random::SeededRandom;
 use crate::spawn::{Spawn, TokioSpawn};
 use crate::testkit::{ANY_PORT, CLUSTER, HANG_TIMEOUT, TestPki, wait_until};
@@ -52,7 +52,7 @@ impl TestService {
 }
 
 #[async_trait]
-impl Service for TestService {
+impl PeerHandler for TestService {
     async fn call(&self, from: &Peer, kind: u8, body: Bytes) -> Result<Bytes, ServiceError> {
         self.callers.lock().unwrap().push(from.clone());
         match kind {
@@ -127,9 +127,9 @@ fn peers(store: &Arc<TlsStore>, targets: &[(u64, PeerTarget)]) -> Arc<FramedPeer
 
 async fn start_server_and_client() -> (TestPki, Server, Arc<FramedPeers>) {
     let pki = TestPki::new();
-    let server = Server::start(&pki.store(Class::Node, "n2"), ANY_PORT).await;
+    let server = Server::start(&pki.store(IdentityClass::Node, "n2"), ANY_PORT).await;
     let target = PeerTarget::named(server.addr.to_string(), "us-east-1", "n2");
-    let peers = peers(&pki.store(Class::Node, "n1"), &[(2, target)]);
+    let peers = peers(&pki.store(IdentityClass::Node, "n1"), &[(2, target)]);
     (pki, server, peers)
 }
 
@@ -221,7 +221,7 @@ async fn client_reconnects_after_peer_restart() {
     let down = peers.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await;
     assert_eq!(down, Err(CallError::Unreachable), "fails immediately, not at the timeout");
 
-    let _again = Server::start(&pki.store(Class::Node, "n2"), addr).await;
+    let _again = Server::start(&pki.store(IdentityClass::Node, "n2"), addr).await;
     wait_until("connected again", || peers.status()[&2].connected).await;
     assert!(peers.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await.is_ok());
     wait_until("the round trip was measured", || peers.status()[&2].rtt.is_some()).await;
@@ -230,8 +230,8 @@ async fn client_reconnects_after_peer_restart() {
 #[tokio::test]
 async fn credential_reload_reconnects_without_failing_calls() {
     let pki = TestPki::new();
-    let server = Server::start(&pki.store(Class::Node, "n2"), ANY_PORT).await;
-    let store = pki.store(Class::Node, "n1");
+    let server = Server::start(&pki.store(IdentityClass::Node, "n2"), ANY_PORT).await;
+    let store = pki.store(IdentityClass::Node, "n1");
     let peers = peers(&store, &[(2, PeerTarget::at(server.addr.to_string()))]);
     let slow = peers.call(2, WAIT, Bytes::from_static(b"slow"), HANG_TIMEOUT);
     let reload = async {
@@ -287,7 +287,7 @@ async fn errors_distinguish_unanswered_calls_from_unsent_calls() {
 
     // The server does not accept workers. The client learns of the rejection before it sends the call.
     let target = PeerTarget::at(server.addr.to_string());
-    let worker = super::tests::peers(&pki.store(Class::Worker, "w1"), &[(2, target)]);
+    let worker = super::tests::peers(&pki.store(IdentityClass::Worker, "w1"), &[(2, target)]);
     let refused = worker.call(2, ECHO, Bytes::new(), HANG_TIMEOUT).await;
     assert_eq!(refused, Err(CallError::Unreachable));
     let cause = worker.status()[&2].disconnect_reason.clone().unwrap_or_default();
@@ -295,7 +295,7 @@ async fn errors_distinguish_unanswered_calls_from_unsent_calls() {
 
     // The client rejects a server with the wrong node id.
     let other = PeerTarget::named(server.addr.to_string(), "us-east-1", "n3");
-    let wrong = super::tests::peers(&pki.store(Class::Node, "n1"), &[(3, other)]);
+    let wrong = super::tests::peers(&pki.store(IdentityClass::Node, "n1"), &[(3, other)]);
     assert_eq!(wrong.call(3, ECHO, Bytes::new(), HANG_TIMEOUT).await, Err(CallError::Unreachable));
     let cause = wrong.status()[&3].disconnect_reason.clone().unwrap_or_default();
     assert!(cause.contains("wrong_id"), "{cause}");

@@ -16,7 +16,7 @@ use super::{Cause, HttpError, cause_of, no_answer};
 const EVENT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct SseEvent {
     /// The most recent event id on the stream, used to resume it. Empty until the server sends an id.
     pub id: String,
     /// The event type, or `message` if the server sent none.
@@ -24,7 +24,7 @@ pub struct Event {
     pub data: String,
 }
 
-impl Event {
+impl SseEvent {
     /// Parses the first event of a complete body. The final blank line may be missing.
     pub fn parse(body: &str) -> Option<Self> {
         let mut parser = Parser::default();
@@ -34,7 +34,7 @@ impl Event {
 }
 
 /// An open event stream.
-pub struct Events {
+pub struct SseStream {
     pub(super) endpoint: String,
     pub(super) body: Incoming,
     pub(super) parser: Parser,
@@ -43,10 +43,10 @@ pub struct Events {
     pub(super) _connection: Option<SendRequest<Full<Bytes>>>,
 }
 
-impl Events {
+impl SseStream {
     /// Returns the next event, or `None` once the server has ended the stream.
     #[boxed]
-    pub async fn next(&mut self) -> Option<Result<Event, HttpError>> {
+    pub async fn next(&mut self) -> Option<Result<SseEvent, HttpError>> {
         loop {
             if let Some(event) = self.parser.ready.pop_front() {
                 return Some(Ok(event));
@@ -67,7 +67,7 @@ impl Events {
     }
 
     /// Converts into a `Stream` that ends after its first error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<Event, HttpError>> + Send {
+    pub fn into_stream(self) -> impl Stream<Item = Result<SseEvent, HttpError>> + Send {
         futures_util::stream::unfold(Some(self), |state| async move {
             let mut events = state?;
             let next = events.next().await?;
@@ -80,7 +80,7 @@ impl Events {
 /// Incremental event parser; see <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
 #[derive(Default)]
 pub(super) struct Parser {
-    ready: std::collections::VecDeque<Event>,
+    ready: std::collections::VecDeque<SseEvent>,
     line: Vec<u8>,
     /// Whether the previous byte was a carriage return, in which case a following newline is part of the same line
     /// ending.
@@ -144,7 +144,7 @@ impl Parser {
             return;
         }
         let name = if name.is_empty() { "message".to_owned() } else { name };
-        self.ready.push_back(Event { id: self.id.clone(), name, data });
+        self.ready.push_back(SseEvent { id: self.id.clone(), name, data });
     }
 }
 
@@ -152,7 +152,7 @@ impl Parser {
 mod tests {
     use super::*;
 
-    fn parse(chunks: &[&[u8]]) -> Vec<Event> {
+    fn parse(chunks: &[&[u8]]) -> Vec<SseEvent> {
         let mut parser = Parser::default();
         for chunk in chunks {
             parser.feed(chunk).unwrap();
@@ -160,8 +160,8 @@ mod tests {
         parser.ready.into_iter().collect()
     }
 
-    fn event(id: &str, name: &str, data: &str) -> Event {
-        Event { id: id.into(), name: name.into(), data: data.into() }
+    fn event(id: &str, name: &str, data: &str) -> SseEvent {
+        SseEvent { id: id.into(), name: name.into(), data: data.into() }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::identity::Class;
+use crate::identity::IdentityClass;
 use crate::listener::{
     ListenerLimits, MtlsIo, MtlsListener, PlainListener, serve_http, serve_http_with_drain_timeout,
 };
@@ -23,7 +23,7 @@ use crate::testkit::{ANY_PORT, CLUSTER, HANG_TIMEOUT, TestPki, wait_until};
 const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 async fn listen(store: &Arc<TlsStore>, addr: SocketAddr) -> MtlsListener {
-    let expect = Expect::any_of(CLUSTER, &[Class::Node, Class::Person]);
+    let expect = Expect::any_of(CLUSTER, &[IdentityClass::Node, IdentityClass::Person]);
     let tls = store.server(expect, Protocol::Http);
     MtlsListener::bind(addr, tls, ListenerLimits::default()).await.unwrap()
 }
@@ -82,12 +82,12 @@ async fn events(headers: HeaderMap) -> ([(&'static str, &'static str); 1], Body)
 /// Starts a server, and returns it with a client that it accepts.
 async fn start_server_and_client() -> (TestPki, TestServer, HttpsClient) {
     let pki = TestPki::new();
-    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
-    let ana = client(&pki, Class::Person, "ana");
+    let server = TestServer::start(&pki.store(IdentityClass::Node, "n1"), ANY_PORT).await;
+    let ana = client(&pki, IdentityClass::Person, "ana");
     (pki, server, ana)
 }
 
-fn client(pki: &TestPki, class: Class, name: &str) -> HttpsClient {
+fn client(pki: &TestPki, class: IdentityClass, name: &str) -> HttpsClient {
     HttpsClient::new(&pki.store(class, name), Expect::nodes(CLUSTER))
 }
 
@@ -96,45 +96,46 @@ async fn handlers_see_client_identity_and_connections_are_reused() {
     let (_pki, server, ana) = start_server_and_client().await;
     for _ in 0..5 {
         let answer =
-            ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
+            ana.send(&server.endpoint, HttpsRequest::get("/whoami"), HANG_TIMEOUT).await.unwrap();
         assert_eq!(answer.status, StatusCode::OK);
         assert_eq!(answer.body, "spiffe://test.example/cryptorun/trial/person/us-east-1/ana");
     }
     assert_eq!(server.connections.load(Ordering::SeqCst), 1);
-    let echo = Request::json(Method::POST, "/echo", "{\"a\":1}");
+    let echo = HttpsRequest::json(Method::POST, "/echo", "{\"a\":1}");
     let answer = ana.send(&server.endpoint, echo, HANG_TIMEOUT).await.unwrap();
     assert_eq!(answer.body, "{\"a\":1}");
-    let missing = ana.send(&server.endpoint, Request::get("/nothing"), HANG_TIMEOUT).await.unwrap();
+    let missing =
+        ana.send(&server.endpoint, HttpsRequest::get("/nothing"), HANG_TIMEOUT).await.unwrap();
     assert_eq!(missing.status, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
 async fn client_reconnects_after_server_restart() {
     let pki = TestPki::new();
-    let store = pki.store(Class::Node, "n1");
+    let store = pki.store(IdentityClass::Node, "n1");
     let server = TestServer::start(&store, ANY_PORT).await;
-    let ana = client(&pki, Class::Person, "ana");
-    ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
+    let ana = client(&pki, IdentityClass::Person, "ana");
+    ana.send(&server.endpoint, HttpsRequest::get("/whoami"), HANG_TIMEOUT).await.unwrap();
     let (endpoint, addr) = (server.endpoint.clone(), server.addr);
     server.stop().await;
     wait_until("the kept connection is known to be closed", || {
         lock(&ana.idle).values().flatten().all(|kept| kept.sender.is_closed())
     })
     .await;
-    let gone = ana.send(&endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
+    let gone = ana.send(&endpoint, HttpsRequest::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(gone, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{gone}");
     assert!(gone.is_safe_to_retry());
     assert!(gone.to_string().contains("refused"), "{gone}");
 
     let _again = TestServer::start(&store, addr).await;
-    ana.send(&endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
+    ana.send(&endpoint, HttpsRequest::get("/whoami"), HANG_TIMEOUT).await.unwrap();
 }
 
 /// Sends a request to a server that reads its head and passes the connection to `then`. Returns the client's error.
 async fn failed_request(then: impl AsyncFnOnce(MtlsIo)) -> HttpError {
     let pki = TestPki::new();
-    let mut listener = listen(&pki.store(Class::Node, "n1"), ANY_PORT).await;
-    let (endpoint, ana) = (listener.addr().to_string(), client(&pki, Class::Person, "ana"));
+    let mut listener = listen(&pki.store(IdentityClass::Node, "n1"), ANY_PORT).await;
+    let (endpoint, ana) = (listener.addr().to_string(), client(&pki, IdentityClass::Person, "ana"));
     let serve = async {
         let (mut io, _) = listener.next().await;
         let mut request = Vec::new();
@@ -143,7 +144,7 @@ async fn failed_request(then: impl AsyncFnOnce(MtlsIo)) -> HttpError {
         }
         then(io).await;
     };
-    tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), serve).0.unwrap_err()
+    tokio::join!(ana.send(&endpoint, HttpsRequest::get("/"), HANG_TIMEOUT), serve).0.unwrap_err()
 }
 
 #[tokio::test]
@@ -173,20 +174,21 @@ async fn unanswered_request_is_never_reported_as_unsent() {
 
     // The response exceeds the body size limit.
     let (_pki, server, ana) = start_server_and_client().await;
-    let answer = ana.send(&server.endpoint, Request::get("/huge"), HANG_TIMEOUT).await.unwrap_err();
+    let answer =
+        ana.send(&server.endpoint, HttpsRequest::get("/huge"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::TooLarge, .. }), "{answer}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsent_request_reports_its_cause() {
     let pki = TestPki::new();
-    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
+    let server = TestServer::start(&pki.store(IdentityClass::Node, "n1"), ANY_PORT).await;
 
     // The server rejects worker certificates. A TLS 1.3 client learns this only after it has started sending.
-    let worker = client(&pki, Class::Worker, "w1");
+    let worker = client(&pki, IdentityClass::Worker, "w1");
     for _ in 0..100 {
         // The body is large enough to be still in flight when the server rejects the client.
-        let request = Request::json(Method::POST, "/echo", vec![b'x'; 4 << 20]);
+        let request = HttpsRequest::json(Method::POST, "/echo", vec![b'x'; 4 << 20]);
         let sent = worker.send(&server.endpoint, request, HANG_TIMEOUT).await;
         let error = sent.unwrap_err();
         assert!(matches!(error, HttpError::NotSent { cause: Cause::Refused(_), .. }), "{error}");
@@ -194,10 +196,10 @@ async fn unsent_request_reports_its_cause() {
     assert_eq!(server.connections.load(Ordering::SeqCst), 0);
 
     // The client rejects the server's certificate.
-    let ana = pki.store(Class::Person, "ana");
+    let ana = pki.store(IdentityClass::Person, "ana");
     let picky = HttpsClient::new(&ana, Expect::workers(CLUSTER));
     let error =
-        picky.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
+        picky.send(&server.endpoint, HttpsRequest::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{error}");
     assert!(error.to_string().contains("wrong_class"), "{error}");
 
@@ -207,13 +209,14 @@ async fn unsent_request_reports_its_cause() {
     let health = Router::new().route("/live", get(|| async { "ok" }));
     tokio::spawn(serve_http(plain, health, CancellationToken::new()));
     let ana = HttpsClient::new(&ana, Expect::nodes(CLUSTER));
-    let error = ana.send(&endpoint, Request::get("/live"), HANG_TIMEOUT).await.unwrap_err();
+    let error = ana.send(&endpoint, HttpsRequest::get("/live"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{error}");
 
     // An unresolvable host, then a malformed request.
-    let error = ana.send("nowhere.invalid:1", Request::get("/"), HANG_TIMEOUT).await.unwrap_err();
+    let error =
+        ana.send("nowhere.invalid:1", HttpsRequest::get("/"), HANG_TIMEOUT).await.unwrap_err();
     assert!(error.is_safe_to_retry(), "{error}");
-    let bad = Request::get("/").header("bad\nname", "x");
+    let bad = HttpsRequest::get("/").header("bad\nname", "x");
     let error = ana.send(&server.endpoint, bad, HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Request(_), .. }), "{error}");
 }
@@ -254,7 +257,7 @@ async fn shutdown_finishes_requests_and_aborts_endless_streams() {
         "done"
     };
     let slow = Router::new().route("/slow", get(stop_and_respond));
-    let listener = listen(&pki.store(Class::Node, "n2"), ANY_PORT).await;
+    let listener = listen(&pki.store(IdentityClass::Node, "n2"), ANY_PORT).await;
     let endpoint = listener.addr().to_string();
     let serving = tokio::spawn(serve_http(listener, slow, server.stop.clone()));
     // This event stream never ends on its own.
@@ -262,7 +265,7 @@ async fn shutdown_finishes_requests_and_aborts_endless_streams() {
         ana.events(&server.endpoint, "/events", Some("7"), HANG_TIMEOUT).await.unwrap();
     events.next().await.unwrap().unwrap();
 
-    let answer = ana.send(&endpoint, Request::get("/slow"), HANG_TIMEOUT).await.unwrap();
+    let answer = ana.send(&endpoint, HttpsRequest::get("/slow"), HANG_TIMEOUT).await.unwrap();
     assert_eq!(answer.body, "done");
     serving.await.unwrap();
     let drained = tokio::time::timeout(HANG_TIMEOUT, server.task).await;
@@ -274,8 +277,9 @@ async fn shutdown_finishes_requests_and_aborts_endless_streams() {
 #[tokio::test]
 async fn one_http2_connection_carries_many_requests_at_once() {
     let pki = TestPki::new();
-    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
-    let tls = pki.store(Class::Person, "ana").client(Expect::nodes(CLUSTER), Protocol::Http2);
+    let server = TestServer::start(&pki.store(IdentityClass::Node, "n1"), ANY_PORT).await;
+    let tls =
+        pki.store(IdentityClass::Person, "ana").client(Expect::nodes(CLUSTER), Protocol::Http2);
     let io = TokioIo::new(tls.dial(&server.endpoint, HANG_TIMEOUT).await.unwrap());
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
     let (sender, connection) = shaken.unwrap();
@@ -306,12 +310,12 @@ async fn one_http2_connection_carries_many_requests_at_once() {
 #[tokio::test]
 async fn new_credentials_are_used_at_once() {
     let pki = TestPki::new();
-    let server = TestServer::start(&pki.store(Class::Node, "n1"), ANY_PORT).await;
-    let store = pki.store(Class::Person, "ana");
+    let server = TestServer::start(&pki.store(IdentityClass::Node, "n1"), ANY_PORT).await;
+    let store = pki.store(IdentityClass::Person, "ana");
     let ana = HttpsClient::new(&store, Expect::nodes(CLUSTER));
-    ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
+    ana.send(&server.endpoint, HttpsRequest::get("/whoami"), HANG_TIMEOUT).await.unwrap();
     pki.write("ana", &pki.leaf(&store.id()));
     assert!(store.reload_if_changed().unwrap());
-    ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
+    ana.send(&server.endpoint, HttpsRequest::get("/whoami"), HANG_TIMEOUT).await.unwrap();
     assert_eq!(server.connections.load(Ordering::SeqCst), 2, "the old connection was not reused");
 }

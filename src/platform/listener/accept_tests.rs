@@ -4,7 +4,7 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
-use crate::identity::Class;
+use crate::identity::IdentityClass;
 use crate::testkit::{
     CLUSTER, HANG_TIMEOUT, TestPki, id, listen_for_nodes, load_store, wait_until,
 };
@@ -18,7 +18,7 @@ async fn dial(client: &Arc<TlsStore>, to: SocketAddr) -> TlsIo {
 #[tokio::test]
 async fn tcp_health_check_is_not_counted_as_a_rejection() {
     let pki = TestPki::new();
-    let store = pki.store(Class::Node, "n1");
+    let store = pki.store(IdentityClass::Node, "n1");
     // Allow one handshake at a time, so that connections are counted in order of arrival.
     let listener =
         listen_for_nodes(&store, ListenerLimits { handshakes: 1, ..ListenerLimits::default() })
@@ -40,10 +40,11 @@ async fn tcp_health_check_is_not_counted_as_a_rejection() {
 #[tokio::test]
 async fn connections_are_limited_per_identity() {
     let pki = TestPki::new();
-    let store = pki.store(Class::Node, "n1");
+    let store = pki.store(IdentityClass::Node, "n1");
     let limits = ListenerLimits { connections_per_identity: 1, ..ListenerLimits::default() };
     let mut listener = listen_for_nodes(&store, limits).await;
-    let (greedy, other) = (pki.store(Class::Node, "n2"), pki.store(Class::Node, "n3"));
+    let (greedy, other) =
+        (pki.store(IdentityClass::Node, "n2"), pki.store(IdentityClass::Node, "n3"));
     let (_first_end, (first, _)) = tokio::join!(dial(&greedy, listener.addr()), listener.next());
     let mut second = dial(&greedy, listener.addr()).await;
     let closed = tokio::time::timeout(HANG_TIMEOUT, second.read_u8()).await.expect("it is closed");
@@ -63,7 +64,8 @@ async fn peer_revoked_during_its_handshake_is_rejected() {
     let store = load_store(&folder);
     let mut listener = listen_for_nodes(&store, ListenerLimits::default()).await;
 
-    let (before, slow) = (pki.leaf(&id(Class::Node, "n2")), pki.leaf(&id(Class::Node, "n3")));
+    let (before, slow) =
+        (pki.leaf(&id(IdentityClass::Node, "n2")), pki.leaf(&id(IdentityClass::Node, "n3")));
     let connected = pki.store_with_leaf("n2", &before);
     let (_end, (mut served, _)) = tokio::join!(dial(&connected, listener.addr()), listener.next());
 

@@ -8,7 +8,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::identity::{Class, SpiffeId};
+use crate::identity::{IdentityClass, SpiffeId};
 use crate::pem::PemError;
 use crate::pki::{Authority, Leaf, PkiError, Validity};
 use crate::testkit::{
@@ -67,14 +67,14 @@ async fn expect_rejection(connector: TlsConnector, addr: SocketAddr) -> String {
 #[tokio::test]
 async fn invalid_certificates_are_rejected_and_counted_by_reason() {
     let pki = TestPki::new();
-    let revoked = pki.leaf(&id(Class::Node, "n8"));
+    let revoked = pki.leaf(&id(IdentityClass::Node, "n8"));
     let store = load_store(&pki.write_node("n1", &[&revoked]));
     let expect = Expect::nodes(CLUSTER).in_region("us-east-1").with_id("n2");
     let mut listener = listen(&store, expect).await;
     let mut logins = store.refusals().logins();
 
     let foreign = Authority::new(DOMAIN, CLUSTER).unwrap();
-    let n2 = id(Class::Node, "n2");
+    let n2 = id(IdentityClass::Node, "n2");
     let future = Validity { from_unix_s: 4_000_000_000, to_unix_s: 4_000_003_600 };
     let staging = SpiffeId { cluster: "staging".into(), ..n2.clone() };
     let elsewhere = SpiffeId { region: "eu-west-1".into(), ..n2.clone() };
@@ -84,8 +84,12 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
         (Reason::UnknownCa, Some(foreign.issue(&n2, one_hour_validity()).unwrap()), "UnknownCA"),
         (Reason::OtherCluster, Some(pki.leaf(&staging)), "CertificateUnknown"),
         (Reason::OtherCluster, Some(pki.leaf(&domain)), "CertificateUnknown"),
-        (Reason::WrongClass, Some(pki.leaf(&id(Class::Worker, "n2"))), "CertificateUnknown"),
-        (Reason::WrongId, Some(pki.leaf(&id(Class::Node, "n3"))), "CertificateUnknown"),
+        (
+            Reason::WrongClass,
+            Some(pki.leaf(&id(IdentityClass::Worker, "n2"))),
+            "CertificateUnknown",
+        ),
+        (Reason::WrongId, Some(pki.leaf(&id(IdentityClass::Node, "n3"))), "CertificateUnknown"),
         (Reason::WrongId, Some(pki.leaf(&elsewhere)), "CertificateUnknown"),
         (
             Reason::Expired,
@@ -127,7 +131,7 @@ async fn invalid_certificates_are_rejected_and_counted_by_reason() {
     });
     assert_eq!(*peer.id, n2);
     assert!(peer.serial.is_some_and(|serial| serial.len() >= 2));
-    assert_eq!(spiffe_of(&server_certificate(&dialed.unwrap())), Ok(id(Class::Node, "n1")));
+    assert_eq!(spiffe_of(&server_certificate(&dialed.unwrap())), Ok(id(IdentityClass::Node, "n1")));
 }
 
 /// Returns a minimal TLS 1.2 ClientHello: no session, one cipher suite, no compression and no extensions.
@@ -145,7 +149,7 @@ fn tls12_hello() -> Vec<u8> {
 #[tokio::test]
 async fn tls12_silent_and_plaintext_clients_are_rejected_and_counted() {
     let pki = TestPki::new();
-    let store = pki.store(Class::Node, "n1");
+    let store = pki.store(IdentityClass::Node, "n1");
     let cases = [
         (Reason::TlsVersion, tls12_hello(), HANG_TIMEOUT),
         (Reason::Timeout, Vec::new(), Duration::from_millis(100)),
@@ -167,14 +171,14 @@ async fn tls12_silent_and_plaintext_clients_are_rejected_and_counted() {
 #[tokio::test]
 async fn client_rejects_an_unexpected_server_identity() {
     let pki = TestPki::new();
-    let server = pki.leaf(&id(Class::Worker, "w1"));
+    let server = pki.leaf(&id(IdentityClass::Worker, "w1"));
     let store = pki.store_with_leaf("w1", &server);
     let listener = listen(&store, Expect::anyone(CLUSTER)).await;
     let addr = listener.addr().to_string();
 
-    let client = pki.store(Class::Node, "n1");
+    let client = pki.store(IdentityClass::Node, "n1");
     let revoking = load_store(&pki.write_node("n2", &[&server]));
-    let foreign = TestPki::new().store(Class::Node, "n1");
+    let foreign = TestPki::new().store(IdentityClass::Node, "n1");
     for (expected, store, expect) in [
         (Reason::OtherCluster, &client, Expect::workers("staging")),
         (Reason::WrongClass, &client, Expect::nodes(CLUSTER)),
@@ -193,7 +197,7 @@ async fn client_rejects_an_unexpected_server_identity() {
 #[tokio::test]
 async fn alpn_mismatch_fails_the_handshake() {
     let pki = TestPki::new();
-    let store = pki.store(Class::Node, "n1");
+    let store = pki.store(IdentityClass::Node, "n1");
     let listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let client = store.client(Expect::nodes(CLUSTER), Protocol::Http);
     let error = client.dial(&listener.addr().to_string(), HANG_TIMEOUT).await.unwrap_err();
@@ -221,9 +225,9 @@ fn server_certificate(client: &TlsIo) -> CertificateDer<'static> {
 #[tokio::test]
 async fn reloaded_certificate_applies_only_to_new_connections() {
     let pki = TestPki::new();
-    let n1 = id(Class::Node, "n1");
+    let n1 = id(IdentityClass::Node, "n1");
     let store = pki.store_with_leaf("n1", &pki.leaf(&n1));
-    let client = pki.store(Class::Node, "n2");
+    let client = pki.store(IdentityClass::Node, "n2");
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let (mut before, mut served) = connected(&mut listener, &client).await;
 
@@ -239,10 +243,10 @@ async fn reloaded_certificate_applies_only_to_new_connections() {
 #[tokio::test]
 async fn failed_reload_keeps_the_old_credentials() {
     let pki = TestPki::new();
-    let n1 = id(Class::Node, "n1");
+    let n1 = id(IdentityClass::Node, "n1");
     let folder = pki.write("n1", &pki.leaf(&n1));
     let store = load_store(&folder);
-    let client = pki.store(Class::Node, "n2");
+    let client = pki.store(IdentityClass::Node, "n2");
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let (before, _served) = connected(&mut listener, &client).await;
     let good_key = std::fs::read(folder.join("key.pem")).unwrap();
@@ -252,7 +256,7 @@ async fn failed_reload_keeps_the_old_credentials() {
     std::fs::write(folder.join("cert.pem"), &next.cert_pem).unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::Key { .. })));
     // The credentials are valid but belong to another identity.
-    pki.write("n1", &pki.leaf(&id(Class::Node, "n9")));
+    pki.write("n1", &pki.leaf(&id(IdentityClass::Node, "n9")));
     assert!(matches!(store.reload_if_changed(), Err(TlsError::OtherIdentity { .. })));
     // The CA file is not PEM.
     std::fs::write(folder.join("ca.pem"), "nothing").unwrap();
@@ -275,7 +279,7 @@ async fn failed_reload_keeps_the_old_credentials() {
 #[tokio::test]
 async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
     let pki = TestPki::new();
-    let n1 = id(Class::Node, "n1");
+    let n1 = id(IdentityClass::Node, "n1");
     let brief = Validity { to_unix_s: one_hour_validity().to_unix_s - 600, ..one_hour_validity() };
     let first = pki.authority.issue(&n1, brief).unwrap();
     let store = pki.store_with_leaf("n1", &first);
@@ -306,11 +310,11 @@ async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
     let store = load_store(&folder);
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
 
-    let bad = pki.leaf(&id(Class::Node, "n2"));
+    let bad = pki.leaf(&id(IdentityClass::Node, "n2"));
     let (mut bad_end, mut bad_served) =
         connected(&mut listener, &pki.store_with_leaf("n2", &bad)).await;
     let (mut good_end, mut good_served) =
-        connected(&mut listener, &pki.store(Class::Node, "n3")).await;
+        connected(&mut listener, &pki.store(IdentityClass::Node, "n3")).await;
     assert_eq!(echo(&mut bad_end, &mut bad_served).await.unwrap(), b'x');
 
     pki.write_crl(&folder, &[&bad]);
@@ -327,7 +331,7 @@ async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
 fn exposed_key_is_rejected_with_its_path_and_mode() {
     use std::os::unix::fs::PermissionsExt as _;
     let pki = TestPki::new();
-    let folder = pki.write("n1", &pki.leaf(&id(Class::Node, "n1")));
+    let folder = pki.write("n1", &pki.leaf(&id(IdentityClass::Node, "n1")));
     let key = folder.join("key.pem");
     for mode in [0o640, 0o604, 0o660] {
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode)).unwrap();
@@ -342,7 +346,7 @@ fn exposed_key_is_rejected_with_its_path_and_mode() {
 #[tokio::test]
 async fn port_in_use_error_names_the_owning_process() {
     let pki = TestPki::new();
-    let store = pki.store(Class::Node, "n1");
+    let store = pki.store(IdentityClass::Node, "n1");
     let first = listen(&store, Expect::nodes(CLUSTER)).await;
     let tls = store.server(Expect::nodes(CLUSTER), Protocol::Http);
     let error =
@@ -358,7 +362,7 @@ async fn port_in_use_error_names_the_owning_process() {
 #[tokio::test]
 async fn connections_beyond_the_bound_wait_until_one_closes() {
     let pki = TestPki::new();
-    let store = pki.store(Class::Node, "n1");
+    let store = pki.store(IdentityClass::Node, "n1");
     let limits = ListenerLimits { connections: 1, ..ListenerLimits::default() };
     let mut listener = listen_for_nodes(&store, limits).await;
     let (_first_end, first) = connected(&mut listener, &store).await;
@@ -389,7 +393,7 @@ fn ca_loaded_from_disk_issues_valid_certificates() {
     let again = Authority::load(&folder).unwrap();
     assert_eq!((again.trust_domain(), again.cluster()), (DOMAIN, CLUSTER));
     // A certificate signed by the loaded CA verifies against the original CA's certificate.
-    let leaf = again.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap();
+    let leaf = again.issue(&id(IdentityClass::Node, "n1"), one_hour_validity()).unwrap();
     let store = pki.store_with_leaf("n1", &leaf);
     assert_eq!(store.id(), leaf.id);
 
@@ -419,7 +423,7 @@ fn revocation_does_not_overwrite_a_foreign_crl() {
         Authority::new(DOMAIN, CLUSTER).unwrap().revoke(&[vec![7]], one_hour_validity()).unwrap();
     let own = std::fs::read_to_string(folder.join("crl.pem")).unwrap();
     std::fs::write(folder.join("crl.pem"), own + &other).unwrap();
-    let cert = pki.write("a", &pki.leaf(&id(Class::Node, "a"))).join("cert.pem");
+    let cert = pki.write("a", &pki.leaf(&id(IdentityClass::Node, "a"))).join("cert.pem");
     let refused = pki.authority.add_to_crl(&folder, &cert);
     assert!(matches!(refused, Err(PkiError::ForeignCrl { .. })), "{refused:?}");
 }
@@ -427,11 +431,12 @@ fn revocation_does_not_overwrite_a_foreign_crl() {
 #[test]
 fn csr_is_signed_only_for_its_own_identity() {
     let pki = TestPki::new();
-    let n1 = id(Class::Node, "n1");
+    let n1 = id(IdentityClass::Node, "n1");
     let request = crate::pki::request(&n1, &["localhost", "127.0.0.1"]).unwrap();
     let folder = pki.dir.path().join("n1");
     request.write(&folder).unwrap();
-    let other = pki.authority.sign(&request.csr_pem, &id(Class::Node, "n2"), one_hour_validity());
+    let other =
+        pki.authority.sign(&request.csr_pem, &id(IdentityClass::Node, "n2"), one_hour_validity());
     assert!(matches!(other, Err(PkiError::RequestIdentityMismatch { .. })));
 
     let cert = pki.authority.sign(&request.csr_pem, &n1, one_hour_validity()).unwrap();
@@ -446,7 +451,7 @@ fn write_credentials(
     signer: &Authority,
     trusted: &[(&Authority, &str)],
 ) -> TlsFiles {
-    let leaf = signer.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap();
+    let leaf = signer.issue(&id(IdentityClass::Node, "n1"), one_hour_validity()).unwrap();
     let folder = pki.write_with_ca(signer, "n1", &leaf);
     let roots: String = trusted.iter().map(|(authority, _)| authority.cert_pem()).collect();
     let lists: String = trusted.iter().map(|(_, list)| *list).collect();
@@ -502,7 +507,7 @@ fn duplicate_ca_names_are_rejected_when_crls_are_used() {
 fn revocation_is_idempotent_and_rejects_foreign_certificates() {
     let (pki, folder) = saved_authority();
     let issue = |name: &str, authority: &Authority| {
-        let leaf = authority.issue(&id(Class::Node, name), one_hour_validity()).unwrap();
+        let leaf = authority.issue(&id(IdentityClass::Node, name), one_hour_validity()).unwrap();
         leaf.write(authority, &pki.dir.path().join(name)).unwrap();
         pki.dir.path().join(name).join("cert.pem")
     };

@@ -11,7 +11,7 @@ use rustls::SignatureScheme;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
-use crate::identity::{Class, SpiffeId};
+use crate::identity::{IdentityClass, SpiffeId};
 use crate::pem::PemBlocks;
 
 use super::{TlsStore, error_chain, spiffe_of};
@@ -81,7 +81,7 @@ pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, SignatureError> {
     cert.verify_for_usage(algorithms().all, &anchors, rest, then, usage, None, None)
         .map_err(|error| SignatureError::Untrusted { path, why: error.to_string() })?;
     let id = spiffe_of(leaf).map_err(|error| unread(error.text))?;
-    if id.class != Class::Node {
+    if id.class != IdentityClass::Node {
         return Err(SignatureError::NotANode(id.to_string()));
     }
     let signature = STANDARD.decode(&signed.signature).map_err(|_| SignatureError::Signature)?;
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn signature_verifies_with_the_ca_and_covers_every_field() {
         let (pki, others) = (TestPki::new(), TestPki::new());
-        let signed = pki.store(Class::Node, "n1").sign(checkpoint()).unwrap();
+        let signed = pki.store(IdentityClass::Node, "n1").sign(checkpoint()).unwrap();
         let ca = pki.dir.path().join("n1").join("ca.pem");
         assert_eq!(signer(&signed, &ca).unwrap().id, "n1");
 
@@ -134,11 +134,11 @@ mod tests {
             change(&mut other.checkpoint);
             assert_eq!(signer(&other, &ca), Err(SignatureError::Signature), "{other:?}");
         }
-        others.store(Class::Node, "n1");
+        others.store(IdentityClass::Node, "n1");
         let untrusted = signer(&signed, &others.dir.path().join("n1").join("ca.pem"));
         assert!(matches!(untrusted, Err(SignatureError::Untrusted { .. })), "{untrusted:?}");
         let late = Checkpoint { at: WallTime(checkpoint().at.0 + 7_200_000), ..checkpoint() };
-        let late = pki.store(Class::Node, "n1").sign(late).unwrap();
+        let late = pki.store(IdentityClass::Node, "n1").sign(late).unwrap();
         assert!(
             matches!(signer(&late, &ca), Err(SignatureError::Untrusted { .. })),
             "the certificate had expired"
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn checkpoint_signed_by_a_worker_is_rejected() {
         let pki = TestPki::new();
-        let signed = pki.store(Class::Worker, "w1").sign(checkpoint()).unwrap();
+        let signed = pki.store(IdentityClass::Worker, "w1").sign(checkpoint()).unwrap();
         let found = signer(&signed, &pki.dir.path().join("w1").join("ca.pem"));
         assert!(matches!(found, Err(SignatureError::NotANode(_))), "{found:?}");
     }

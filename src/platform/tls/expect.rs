@@ -1,6 +1,6 @@
 //! Rules for which peer identities a server or client accepts.
 
-use crate::identity::{Class, SpiffeId};
+use crate::identity::{IdentityClass, SpiffeId};
 
 use super::Reason;
 
@@ -8,27 +8,27 @@ use super::Reason;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expect {
     pub cluster: String,
-    pub classes: Vec<Class>,
+    pub classes: Vec<IdentityClass>,
     pub region: Option<String>,
     pub id: Option<String>,
 }
 
 impl Expect {
-    pub fn any_of(cluster: &str, classes: &[Class]) -> Self {
+    pub fn any_of(cluster: &str, classes: &[IdentityClass]) -> Self {
         Self { cluster: cluster.to_owned(), classes: classes.to_vec(), region: None, id: None }
     }
 
     pub fn nodes(cluster: &str) -> Self {
-        Self::any_of(cluster, &[Class::Node])
+        Self::any_of(cluster, &[IdentityClass::Node])
     }
 
     pub fn workers(cluster: &str) -> Self {
-        Self::any_of(cluster, &[Class::Worker])
+        Self::any_of(cluster, &[IdentityClass::Worker])
     }
 
     /// Accepts every identity in the cluster, leaving authorization to each route.
     pub fn anyone(cluster: &str) -> Self {
-        Self::any_of(cluster, &Class::ALL)
+        Self::any_of(cluster, &IdentityClass::ALL)
     }
 
     pub fn in_region(mut self, region: &str) -> Self {

@@ -15,12 +15,12 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::identity::{Class, SpiffeId};
+use crate::identity::{IdentityClass, SpiffeId};
 use crate::pem::{PemBlocks, PemError};
 
 use super::revocation::{crl_layers, without_revoked};
 use super::verify::{ClientVerifier, ServerVerifier, not_after_unix_s, spiffe_of};
-use super::{Expect, Mismatch, Protocol, Refusals, TlsFiles, explain};
+use super::{Expect, Mismatch, Protocol, RefusedHandshakes, TlsFiles, explain};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -151,7 +151,7 @@ impl LoadedCredentials {
             found = found.and(verifier.verify_client_cert(leaf, rest, now).map(|_| ()));
         }
         // Nodes and workers also act as servers.
-        if matches!(self.id.class, Class::Node | Class::Worker) {
+        if matches!(self.id.class, IdentityClass::Node | IdentityClass::Worker) {
             found = found.and_then(|()| {
                 let algorithms = self.provider.signature_verification_algorithms.all;
                 let leaf = ParsedCertificate::try_from(leaf)?;
@@ -182,7 +182,7 @@ impl LoadedCredentials {
         &self,
         chain: &[CertificateDer<'_>],
         expect: &Expect,
-        refusals: &Arc<Refusals>,
+        refusals: &Arc<RefusedHandshakes>,
     ) -> Result<(), rustls::Error> {
         let (leaf, rest) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let verifier = self
@@ -195,7 +195,7 @@ impl LoadedCredentials {
         &self,
         expect: &Expect,
         protocol: Protocol,
-        refusals: &Arc<Refusals>,
+        refusals: &Arc<RefusedHandshakes>,
     ) -> Result<ServerConfig, TlsError> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
@@ -236,7 +236,7 @@ impl LoadedCredentials {
     fn client_verifier(
         &self,
         expect: &Expect,
-        refusals: &Arc<Refusals>,
+        refusals: &Arc<RefusedHandshakes>,
     ) -> Result<Arc<ClientVerifier>, TlsError> {
         let mut chains = self.chain_verifiers()?;
         Ok(Arc::new(ClientVerifier {

@@ -142,7 +142,7 @@ impl fmt::Display for DeniedLogin {
 const DENIED_LOGINS_QUEUE_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub struct Refusals {
+pub struct RefusedHandshakes {
     counts: [AtomicU64; Reason::ALL.len()],
     log: Mutex<[LogState; Reason::ALL.len()]>,
     logins: Mutex<Option<mpsc::Sender<DeniedLogin>>>,
@@ -154,7 +154,7 @@ struct LogState {
     suppressed: u64,
 }
 
-impl Refusals {
+impl RefusedHandshakes {
     pub fn count(&self, reason: Reason) -> u64 {
         self.counts[reason as usize].load(Ordering::Relaxed)
     }

@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use tempfile::TempDir;
 
 use super::*;
-use crate::identity::Class;
+use crate::identity::IdentityClass;
 use crate::testkit::{CLUSTER, TestPki, id, listen_for_nodes, one_hour_validity};
 
 /// A PKCS#1 key from `openssl genrsa -traditional`. The test issues its certificate.
@@ -48,7 +48,7 @@ impl Ca {
         change: impl FnOnce(&mut CertificateParams),
     ) -> String {
         let mut params = CertificateParams::default();
-        let uri = id(Class::Node, "n1").to_string().try_into().unwrap();
+        let uri = id(IdentityClass::Node, "n1").to_string().try_into().unwrap();
         params.subject_alt_names = vec![SanType::URI(uri)];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
@@ -132,13 +132,13 @@ fn certificate_and_key_formats_of_other_tools_are_accepted() {
         ("another key before it", chain.clone().into(), format!("{another}{pkcs8}").into()),
     ] {
         let loaded = load(&cert, &key, &root.pem, None);
-        assert_eq!(loaded, Ok(id(Class::Node, "n1")), "{form}");
+        assert_eq!(loaded, Ok(id(IdentityClass::Node, "n1")), "{form}");
     }
     let rsa = PrivateKeyDer::from_pem_slice(RSA.as_bytes()).unwrap();
     let rsa = rustls::crypto::ring::sign::any_supported_type(&rsa).unwrap();
     let rsa = rcgen::SubjectPublicKeyInfo::from_der(&rsa.public_key().unwrap()).unwrap();
     let loaded = load(root.sign(&rsa, |_| {}).as_bytes(), RSA.as_bytes(), &root.pem, None);
-    assert_eq!(loaded, Ok(id(Class::Node, "n1")), "RSA in PKCS#1");
+    assert_eq!(loaded, Ok(id(IdentityClass::Node, "n1")), "RSA in PKCS#1");
 }
 
 #[test]
@@ -211,10 +211,10 @@ fn revoking_an_intermediate_invalidates_its_certificates() {
 #[tokio::test]
 async fn server_revoked_in_a_second_crl_is_rejected() {
     let pki = TestPki::new();
-    let server = pki.leaf(&id(Class::Node, "n1"));
+    let server = pki.leaf(&id(IdentityClass::Node, "n1"));
     let store = pki.store_with_leaf("n1", &server);
     let listener = listen_for_nodes(&store, Default::default()).await;
-    let folder = pki.write("n2", &pki.leaf(&id(Class::Node, "n2")));
+    let folder = pki.write("n2", &pki.leaf(&id(IdentityClass::Node, "n2")));
     let list = |serials: &[Vec<u8>]| pki.authority.revoke(serials, one_hour_validity()).unwrap();
     std::fs::write(folder.join("crl.pem"), list(&[]) + &list(&[server.serial])).unwrap();
     let client = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();

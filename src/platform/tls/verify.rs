@@ -21,7 +21,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::identity::SpiffeId;
 
 use super::revocation::crl_layers;
-use super::{DeniedLogin, Expect, Mismatch, Reason, Refusals};
+use super::{DeniedLogin, Expect, Mismatch, Reason, RefusedHandshakes};
 
 /// Parses a certificate's identity from its URI name. There must be exactly one such name.
 pub fn spiffe_of(cert: &CertificateDer<'_>) -> Result<SpiffeId, Mismatch> {
@@ -105,7 +105,7 @@ pub(super) struct ClientVerifier {
     pub expect: Expect,
     pub trust_domain: String,
     /// Receives a report of each rejected certificate.
-    pub refusals: Arc<Refusals>,
+    pub refusals: Arc<RefusedHandshakes>,
 }
 
 impl ClientCertVerifier for ClientVerifier {

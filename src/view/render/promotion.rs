@@ -5,7 +5,9 @@ use super::text::{format_measured_ms, format_time, list, one_line, or_none};
 use crate::terminal::TerminalInfo;
 use cryptorun_core::model::loss::format_row_count;
 use cryptorun_core::model::notify::Receipt;
-use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State, StepRecord, StepState};
+use cryptorun_core::model::promotion::{
+    Kind, Promotion, PromotionOutcome, State, StepRecord, StepState,
+};
 use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::wire::PromotionStatus;
 
@@ -112,15 +114,15 @@ pub fn state(p: &Promotion) -> String {
     }
 }
 
-fn describe_outcome(p: &Promotion, outcome: &Outcome) -> String {
+fn describe_outcome(p: &Promotion, outcome: &PromotionOutcome) -> String {
     match outcome {
-        Outcome::Done => format!("done{}", measurements(p)),
-        Outcome::RolledBack { why } => format!("rolled back: {why}"),
-        Outcome::Superseded { by } => format!("superseded by {by}"),
-        Outcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
-        Outcome::Cancelled { by } => format!("cancelled by {by}"),
-        Outcome::Expired => "expired: not approved in time".to_owned(),
-        Outcome::Void { differences } => {
+        PromotionOutcome::Done => format!("done{}", measurements(p)),
+        PromotionOutcome::RolledBack { why } => format!("rolled back: {why}"),
+        PromotionOutcome::Superseded { by } => format!("superseded by {by}"),
+        PromotionOutcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
+        PromotionOutcome::Cancelled { by } => format!("cancelled by {by}"),
+        PromotionOutcome::Expired => "expired: not approved in time".to_owned(),
+        PromotionOutcome::Void { differences } => {
             let changed = differences
                 .iter()
                 .map(|d| format!("{} was {}, is {}", d.field, d.bound, d.now))

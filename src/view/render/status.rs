@@ -7,7 +7,7 @@ use crate::terminal::TerminalInfo;
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::application::{NOT_TRACKED, PROGRAM_CHECK};
-use cryptorun_core::model::scope::{Phase, Role};
+use cryptorun_core::model::scope::{Phase, SinkRole};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::types::region::RegionName;
@@ -279,10 +279,10 @@ pub fn copy_status_cell(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
     let text = match sink.role {
         _ if scope.scope.is_application() => describe_candidate(sink),
         _ if sink.reported.is_none() => format!("no report {}", sink.level),
-        Role::Primary if sink.level == Level::Ok => "primary".to_owned(),
-        Role::Primary => format!("primary {}", sink.level),
-        Role::Replica => format!("{} {}", or_none(sink.age), sink.level),
-        Role::CatchingUp | Role::Fenced | Role::Rejoining => {
+        SinkRole::Primary if sink.level == Level::Ok => "primary".to_owned(),
+        SinkRole::Primary => format!("primary {}", sink.level),
+        SinkRole::Replica => format!("{} {}", or_none(sink.age), sink.level),
+        SinkRole::CatchingUp | SinkRole::Fenced | SinkRole::Rejoining => {
             format!("{} {} {}", sink.role, or_none(sink.age), sink.level)
         }
     };
@@ -297,7 +297,7 @@ fn describe_candidate(sink: &SinkStatus) -> String {
         (None, _) => "absent",
         _ if is_failing => "restarting",
         _ if sink.level != Level::Ok => "silent",
-        (_, Role::Primary) => "running",
+        (_, SinkRole::Primary) => "running",
         _ => "standby",
     };
     text.to_owned()

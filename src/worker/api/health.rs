@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::model::checks::CheckStatus;
-use cryptorun_core::model::scope::{Role, ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, SinkRole, Tier};
 use cryptorun_core::model::users;
 use cryptorun_core::types::feature::HEALTH_ROLE_SINCE;
 use cryptorun_core::types::region::RegionName;
@@ -117,7 +117,7 @@ struct Health {
 
 #[derive(Serialize)]
 struct ScopeHealth {
-    role: Role,
+    role: SinkRole,
     authority: &'static str,
     token: Token,
     position: u64,

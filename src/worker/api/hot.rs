@@ -5,7 +5,7 @@ use super::{
     parse_source, problem,
 };
 use crate::ingest::decimal::render;
-use crate::ingest::model::{IdRange, Level, Source, Symbol};
+use crate::ingest::model::{BookLevel, IdRange, Source, Symbol};
 use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
     UNCERTAIN_CLOCK_ERROR_US,
@@ -221,8 +221,8 @@ fn describe_quote(api: &WorkerApi, source: &Source, offer: Option<SourcedQuote>)
     let delay = offer.as_ref().and_then(|offer| offer.delay).map(Into::into);
     let timing_uncertain = api.hot.clock_error_us().unsigned_abs() > UNCERTAIN_CLOCK_ERROR_US;
     let best = offer.map(|SourcedQuote { quote, via, .. }| {
-        let price = |level: Level| render(level.price.into(), quote.price_scale);
-        let quantity = |level: Level| render(level.qty.into(), quote.qty_scale);
+        let price = |level: BookLevel| render(level.price.into(), quote.price_scale);
+        let quantity = |level: BookLevel| render(level.qty.into(), quote.qty_scale);
         BestPrices {
             bid: price(quote.bid),
             bid_quantity: quantity(quote.bid),

@@ -17,7 +17,7 @@ use cryptorun_archive::import::batch::Group;
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotStream, IdSpan};
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, PlainListener};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::TlsFiles;
@@ -51,14 +51,15 @@ fn api_of(worker: WorkerState) -> (WorkerApi, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("test.example", "trial").unwrap();
     let hour = Validity::from_now(Duration::from_secs(3600));
-    let leaf = authority.issue_with_hosts(&id(Class::Worker, "w"), &["localhost"], hour).unwrap();
+    let leaf =
+        authority.issue_with_hosts(&id(IdentityClass::Worker, "w"), &["localhost"], hour).unwrap();
     leaf.write(&authority, folder.path()).unwrap();
     worker.session.set_people(user_table(1, &[("ana", None), ("ben", None)]));
     (WorkerApi::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
 }
 
 fn user(name: &str) -> SpiffeId {
-    id(Class::Person, name)
+    id(IdentityClass::Person, name)
 }
 
 /// Sets a data residency rule: the data of the warm and the cold scope must stay in `us-east-1`.
@@ -96,7 +97,7 @@ async fn data_routes_reject_unknown_users() {
     for path in DATA_ROUTES.into_iter().chain(others) {
         let (status, text) = get_text(&api, user("ana"), path).await;
         assert_eq!(status, 200, "{path}: {text}");
-        assert_eq!(get_text(&api, id(Class::Worker, "w2"), path).await.0, 200, "{path}");
+        assert_eq!(get_text(&api, id(IdentityClass::Worker, "w2"), path).await.0, 200, "{path}");
         let (status, text) = get_text(&api, user("eve"), path).await;
         assert_eq!(status, 403, "{path}: {text}");
         assert!(text.contains("eve may not read here"), "{text}");
@@ -115,7 +116,8 @@ async fn data_routes_reject_unknown_users() {
 async fn no_route_serves_resident_data_to_other_regions() {
     let (api, _folder) = worker().await;
     make_resident(&api);
-    let west = SpiffeId::new("test.example", "trial", Class::Person, "us-west-2", "ana").unwrap();
+    let west =
+        SpiffeId::new("test.example", "trial", IdentityClass::Person, "us-west-2", "ana").unwrap();
     for path in DATA_ROUTES {
         assert_eq!(get_text(&api, user("ana"), path).await.0, 200, "{path}");
         let (status, text) = get_text(&api, west.clone(), path).await;
@@ -233,8 +235,8 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
         let (reads, is_warm) =
             (route.role == Role::Reader, route.tier.is_none_or(|tier| tier == Tier::Warm));
         for (who, is_allowed) in [
-            (id(Class::Node, "1"), reads),
-            (id(Class::Worker, "w2"), reads),
+            (id(IdentityClass::Node, "1"), reads),
+            (id(IdentityClass::Worker, "w2"), reads),
             (user("eve"), false),
             (user("reader"), reads),
             (user("warm-reader"), reads && is_warm),

@@ -19,7 +19,7 @@ use cryptorun_platform::boxed;
 use cryptorun_platform::disk::DiskLock;
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::listener::{ListenError, ListenerLimits, MtlsListener, PlainListener};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::segments::{Owner, WriterMode};
@@ -99,7 +99,7 @@ pub async fn run(
 ) -> Result<WorkerStopReason, WorkerError> {
     let tls = TlsStore::load(settings.tls.clone())?;
     let id = tls.id();
-    if id.class != Class::Worker || id.region != settings.region.as_str() {
+    if id.class != IdentityClass::Worker || id.region != settings.region.as_str() {
         let region = settings.region.clone();
         return Err(WorkerError::Identity { found: id.to_string(), region });
     }

@@ -3,7 +3,7 @@
 
 use super::worker_state::WorkerState;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
-use cryptorun_core::model::scope::Role;
+use cryptorun_core::model::scope::SinkRole;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
@@ -22,7 +22,7 @@ impl WorkerState {
         let last = view.last_header;
         let token = last.map(|last| last.token).unwrap_or_default();
         let held = self.session.holds(handle.sink.scope()).is_some_and(|held| {
-            held.token == token && handle.status.borrow().role == Role::Primary
+            held.token == token && handle.status.borrow().role == SinkRole::Primary
         });
         let is_read_only = handle.read_only_reason(self.platform.clock.boot()).is_some();
         let is_degraded = view.degraded.is_some()

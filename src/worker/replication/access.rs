@@ -17,7 +17,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -81,10 +81,12 @@ impl Access {
         scope: Option<&ScopeId>,
     ) -> Result<(), Denied> {
         let who = match who.class {
-            Class::Node | Class::Worker if role == Role::Reader => return Ok(()),
-            Class::Node | Class::Worker => return Err(Denied::NotAUser(who.to_string())),
-            Class::Person => Actor::Person(OperatorId(who.id.clone())),
-            Class::Service => Actor::Service(who.id.clone()),
+            IdentityClass::Node | IdentityClass::Worker if role == Role::Reader => return Ok(()),
+            IdentityClass::Node | IdentityClass::Worker => {
+                return Err(Denied::NotAUser(who.to_string()));
+            }
+            IdentityClass::Person => Actor::Person(OperatorId(who.id.clone())),
+            IdentityClass::Service => Actor::Service(who.id.clone()),
         };
         match self.session.people() {
             Some(known) => {

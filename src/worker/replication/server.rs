@@ -16,8 +16,8 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::clock::Clock;
-use cryptorun_platform::identity::Class;
-use cryptorun_platform::net::{Duplex, Peer, Service, ServiceError};
+use cryptorun_platform::identity::IdentityClass;
+use cryptorun_platform::net::{Duplex, Peer, PeerHandler, ServiceError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,9 +155,9 @@ impl DataService {
 }
 
 #[async_trait]
-impl Service for DataService {
+impl PeerHandler for DataService {
     async fn call(&self, from: &Peer, kind: u8, body: Bytes) -> Result<Bytes, ServiceError> {
-        if from.id.class != Class::Worker {
+        if from.id.class != IdentityClass::Worker {
             return Err(format!("{} is not a worker", from.id).into());
         }
         match kind {
@@ -205,7 +205,7 @@ impl Service for DataService {
     }
 
     async fn stream(&self, from: &Peer, kind: u8, duplex: Duplex) {
-        if from.id.class != Class::Worker {
+        if from.id.class != IdentityClass::Worker {
             return;
         }
         if let Some(handler) = self.stream_handlers.get(&kind) {

@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_platform::disk::CrashSurvival;
-use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_platform::net::{CallError, Duplex, Peer, PeerHandler, Peers};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,8 @@ struct InProcessPeers(DataService);
 #[async_trait]
 impl Peers for InProcessPeers {
     async fn call(&self, _: u64, kind: u8, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
-        let west = SpiffeId::new("test.example", "trial", Class::Worker, WEST, "w").unwrap();
+        let west =
+            SpiffeId::new("test.example", "trial", IdentityClass::Worker, WEST, "w").unwrap();
         let answer = self.0.call(&Peer::named(([127, 0, 0, 1], 1).into(), west), kind, body).await;
         answer.map_err(|error| CallError::Refused(error.0))
     }
@@ -72,7 +73,7 @@ async fn long_poll_does_not_delay_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn follower_copies_all_rows_when_needed_records_were_deleted() {
-    assert_eq!(id(Class::Worker, "w").region, EAST);
+    assert_eq!(id(IdentityClass::Worker, "w").region, EAST);
     let east_host = Host::new(EAST);
     let (east, epoch) = sink_with_history(&east_host, EAST, 700).await;
     let regions = regions(&east_host, &east, &CancellationToken::new());

@@ -21,7 +21,7 @@ use cryptorun_client::session::state::ClockState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::reconcile::{End as ReconcileEnd, Order, ReconcileResult};
-use cryptorun_core::model::scope::Role;
+use cryptorun_core::model::scope::SinkRole;
 use cryptorun_core::types::feature::PROOFS_SINCE;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -126,7 +126,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         if self.context.status.borrow().write_failure.is_none() {
             tracing::info!(%scope, %token, "writing begins");
         }
-        self.report_role(Role::Primary);
+        self.report_role(SinkRole::Primary);
         self.tier.begin().await?;
         let mut tick = tokio::time::interval(self.context.seal_every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -315,7 +315,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         let resume_at = self.context.platform.clock.boot() + deadline.to_duration();
         self.drain_state = Some(DrainState { barrier, resume_at, promotion });
         tracing::info!(scope = %self.context.sink.scope(), seq = barrier.seq, "barrier sealed");
-        self.report_role(Role::Primary);
+        self.report_role(SinkRole::Primary);
         Ok(())
     }
 
@@ -325,7 +325,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         if self.drain_state.as_ref().is_some_and(|drained| is_ordered || now >= drained.resume_at) {
             self.write(BatchKind::Reopen, PendingWrite::default()).await?;
             self.abandoned_drain = self.drain_state.take().and_then(|drained| drained.promotion);
-            self.report_role(Role::Primary);
+            self.report_role(SinkRole::Primary);
         }
         Ok(())
     }
@@ -412,7 +412,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     }
 
     /// Updates the reported status, and triggers a renewal to send it immediately.
-    fn report_role(&self, role: Role) {
+    fn report_role(&self, role: SinkRole) {
         let barrier = self.drain_state.as_ref().map(|drained| drained.barrier);
         let token = self.token;
         self.context.status.send_modify(|status| {

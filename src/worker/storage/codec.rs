@@ -7,15 +7,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
+pub enum CodecError {
     #[error("{0} bytes too many")]
     TrailingBytes(usize),
     #[error("{0}")]
     Malformed(String),
 }
 
-impl From<DecodeError> for ServiceError {
-    fn from(error: DecodeError) -> Self {
+impl From<CodecError> for ServiceError {
+    fn from(error: CodecError) -> Self {
         Self(error.to_string())
     }
 }
@@ -25,12 +25,12 @@ pub fn encode(message: &impl Serialize) -> Bytes {
     bincode::serde::encode_to_vec(message, bincode::config::standard()).unwrap_or_default().into()
 }
 
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let config = bincode::config::standard().with_limit::<BYTES_MAX>();
     match bincode::serde::decode_from_slice(bytes, config) {
         Ok((message, read)) if read == bytes.len() => Ok(message),
-        Ok((_, read)) => Err(DecodeError::TrailingBytes(bytes.len() - read)),
-        Err(error) => Err(DecodeError::Malformed(error.to_string())),
+        Ok((_, read)) => Err(CodecError::TrailingBytes(bytes.len() - read)),
+        Err(error) => Err(CodecError::Malformed(error.to_string())),
     }
 }
 

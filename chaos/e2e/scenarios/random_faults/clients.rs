@@ -10,7 +10,7 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Status;
 use cryptorun_lab::demo::REGIONS;
 use cryptorun_lab::demo::stages::scope_of;
-use cryptorun_lab::probe::{Failure, now};
+use cryptorun_lab::probe::{ProbeError, now};
 use cryptorun_linearizability::history::{Operation, OperationKind};
 use cryptorun_platform::clock::BootTime;
 use std::cell::{Cell, RefCell};
@@ -40,7 +40,7 @@ pub struct ClientResults {
     pub reads: usize,
     pub retries: usize,
     pub unknown_outcomes: usize,
-    pub refused: Vec<Failure>,
+    pub refused: Vec<ProbeError>,
     pub lost: Vec<String>,
     pub verified: usize,
 }

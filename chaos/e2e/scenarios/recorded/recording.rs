@@ -4,7 +4,7 @@
 //! v2 and Advanced Trade frames. Timestamps become placeholders that the replay fills in.
 
 use cryptorun_core::types::symbol::Symbol;
-use cryptorun_lab::probe::{Failure, Result, ensure, fail};
+use cryptorun_lab::probe::{ProbeError, Result, ensure, fail};
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
 use serde_json::value::RawValue;
@@ -253,7 +253,7 @@ impl RecordingFolder<'_> {
 
     fn read(&self, name: &str) -> Result<String> {
         let path = self.0.join(name);
-        let failed = |error| Failure::new(format!("cannot read {}: {error}", path.display()));
+        let failed = |error| ProbeError::new(format!("cannot read {}: {error}", path.display()));
         let (mut file, mut text) = (fs::File::open(&path).map_err(failed)?, String::new());
         match name.ends_with(".gz") {
             true => flate2::read::GzDecoder::new(file).read_to_string(&mut text),

@@ -4,7 +4,7 @@ use crate::world::World;
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::Site;
 use cryptorun_lab::http;
-use cryptorun_lab::probe::{Failure, OrFail, Result, ensure, fail, wait_for};
+use cryptorun_lab::probe::{OrFail, ProbeError, Result, ensure, fail, wait_for};
 use cryptorun_lab::supervisor::ChildSettings;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -44,7 +44,7 @@ impl Prometheus {
             world.lab.supervisor.start(ChildSettings { restart: false, ..child }).await
         {
             let advice = "install the package prometheus, or pass --no-prometheus";
-            return fail(format!("{}; {advice}", Failure::from(error)));
+            return fail(format!("{}; {advice}", ProbeError::from(error)));
         }
         let prometheus = Self { address };
         let wanted = (targets.len(), RULES.matches("- alert:").count());

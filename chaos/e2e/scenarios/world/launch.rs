@@ -10,7 +10,7 @@ use cryptorun_lab::demo::stages::bring_up;
 use cryptorun_lab::demo::{DemoOptions, Lab};
 use cryptorun_lab::netns::Namespaces;
 use cryptorun_lab::ports::reserve_free_block;
-use cryptorun_lab::probe::{Failure, Result, ensure, fail};
+use cryptorun_lab::probe::{ProbeError, Result, ensure, fail};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::random::{Random, SeededRandom};
 use rustix::process::{Pid, test_kill_process};
@@ -114,7 +114,11 @@ async fn start(
         Ok(users) => users,
         Err(error) => {
             lab.stop().await;
-            return fail(format!("{}; logs: {}/logs", Failure::from(error), lab.folder.display()));
+            return fail(format!(
+                "{}; logs: {}/logs",
+                ProbeError::from(error),
+                lab.folder.display()
+            ));
         }
     };
     Ok(World {

@@ -1,7 +1,7 @@
 //! Requests, approves and awaits promotions, as the lab's users.
 
 use super::{READ_TIMEOUT, World, run_cli_as};
-use cryptorun_core::model::promotion::{Outcome, Promotion, PromotionId, State};
+use cryptorun_core::model::promotion::{Promotion, PromotionId, PromotionOutcome, State};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::operator::{CommandOutput, Operator};
 use cryptorun_lab::probe::{OrFail, Result, ensure, wait_for};
@@ -95,5 +95,5 @@ pub fn promotion_command<'a>(verb: &'a str, tier: &'a str, to: &'a str) -> [&'a 
 
 /// Returns whether a promotion has ended successfully.
 pub fn is_done(promotion: &Promotion) -> bool {
-    promotion.state == State::Ended(Outcome::Done)
+    promotion.state == State::Ended(PromotionOutcome::Done)
 }

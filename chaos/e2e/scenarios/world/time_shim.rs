@@ -6,7 +6,7 @@
 
 use crate::verdict::skip;
 use cryptorun_lab::demo::Lab;
-use cryptorun_lab::probe::{Failure, Result, ensure, fail, now};
+use cryptorun_lab::probe::{ProbeError, Result, ensure, fail, now};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -65,7 +65,8 @@ impl TimeShim {
     pub fn build_or_skip() -> Option<Rc<Self>> {
         let folder =
             std::env::temp_dir().join(format!("cryptorun-time-shim-{}", std::process::id()));
-        let report = |failure: &Failure| skip(format!("faults that need a C compiler: {failure}"));
+        let report =
+            |failure: &ProbeError| skip(format!("faults that need a C compiler: {failure}"));
         Self::build(&folder).inspect_err(report).ok().map(Rc::new)
     }
 

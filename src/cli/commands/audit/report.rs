@@ -13,7 +13,7 @@ use crate::{CommandResult, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::sentence::{RequestSummary, parse_approvals_missing};
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
-use cryptorun_core::model::promotion::{Outcome, PromotionId};
+use cryptorun_core::model::promotion::{PromotionId, PromotionOutcome};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{LogTime, Millis, Stamp};
@@ -138,7 +138,7 @@ fn find_request_entry<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e Aud
 }
 
 fn outcome<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
-    let is_end = |entry: &&AuditEntry| Outcome::NAMES.contains(&entry.action.as_str());
+    let is_end = |entry: &&AuditEntry| PromotionOutcome::NAMES.contains(&entry.action.as_str());
     entries.iter().filter(|entry| entry.subject == id).find(is_end)
 }
 

@@ -12,7 +12,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_view::args::Format;
 use cryptorun_view::audit::{AuditGap, AuditMatches, find, period_filter};
 use serde::Serialize;
@@ -82,10 +82,10 @@ fn parse_identity(text: &str) -> Result<Actor, Failure> {
     }
     let SpiffeId { class, id, .. } = text.parse().map_err(Failure::usage)?;
     match class {
-        Class::Person => Ok(Actor::Person(OperatorId(id))),
-        Class::Service => Ok(Actor::Service(id)),
-        Class::Worker => Ok(Actor::Worker(id)),
-        Class::Node => parse_identity(&format!(
+        IdentityClass::Person => Ok(Actor::Person(OperatorId(id))),
+        IdentityClass::Service => Ok(Actor::Service(id)),
+        IdentityClass::Worker => Ok(Actor::Worker(id)),
+        IdentityClass::Node => parse_identity(&format!(
             "node {}",
             id.trim_start_matches(|c: char| !c.is_ascii_digit())
         )),

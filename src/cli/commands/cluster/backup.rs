@@ -9,7 +9,7 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{AuditPage, Backup};
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::audit::PAGE_MAX;
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use file::BackupLine;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -64,7 +64,7 @@ pub async fn save_cluster_state(args: &ClientArgs, path: &Path) -> Result<(), Fa
 pub async fn write(
     path: &Path,
     mut backup: Backup,
-    client: &Client,
+    client: &CliClient,
     consistency: &str,
 ) -> Result<BackupSummary, Failure> {
     let mut writer = LineFileWriter::create(path)?;

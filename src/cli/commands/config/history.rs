@@ -2,13 +2,13 @@
 
 use super::format_edits;
 use crate::{CommandResult, Context, Exit};
-use cryptorun_core::model::rules::{Change, State};
+use cryptorun_core::model::rules::{RuleDiff, RuleState};
 use cryptorun_core::wire::RuleStatus;
 use cryptorun_view::render::text::format_time;
 
 pub async fn run(context: &mut Context) -> CommandResult {
     let mut rules: Vec<RuleStatus> = context.client.get("/v1/rules").await?;
-    rules.retain(|status| matches!(status.rule.change, Change::Configuration { .. }));
+    rules.retain(|status| matches!(status.rule.change, RuleDiff::Configuration { .. }));
     context.show(&rules, |rules, _| match rules.is_empty() {
         true => "nothing has changed since the cluster was initialized\n".to_owned(),
         false => rules.iter().map(format_change).collect(),
@@ -17,13 +17,13 @@ pub async fn run(context: &mut Context) -> CommandResult {
 }
 
 fn format_change(RuleStatus { rule, .. }: &RuleStatus) -> String {
-    let Change::Configuration { edits } = rule.change.redacted(rule.id) else {
+    let RuleDiff::Configuration { edits } = rule.change.redacted(rule.id) else {
         return String::new();
     };
     let approvers: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
     let (state, at) = match &rule.state {
-        State::Waiting => ("waits for approval".to_owned(), rule.opened),
-        State::Ended(outcome) => (outcome.to_string(), rule.ended.unwrap_or(rule.opened)),
+        RuleState::Waiting => ("waits for approval".to_owned(), rule.opened),
+        RuleState::Ended(outcome) => (outcome.to_string(), rule.ended.unwrap_or(rule.opened)),
     };
     let reason = rule.reason.as_deref().unwrap_or("no reason given");
     let (id, at, approvers) = (rule.id, format_time(at.wall), approvers.join(", "));

@@ -5,7 +5,7 @@ use crate::commands::replication::rules;
 use crate::{CommandResult, Context, Failure};
 use clap::Args;
 use cryptorun_core::model::config::edit::Edit;
-use cryptorun_core::model::rules::{Change, Outcome, RuleId, State};
+use cryptorun_core::model::rules::{RuleDiff, RuleId, RuleOutcome, RuleState};
 
 #[derive(Clone, Debug, Args)]
 pub struct Revert {
@@ -22,8 +22,8 @@ pub struct Revert {
 
 pub async fn run(args: Revert, context: &mut Context) -> CommandResult {
     let status = rules::fetch(args.rule, None, context).await?;
-    let applied = status.rule.state == State::Ended(Outcome::Applied);
-    let Change::Configuration { edits } = status.rule.change else {
+    let applied = status.rule.state == RuleState::Ended(RuleOutcome::Applied);
+    let RuleDiff::Configuration { edits } = status.rule.change else {
         return Err(not_revertible_error(args.rule, "is not a configuration change"));
     };
     if !applied {

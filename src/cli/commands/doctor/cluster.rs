@@ -7,7 +7,7 @@ use cryptorun_core::wire::{
     HotFeed, HotFeedState, NodeSeen, NodeStatus, RegionStatus, SessionStatus, Status, WhoAmI,
 };
 use cryptorun_platform::clock::{Clock, SystemClock};
-use cryptorun_view::client::Client;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::render::status::problems;
 use futures_util::future::join_all;
 
@@ -49,7 +49,7 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
     findings
 }
 
-async fn check_endpoint(node: Client) -> Vec<Finding> {
+async fn check_endpoint(node: CliClient) -> Vec<Finding> {
     let (address, sent) = (node.endpoints().concat(), SystemClock.wall());
     let endpoint = FindingBuilder::new("endpoint", &address);
     match node.get::<WhoAmI>("/v1/whoami").await {

@@ -7,7 +7,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::{HotStream, HotTrade, IdSpan};
 use cryptorun_view::args::Format;
-use cryptorun_view::client::{Client, query};
+use cryptorun_view::client::{CliClient, query};
 use cryptorun_view::render::text::format_time;
 use futures_util::StreamExt;
 use std::str::FromStr;
@@ -90,8 +90,8 @@ async fn connect(
     page: &str,
     region: Option<&RegionName>,
     context: &mut Context,
-) -> Result<(Client, HotStream), Failure> {
-    let read = async |worker: &Client| Ok(vec![(worker.clone(), worker.get(page).await?)]);
+) -> Result<(CliClient, HotStream), Failure> {
+    let read = async |worker: &CliClient| Ok(vec![(worker.clone(), worker.get(page).await?)]);
     let found = connect_to_one_region(region, context).await?.query_all(read).await?.pop();
     found.ok_or_else(|| Failure::check("no worker serves it"))
 }

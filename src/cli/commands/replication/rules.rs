@@ -1,7 +1,7 @@
 //! Shows, approves, denies and cancels rule changes, through the same commands as promotions.
 
 use crate::{CommandResult, Context, Exit, Failure};
-use cryptorun_core::model::rules::{Outcome, RuleId, State};
+use cryptorun_core::model::rules::{RuleId, RuleOutcome, RuleState};
 use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::wire::{Accepted, ReasonRequest, RuleRequest, RuleStatus};
 use cryptorun_view::render::table::Table;
@@ -97,9 +97,9 @@ pub async fn post_action(
     let status = fetch(id, Some(accepted.index), context).await?;
     context.show(&status, |status, _| format!("{}\n", format_state(status)))?;
     Ok(match &status.rule.state {
-        State::Waiting => Exit::Pending,
-        State::Ended(Outcome::Applied) => Exit::Done,
-        State::Ended(_) => Exit::Refused,
+        RuleState::Waiting => Exit::Pending,
+        RuleState::Ended(RuleOutcome::Applied) => Exit::Done,
+        RuleState::Ended(_) => Exit::Refused,
     })
 }
 
@@ -141,13 +141,13 @@ fn format_details(status: &RuleStatus) -> String {
 fn format_state(status: &RuleStatus) -> String {
     let id = status.rule.id;
     match &status.rule.state {
-        State::Waiting => {
+        RuleState::Waiting => {
             format!("{id} waits for {}", format_missing_approvers(status.people_missing))
         }
         // For a scheduled change, `Applied` only means that it was approved. The change itself runs later.
-        State::Ended(Outcome::Applied) if status.rule.change.is_scheduled() => {
+        RuleState::Ended(RuleOutcome::Applied) if status.rule.change.is_scheduled() => {
             format!("{id} agreed to: {}", status.what)
         }
-        State::Ended(outcome) => format!("{id} {}", one_line(&outcome.to_string())),
+        RuleState::Ended(outcome) => format!("{id} {}", one_line(&outcome.to_string())),
     }
 }

@@ -9,7 +9,7 @@ use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles, Problem};
-use cryptorun_view::client::{Client, query};
+use cryptorun_view::client::{CliClient, query};
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::format_time;
 use cryptorun_view::terminal::TerminalInfo;
@@ -96,7 +96,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
-async fn fetch_all_candles(worker: &Client, path: &str) -> Result<DataCandles, Failure> {
+async fn fetch_all_candles(worker: &CliClient, path: &str) -> Result<DataCandles, Failure> {
     let (mut parts, mut body) = (worker.download(path).await?, Vec::new());
     let incomplete = |cause| Failure::check(format!("the response is incomplete: {cause}"));
     while let Some(part) = parts.try_next().await.map_err(incomplete)? {

@@ -8,7 +8,7 @@ use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_platform::clock::{Clock, ManualClock};
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::https::Events;
+use cryptorun_platform::https::SseStream;
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
 use std::collections::VecDeque;
@@ -130,7 +130,7 @@ impl Control for ScriptedCluster {
         )
     }
 
-    async fn directives(&self, _endpoint: usize, _session: &str) -> Option<Events> {
+    async fn directives(&self, _endpoint: usize, _session: &str) -> Option<SseStream> {
         None
     }
 }
@@ -320,7 +320,7 @@ impl Control for UnreachableCluster {
         Err(CallFailed { sent: false, what: format!("node-{n}:7400 was not asked") })
     }
 
-    async fn directives(&self, _endpoint: usize, _session: &str) -> Option<Events> {
+    async fn directives(&self, _endpoint: usize, _session: &str) -> Option<SseStream> {
         None
     }
 }

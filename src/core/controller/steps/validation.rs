@@ -5,7 +5,7 @@ use crate::model::checks;
 use crate::model::command::Command;
 use crate::model::promotion::Kind;
 use crate::model::report::ScopeReport;
-use crate::model::scope::{Role, Tier};
+use crate::model::scope::{SinkRole, Tier};
 use crate::types::feature::{CACHE_INVALIDATION_SINCE, CHECKS_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -77,8 +77,9 @@ impl StepRun<'_> {
                 behind.extend(Some(region).filter(|region| **region != self.promotion.to));
                 continue;
             };
-            let follows =
-                report.token >= token && report.end.seq > start.seq && report.role != Role::Fenced;
+            let follows = report.token >= token
+                && report.end.seq > start.seq
+                && report.role != SinkRole::Fenced;
             if !follows && *region != self.promotion.to {
                 is_pending = true;
                 behind.push(region);

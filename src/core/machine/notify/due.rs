@@ -4,10 +4,10 @@ use super::incidents::{as_follow_up, current_page, incident_notice};
 use crate::machine::{Machine, shares_lost_region_page, traffic};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::notify::{
-    Audience, CallKey, Event, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeKey, Notify,
-    PendingDelivery, Receipt,
+    Audience, CallKey, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey,
+    Notify, PendingDelivery, Receipt,
 };
-use crate::model::promotion::{Outcome, Promotion, State};
+use crate::model::promotion::{Promotion, PromotionOutcome, State};
 use crate::model::rules::RuleChange;
 use crate::model::schedule::Scheduled;
 use crate::model::users::format_missing_approvers;
@@ -42,7 +42,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
         if now.log.since(last.log) < NOTICE_AGE_MAX {
             let shares_page = shares_lost_region_page(machine, promotion);
             let own = promotion_notices(machine, promotion).into_iter();
-            found.extend(own.filter(|it| !(shares_page && it.key.event == Event::Asked)));
+            found.extend(own.filter(|it| !(shares_page && it.key.event == NoticeEvent::Asked)));
         }
     }
     if machine.has_cluster_version(OVERDUE_REPORTS_SINCE) {
@@ -63,7 +63,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
         let last_report =
             now.earlier(now.log.since(region.reported_at.unwrap_or(since).min(since)));
         let text = format!("{name} is cut off from the others since {}", last_report.wall);
-        let notice = Notice::new(key(Event::Isolated), at, text);
+        let notice = Notice::new(key(NoticeEvent::Isolated), at, text);
         let message = match machine.open_incident(name.as_str()) {
             Some(record) => {
                 let Notice { summary, command, .. } = current_page(machine, record);
@@ -76,7 +76,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
         if now.log.since(since) >= ISOLATION_CRITICAL_AFTER {
             let text = format!("{name} has been cut off for {}", now.log.since(since));
             let at = now.earlier(Millis(now.log.since(since).0 - ISOLATION_CRITICAL_AFTER.0));
-            let message = Notice::new(key(Event::StillIsolated), at, text);
+            let message = Notice::new(key(NoticeEvent::StillIsolated), at, text);
             found.push(message.urgent(Audience::AllLevels));
         }
     }
@@ -84,7 +84,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
         let Some(pause) = &scope.pause else { continue };
         let lasting = now.log.since(pause.at.log);
         if lasting >= LONG_PAUSE {
-            let key = NoticeKey::new(id, Event::LongPause, pause.at.log);
+            let key = NoticeKey::new(id, NoticeEvent::LongPause, pause.at.log);
             let text = format!(
                 "{id} has been paused for {lasting} by {}, until {}: {}",
                 pause.owner, pause.until_wall, pause.reason
@@ -121,7 +121,7 @@ fn add_waiting_failovers(machine: &Machine, region: &RegionName, notice: Notice)
 fn overdue_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     let (now, Promotion { id, scope, to, .. }) = (machine.now(), promotion);
     let (step, due) = promotion.overdue(now.log, machine.session_expiry())?;
-    let key = NoticeKey::new(id, Event::Overdue, due);
+    let key = NoticeKey::new(id, NoticeEvent::Overdue, due);
     let text = format!("{id} of {scope} to {to}: step {step} has missed its deadline");
     let message =
         Notice::new(key, now.earlier(now.log.since(due)), text).urgent(Audience::Escalating);
@@ -132,7 +132,7 @@ fn overdue_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
 /// Returns the notice about a scheduled switchover that was missed.
 fn missed_switchover_notice(it: &Scheduled) -> Option<Notice> {
     let missed = it.missed?;
-    let key = NoticeKey::new(it.rule, Event::Ended, missed.log);
+    let key = NoticeKey::new(it.rule, NoticeEvent::Ended, missed.log);
     let text = format!("{}: {} did not go to {} at {}", it.rule, it.scope, it.to, it.at);
     let command =
         format!("cryptorun replication switchover --tier {} --to {}", it.scope.tier, it.to);
@@ -143,7 +143,7 @@ fn missed_switchover_notice(it: &Scheduled) -> Option<Notice> {
 /// Returns the notice about a break-glass promotion, which goes to all escalation levels at once.
 fn break_glass_notice(glass: &BrokenGlass) -> Notice {
     let id = glass.promotion;
-    let key = NoticeKey::new(id, Event::Alone, glass.at.log);
+    let key = NoticeKey::new(id, NoticeEvent::Alone, glass.at.log);
     let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
     let command = Some(format!("cryptorun replication review {id}"));
     // Use a separate alert, so that the end of the promotion does not resolve the break-glass alert.
@@ -155,13 +155,13 @@ fn break_glass_notice(glass: &BrokenGlass) -> Notice {
 fn rule_change_notice(now: Stamp, rule: &RuleChange) -> Option<Notice> {
     if !rule.is_open() {
         let ended = rule.ended.filter(|at| now.log.since(at.log) < NOTICE_AGE_MAX)?;
-        let key = NoticeKey::new(rule.id, Event::Resolved, ended.log);
+        let key = NoticeKey::new(rule.id, NoticeEvent::Resolved, ended.log);
         let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
         return Some(Notice { resolves: true, audience: Audience::NoLevel, ..notice });
     }
     let (id, people) = (rule.id, format_missing_approvers(rule.approvals_missing()));
     let reason = rule.reason.as_deref().unwrap_or("no reason given");
-    let key = NoticeKey::new(id, Event::Asked, rule.opened.log);
+    let key = NoticeKey::new(id, NoticeEvent::Asked, rule.opened.log);
     let text = format!("{id} waits for {people}: {}: {reason}", rule.change);
     Some(Notice {
         command: Some(format!("cryptorun replication approve {id}")),
@@ -183,7 +183,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     let mut found = Vec::new();
     // Skip the approvals that were given with the request.
     for (who, approval) in p.approvals.iter().filter(|(_, a)| a.at.log > p.opened.log) {
-        found.push(make(Event::Approved, approval.at, format!("{what}: {who} approved it")));
+        found.push(make(NoticeEvent::Approved, approval.at, format!("{what}: {who} approved it")));
     }
     match &p.state {
         State::Waiting => {
@@ -194,7 +194,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 loss: Some(p.loss.describe(p.scope.tier)),
                 command: Some(format!("cryptorun replication approve {}", p.id)),
                 until: Some(p.expires_wall),
-                ..make(Event::Asked, p.opened, String::new())
+                ..make(NoticeEvent::Asked, p.opened, String::new())
             };
             let request_text = format!("{what} waits for {people}: {reason}");
             found.push(
@@ -206,7 +206,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 let expiring =
                     format!("{what} expires at {}, and waits for {people}", p.expires_wall);
                 let at = now.earlier(Millis(soon.0 - left.0));
-                let key = NoticeKey { event: Event::Expiring, ..waits.key.clone() };
+                let key = NoticeKey { event: NoticeEvent::Expiring, ..waits.key.clone() };
                 let message = Notice { key, at, summary: expiring, ..waits };
                 found.push(message.urgent(Audience::AllLevels));
             }
@@ -214,18 +214,23 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
         State::Running => {}
         State::Ended(outcome) => {
             let outcome_name = outcome.as_str();
-            let message =
-                make(Event::Ended, p.ended.unwrap_or(p.opened), format!("{what}: {outcome_name}"));
+            let message = make(
+                NoticeEvent::Ended,
+                p.ended.unwrap_or(p.opened),
+                format!("{what}: {outcome_name}"),
+            );
             found.push(match outcome {
-                Outcome::RolledBack { why } => Notice {
+                PromotionOutcome::RolledBack { why } => Notice {
                     summary: format!("{what}: {outcome_name}: {why}"),
                     ..message.urgent(Audience::FirstLevel)
                 },
-                Outcome::Void { .. } | Outcome::Expired => message.urgent(Audience::FirstLevel),
-                Outcome::Done
-                | Outcome::Superseded { .. }
-                | Outcome::Denied { .. }
-                | Outcome::Cancelled { .. } => Notice { resolves: true, ..message },
+                PromotionOutcome::Void { .. } | PromotionOutcome::Expired => {
+                    message.urgent(Audience::FirstLevel)
+                }
+                PromotionOutcome::Done
+                | PromotionOutcome::Superseded { .. }
+                | PromotionOutcome::Denied { .. }
+                | PromotionOutcome::Cancelled { .. } => Notice { resolves: true, ..message },
             });
         }
     }

@@ -6,7 +6,7 @@
 
 use super::due::{all_notices, escalated_drivers, is_call_delivered};
 use crate::machine::Machine;
-use crate::model::notify::{Event, NOTICE_AGE_MAX, Notice, PendingDelivery};
+use crate::model::notify::{NOTICE_AGE_MAX, Notice, NoticeEvent, PendingDelivery};
 
 /// Returns a delivery for each alert that is still firing, however old, and each driver that has received or should
 /// receive the alert.
@@ -15,17 +15,21 @@ pub fn firing_alerts(machine: &Machine) -> Vec<PendingDelivery> {
     let notify = &cluster.config.notify;
     let now = machine.now().log;
     let is_firing = |notice: &Notice| match notice.key.event {
-        Event::Asked
-        | Event::Expiring
-        | Event::Isolated
-        | Event::StillIsolated
-        | Event::LongPause
-        | Event::Overdue
-        | Event::Incident
-        | Event::Alone => true,
+        NoticeEvent::Asked
+        | NoticeEvent::Expiring
+        | NoticeEvent::Isolated
+        | NoticeEvent::StillIsolated
+        | NoticeEvent::LongPause
+        | NoticeEvent::Overdue
+        | NoticeEvent::Incident
+        | NoticeEvent::Alone => true,
         // No event resolves the alert about a failed promotion, so that alert fires for a fixed time.
-        Event::Ended => notice.urgent && now.since(notice.at.log) < NOTICE_AGE_MAX,
-        Event::Approved | Event::Resolved | Event::Test | Event::Leads | Event::Moving => false,
+        NoticeEvent::Ended => notice.urgent && now.since(notice.at.log) < NOTICE_AGE_MAX,
+        NoticeEvent::Approved
+        | NoticeEvent::Resolved
+        | NoticeEvent::Test
+        | NoticeEvent::Leads
+        | NoticeEvent::Moving => false,
     };
     let mut found = Vec::new();
     for notice in all_notices(machine, machine.recent_promotions(NOTICE_AGE_MAX))

@@ -2,8 +2,8 @@
 
 use crate::machine::{Machine, SHARED_PAGE_WITHIN};
 use crate::model::incident::{IncidentRecord, OpenIncident, is_automatic_failover};
-use crate::model::notify::{Audience, Event, Notice, NoticeKey};
-use crate::model::promotion::{Kind, Outcome, Promotion, State};
+use crate::model::notify::{Audience, Notice, NoticeEvent, NoticeKey};
+use crate::model::promotion::{Kind, Promotion, PromotionOutcome, State};
 use crate::model::scope::ScopeId;
 use crate::model::users::format_missing_approvers;
 use crate::types::feature::INCIDENTS_SINCE;
@@ -11,7 +11,8 @@ use crate::types::time::Stamp;
 
 /// Returns the page for an incident, which escalates until the incident ends.
 pub fn incident_page(incident: &OpenIncident, at: Stamp) -> Notice {
-    let key = NoticeKey { subject: incident.subject.clone(), event: Event::Incident, at: at.log };
+    let key =
+        NoticeKey { subject: incident.subject.clone(), event: NoticeEvent::Incident, at: at.log };
     let OpenIncident { headline, effect, action, command, scopes, .. } = incident;
     let scope = scopes.first().filter(|_| scopes.len() == 1).cloned();
     let notice = Notice::new(key, at, format!("{headline}: {effect}. Next: {action}"));
@@ -21,8 +22,11 @@ pub fn incident_page(incident: &OpenIncident, at: Stamp) -> Notice {
 /// Returns the notice that resolves an incident's page.
 pub fn resolution_notice(record: &IncidentRecord, ended: Stamp) -> Notice {
     let IncidentRecord { opening, began, opened, .. } = record;
-    let key =
-        NoticeKey { subject: opening.subject.clone(), event: Event::Resolved, at: opened.log };
+    let key = NoticeKey {
+        subject: opening.subject.clone(),
+        event: NoticeEvent::Resolved,
+        at: opened.log,
+    };
     let text = format!("resolved after {}: {}", ended.wall.since(began.wall), opening.headline);
     let audience = Audience::Within(ended.log.since(opened.log));
     Notice { resolves: true, audience, ..Notice::new(key, ended, text) }
@@ -53,8 +57,8 @@ pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice
 pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Notice) -> Notice {
     // When a failover request becomes void, its alert is resolved: either the fault has gone, or the controller opens a
     // new request.
-    let is_void = notice.key.event == Event::Ended
-        && matches!(promotion.state, State::Ended(Outcome::Void { .. }))
+    let is_void = notice.key.event == NoticeEvent::Ended
+        && matches!(promotion.state, State::Ended(PromotionOutcome::Void { .. }))
         && is_automatic_failover(promotion)
         && machine.has_cluster_version(INCIDENTS_SINCE);
     let notice = if is_void { Notice { urgent: false, resolves: true, ..notice } } else { notice };
@@ -69,7 +73,7 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
     }
     // A failover that was requested well after the incident's urgent notification must page again. It updates the
     // incident's alert.
-    let is_in_page = notice.key.event == Event::Asked
+    let is_in_page = notice.key.event == NoticeEvent::Asked
         && promotion.opened.log.since(record.opened.log) < SHARED_PAGE_WITHIN;
     Notice { alert: record.opening.subject.clone(), urgent: !is_in_page, ..notice }
 }

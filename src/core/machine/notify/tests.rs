@@ -6,9 +6,9 @@ use crate::machine::tests::world::{EAST, EU, World, approve_command, command_dri
 use crate::model::command::{Command, CommandResult, NotificationResult, PauseScope};
 use crate::model::config::CLUSTER_VERSION;
 use crate::model::notify::{
-    CallKey, EscalationLevel, Event, NoticeKey, Notify, OnSilence, PendingDelivery,
+    CallKey, EscalationLevel, NoticeEvent, NoticeKey, Notify, OnSilence, PendingDelivery,
 };
-use crate::model::promotion::{Kind, Outcome, PromotionId, State};
+use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State};
 use crate::model::refusal::Refusal;
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
@@ -47,7 +47,7 @@ fn world_with_failover_request(on_silence: Option<OnSilence>) -> World {
     world
 }
 
-fn due_events_and_drivers(world: &World) -> Vec<(Event, String)> {
+fn due_events_and_drivers(world: &World) -> Vec<(NoticeEvent, String)> {
     let of_scope = |call: &PendingDelivery| call.notice.scope.is_some();
     let calls = due_deliveries(&world.machine).into_iter().filter(of_scope);
     calls.map(|call| (call.notice.key.event, call.driver.to_string())).collect()
@@ -79,26 +79,40 @@ fn unapproved_request_escalates_and_notifies_each_level_once() {
     let mut world = world_with_failover_request(None);
     let pager = |event| (event, "pager".to_owned());
     let phone = |event| (event, "phone".to_owned());
-    assert_eq!(due_events_and_drivers(&world), [pager(Event::Asked)]);
-    assert_eq!(due_events_and_drivers(&world), [pager(Event::Asked)], "due until it is delivered");
+    assert_eq!(due_events_and_drivers(&world), [pager(NoticeEvent::Asked)]);
+    assert_eq!(
+        due_events_and_drivers(&world),
+        [pager(NoticeEvent::Asked)],
+        "due until it is delivered"
+    );
     respond_to_calls(&mut world, None);
     assert_eq!(due_events_and_drivers(&world), []);
     world.advance(Millis::mins(4));
     assert_eq!(due_events_and_drivers(&world), []);
     approve(&mut world, "ana", P1).unwrap();
-    assert_eq!(due_events_and_drivers(&world), [pager(Event::Approved)]);
+    assert_eq!(due_events_and_drivers(&world), [pager(NoticeEvent::Approved)]);
     world.advance(Millis::mins(1));
     // Only one of two approvers has responded, so the request escalates.
-    assert_eq!(due_events_and_drivers(&world), [phone(Event::Asked), pager(Event::Approved)]);
+    assert_eq!(
+        due_events_and_drivers(&world),
+        [phone(NoticeEvent::Asked), pager(NoticeEvent::Approved)]
+    );
     respond_to_calls(&mut world, None);
     world.advance(Millis::mins(21));
-    assert_eq!(due_events_and_drivers(&world), [pager(Event::Expiring), phone(Event::Expiring)]);
+    assert_eq!(
+        due_events_and_drivers(&world),
+        [pager(NoticeEvent::Expiring), phone(NoticeEvent::Expiring)]
+    );
     respond_to_calls(&mut world, None);
     world.advance(Millis::mins(4));
     let ended = world.machine.promotions()[&P1].state.clone();
-    assert_eq!(ended, State::Ended(Outcome::Expired));
+    assert_eq!(ended, State::Ended(PromotionOutcome::Expired));
     let first: Vec<_> = due_events_and_drivers(&world).into_iter().take(2).collect();
-    assert_eq!(first, [pager(Event::Ended), pager(Event::Asked)], "a new request notifies again");
+    assert_eq!(
+        first,
+        [pager(NoticeEvent::Ended), pager(NoticeEvent::Asked)],
+        "a new request notifies again"
+    );
     let observed = notifications(&world);
     assert!(
         observed.contains(&"P-1 asked: phone (command) took it, 1 try".to_owned()),
@@ -113,7 +127,7 @@ fn failed_call_escalates_at_once_and_is_retried() {
         let call = due_deliveries(&world.machine).remove(0);
         world.record_delivery(call.key(), Some("connection refused"));
     }
-    let both = [(Event::Asked, "pager".to_owned()), (Event::Asked, "phone".to_owned())];
+    let both = [(NoticeEvent::Asked, "pager".to_owned()), (NoticeEvent::Asked, "phone".to_owned())];
     assert_eq!(due_events_and_drivers(&world), both);
     assert_eq!(world.machine.promotions()[&P1].rung, None);
     let failed: Vec<_> =
@@ -132,13 +146,13 @@ fn isolation_notifies_at_once_and_all_levels_after_30_minutes() {
         let calls = due_deliveries(&world.machine).into_iter();
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<Vec<_>>()
     };
-    assert_eq!(due(&world), [(Event::Isolated, "pager".to_owned())]);
+    assert_eq!(due(&world), [(NoticeEvent::Isolated, "pager".to_owned())]);
     respond_to_calls(&mut world, None);
     world.now = world.now + Millis::mins(30);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
     let observed: BTreeSet<_> = due(&world).into_iter().collect();
-    let all_levels = ["pager", "phone"].map(|name| (Event::StillIsolated, name.to_owned()));
-    let later = (Event::Isolated, "phone".to_owned());
+    let all_levels = ["pager", "phone"].map(|name| (NoticeEvent::StillIsolated, name.to_owned()));
+    let later = (NoticeEvent::Isolated, "phone".to_owned());
     assert_eq!(observed, all_levels.into_iter().chain([later]).collect());
     world.now = world.now + Millis::mins(120);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
@@ -154,12 +168,12 @@ fn alert_keeps_firing_until_its_condition_ends() {
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<BTreeSet<_>>()
     };
     world.set_link(EU, Link::Isolated { since: world.now });
-    assert_eq!(firing_alerts(&world), [(Event::Isolated, "pager".to_owned())].into());
+    assert_eq!(firing_alerts(&world), [(NoticeEvent::Isolated, "pager".to_owned())].into());
     respond_to_calls(&mut world, None);
     world.now = world.now + Millis::mins(300);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
     assert_eq!(due_deliveries(&world.machine), [], "old events cause no new call");
-    let both = [Event::Isolated, Event::StillIsolated];
+    let both = [NoticeEvent::Isolated, NoticeEvent::StillIsolated];
     let all_levels =
         both.iter().flat_map(|event| ["pager", "phone"].map(|driver| (*event, driver.to_owned())));
     assert_eq!(firing_alerts(&world), all_levels.collect());
@@ -174,7 +188,7 @@ fn long_pause_is_notified_once() {
     world.run_as_user("ana", Command::Pause(pause)).unwrap();
     assert_eq!(due_events_and_drivers(&world), []);
     world.advance(Millis::mins(60));
-    assert_eq!(due_events_and_drivers(&world), [(Event::LongPause, "pager".to_owned())]);
+    assert_eq!(due_events_and_drivers(&world), [(NoticeEvent::LongPause, "pager".to_owned())]);
     respond_to_calls(&mut world, None);
     world.advance(Millis::mins(30));
     assert_eq!(due_events_and_drivers(&world), []);
@@ -196,7 +210,7 @@ fn one_approval_suffices_only_after_the_silence_delay() {
     world.advance(Millis::secs(1));
     assert!(agreed(&world));
     world.advance(Millis::mins(2));
-    assert_eq!(world.machine.promotions()[&P1].state, State::Ended(Outcome::Done));
+    assert_eq!(world.machine.promotions()[&P1].state, State::Ended(PromotionOutcome::Done));
     let entry = world.machine.audit().values().find(|entry| entry.action == "on_silence").unwrap();
     assert_eq!((&entry.actor, entry.subject.as_str()), (&Actor::Time, "P-1"));
     assert!(entry.detail.contains("1 of 2 people, ana, 10 min after"), "{}", entry.detail);
@@ -241,7 +255,7 @@ fn controller_records_receipts_and_users_record_test_calls() {
         assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
     }
     let mut test = call.clone();
-    test.notice.event = Event::Test;
+    test.notice.event = NoticeEvent::Test;
     let answer = world.propose(Actor::Controller, result(&test)).answer;
     assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
     let answer = world.propose(Actor::Person("guest".into()), result(&test)).answer;
@@ -281,7 +295,7 @@ proptest! {
             world.advance(Millis::secs(20));
         }
         let open: Vec<_> = due_deliveries(&world.machine).iter().map(PendingDelivery::key).collect();
-        let asked = |key: &&CallKey| key.notice.event == Event::Asked;
+        let asked = |key: &&CallKey| key.notice.event == NoticeEvent::Asked;
         let rung: BTreeSet<_> = done.iter().chain(&open).filter(asked).map(|key| &key.driver).collect();
         prop_assert_eq!(rung.len(), 2);
     }
@@ -289,6 +303,6 @@ proptest! {
 
 #[test]
 fn notice_key_uses_the_region_name_as_subject() {
-    let key = NoticeKey::new(EAST, Event::Isolated, LogTime(7));
+    let key = NoticeKey::new(EAST, NoticeEvent::Isolated, LogTime(7));
     assert_eq!(key.to_string(), "us-east-1/isolated/7");
 }

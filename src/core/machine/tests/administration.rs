@@ -12,7 +12,7 @@ use crate::model::promotion::{self, Kind, PromotionId};
 use crate::model::record::{Record, RecordKey};
 use crate::model::refusal::Refusal;
 use crate::model::restore::{Act, Begin, Finish, NodeAddress, Progress, Restore};
-use crate::model::rules::{self, Change, RuleId, State};
+use crate::model::rules::{self, RuleDiff, RuleId, RuleState};
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::position::Hash;
@@ -28,7 +28,7 @@ fn approval(rule: RuleId) -> Command {
 }
 
 fn upgrade(from: u32, to: u32) -> Command {
-    let change = Change::ClusterVersion { from, to };
+    let change = RuleDiff::ClusterVersion { from, to };
     Command::ProposeRules(ProposeRules { change, reason: Some("both are out".to_owned()) })
 }
 
@@ -52,7 +52,7 @@ fn upgrade_needs_two_users_before_new_commands_are_accepted() {
     let agreed = world.propose_as("ben", approval(R1));
     assert_eq!(agreed, Ok(Outcome::Rule { id: R1, people_missing: 0 }));
     assert_eq!(world.machine.cluster().unwrap().version, 2);
-    assert_eq!(world.machine.rules()[&R1].state, State::Ended(rules::Outcome::Applied));
+    assert_eq!(world.machine.rules()[&R1].state, RuleState::Ended(rules::RuleOutcome::Applied));
     assert_eq!(world.propose_as("root", prefer_leader_command(&["eu-west-1"])), Ok(Outcome::Done));
     assert_eq!(world.machine.leader_preference(), ["eu-west-1".into()]);
     let late = world.propose_as("eve", approval(R1));
@@ -81,7 +81,7 @@ fn rule_change_can_be_denied_cancelled_or_expire() {
     let response = world.propose_as("ben", approval(third));
     assert!(matches!(response, Err(Refusal::RuleEnded { .. })));
     world.run_round();
-    assert_eq!(world.machine.rules()[&third].state, State::Ended(rules::Outcome::Expired));
+    assert_eq!(world.machine.rules()[&third].state, RuleState::Ended(rules::RuleOutcome::Expired));
     assert_eq!(world.machine.cluster().unwrap().version, from);
 }
 
@@ -248,7 +248,9 @@ fn restore_voids_waiting_promotions() {
     let saved = take_backup(&world);
     restore(&mut world, &saved).unwrap();
     let promotion = &world.machine.promotions()[&PromotionId(1)];
-    let promotion::State::Ended(promotion::Outcome::Void { differences }) = &promotion.state else {
+    let promotion::State::Ended(promotion::PromotionOutcome::Void { differences }) =
+        &promotion.state
+    else {
         panic!("{:?}", promotion.state);
     };
     assert_eq!(differences[0].field, "cluster");

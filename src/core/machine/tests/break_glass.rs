@@ -3,7 +3,7 @@
 use super::world::{EAST, World, assert_refused};
 use crate::machine::notify::due::notices;
 use crate::model::command::{BreakGlass, Command, CommandResult, Outcome, ReviewGlass};
-use crate::model::notify::Event;
+use crate::model::notify::NoticeEvent;
 use crate::model::promotion::PromotionId;
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
@@ -33,7 +33,8 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     assert_eq!(response, Ok(Outcome::Promotion { id, people_missing: 0 }));
     world.advance(Millis::secs(30));
     assert_ne!(world.holder(), Some(EAST.into()));
-    let alert = notices(&world.machine).into_iter().find(|notice| notice.key.event == Event::Alone);
+    let alert =
+        notices(&world.machine).into_iter().find(|notice| notice.key.event == NoticeEvent::Alone);
     assert!(alert.unwrap().summary.contains("promotion by ana: nobody answers"));
 
     // The same user cannot use break-glass again until another approver has reviewed the first use.

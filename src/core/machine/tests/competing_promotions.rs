@@ -2,8 +2,8 @@
 
 use super::world::{EAST, EU, WEST, World, warm};
 use crate::machine::notify::due::notices;
-use crate::model::notify::Event;
-use crate::model::promotion::{Outcome, PromotionId, State};
+use crate::model::notify::NoticeEvent;
+use crate::model::promotion::{PromotionId, PromotionOutcome, State};
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
 
@@ -21,8 +21,8 @@ fn competing_promotion_is_superseded_and_neither_notifies_nor_blocks() {
     let mut world = World::at_latest_version(Mode::Approve);
     let (first, second) = complete_first_of_two_switchovers(&mut world);
     let rival = &world.machine.promotions()[&second];
-    assert_eq!(rival.state, State::Ended(Outcome::Superseded { by: first }));
-    let is_request = |event| matches!(event, Event::Asked | Event::Expiring);
+    assert_eq!(rival.state, State::Ended(PromotionOutcome::Superseded { by: first }));
+    let is_request = |event| matches!(event, NoticeEvent::Asked | NoticeEvent::Expiring);
     let subject = second.to_string();
     let current_notices = notices(&world.machine);
     assert!(

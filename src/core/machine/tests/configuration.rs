@@ -4,9 +4,9 @@ use super::world::{World, assert_refused, warm, webhook_driver};
 use crate::model::command::{CommandResult, Outcome};
 use crate::model::config::ClusterConfig;
 use crate::model::config::edit::Edit;
-use crate::model::promotion::{Outcome as End, PromotionId, State};
+use crate::model::promotion::{PromotionId, PromotionOutcome as End, State};
 use crate::model::refusal::Refusal;
-use crate::model::rules::{self, Change, RuleId};
+use crate::model::rules::{self, RuleDiff, RuleId};
 use crate::model::scope::{Mode, ScopeId, Tier};
 use crate::model::users::{Grant, Person, Role};
 use crate::types::time::Millis;
@@ -23,7 +23,7 @@ pub(super) fn edits(world: &World, change: impl FnOnce(&mut ClusterConfig)) -> V
 }
 
 pub(super) fn propose_edits(world: &mut World, who: &str, edits: Vec<Edit>) -> CommandResult {
-    world.propose_rule(who, Change::Configuration { edits })
+    world.propose_rule(who, RuleDiff::Configuration { edits })
 }
 
 fn approver() -> Person {
@@ -142,14 +142,14 @@ fn removing_the_requester_voids_their_rule_change() {
     let second = edits(&world, |config| drop(config.people.insert("max".into(), approver())));
     propose_edits(&mut world, "root", second).unwrap();
     world.approve_rule("ben", 1).unwrap();
-    let change = Change::Drain { region: "us-west-2".into(), span: Millis::mins(5) };
+    let change = RuleDiff::Drain { region: "us-west-2".into(), span: Millis::mins(5) };
     world.propose_rule("max", change).unwrap();
     let gone = edits(&world, |config| drop(config.people.remove(&"max".into())));
     propose_edits(&mut world, "root", gone).unwrap();
     world.approve_rule("ana", 3).unwrap();
     assert_refused(world.approve_rule("ben", 2), "people.max may not any more");
     let state = &world.machine.rules()[&RuleId(2)].state;
-    assert!(matches!(state, rules::State::Ended(rules::Outcome::Void { .. })), "{state:?}");
+    assert!(matches!(state, rules::RuleState::Ended(rules::RuleOutcome::Void { .. })), "{state:?}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::machine::decide::{self, MoveRequest};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose, health, node_clock_offset};
 use crate::model::change::Change;
 use crate::model::decision::{Choice, PredicateName, Verdict};
-use crate::model::promotion::{Kind, Outcome, State};
+use crate::model::promotion::{Kind, PromotionOutcome, State};
 use crate::model::refusal::Refusal;
 use crate::model::report::{Answers, DiskState, FeedState, RegionReport, WorkerReport};
 use crate::model::scope::Mode;
@@ -452,5 +452,5 @@ fn stalled_holder_causes_an_emergency_request_once_data_is_old() {
     assert_eq!(world.holder(), Some(promotion.to.clone()));
     assert!(world.scope().highest > held_under);
     let ended = &world.machine.promotions()[&promotion.id];
-    assert_eq!(ended.state, State::Ended(Outcome::Done), "{ended:#?}");
+    assert_eq!(ended.state, State::Ended(PromotionOutcome::Done), "{ended:#?}");
 }

@@ -8,7 +8,7 @@ use crate::model::command::{Command, CommandResult, Outcome, RestoreRegion};
 use crate::model::decision::PredicateName;
 use crate::model::promotion::{self, Promotion, State};
 use crate::model::refusal::Refusal;
-use crate::model::rules::{Change, RuleId};
+use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::scope::Mode;
 use crate::model::severity::Severity;
 use crate::model::users::Actor;
@@ -18,7 +18,7 @@ use crate::types::time::Millis;
 const HOUR: Millis = Millis::mins(60);
 
 fn request_drain(world: &mut World, who: &str, region: &str, span: Millis) -> CommandResult {
-    world.propose_rule(who, Change::Drain { region: region.into(), span })
+    world.propose_rule(who, RuleDiff::Drain { region: region.into(), span })
 }
 
 fn restore(world: &mut World, region: &str) -> CommandResult {
@@ -73,7 +73,7 @@ fn one_approved_drain_covers_emptying_rebooting_and_refilling_a_region() {
         assert_eq!(world.holder(), Some(EAST.into()));
         assert!(world.machine.drains().is_empty());
         let own = promotions(&world);
-        let done = |p: &Promotion| p.state == State::Ended(promotion::Outcome::Done);
+        let done = |p: &Promotion| p.state == State::Ended(promotion::PromotionOutcome::Done);
         assert!(
             own.len() == before + 2 && own.iter().all(done),
             "only the drain's two switchovers ran"

@@ -4,7 +4,7 @@ use super::world::{WEST, World, approve_command, promotion_request};
 use crate::controller::steps;
 use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
-use crate::model::promotion::{Kind, Outcome, PromotionId, State, StepState};
+use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State, StepState};
 use crate::model::scope::{Mode, Phase};
 use crate::model::users::Actor;
 use crate::types::time::Millis;
@@ -37,7 +37,7 @@ fn run_until_step(world: &mut World, step: Step, wanted: &StepState) {
 
 fn rolled_back(world: &World) -> bool {
     let state = &world.machine.promotions()[&P1].state;
-    matches!(state, State::Ended(Outcome::RolledBack { .. }))
+    matches!(state, State::Ended(PromotionOutcome::RolledBack { .. }))
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::world::{EAST, WEST, World, promotion_request, warm};
 use crate::model::application::KEPT_UNTIL_NEXT_RUN;
 use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
-use crate::model::promotion::{Kind, Outcome, PromotionId, State, StepState};
+use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State, StepState};
 use crate::model::report::WorkerReport;
 use crate::model::scope::{Mode, ScopeId, Tier};
 use crate::types::time::Millis;
@@ -115,7 +115,7 @@ fn promotion_ends_when_its_grant_ends() {
     assert!(world.last_promotion().is_at_step(Step::Activate));
     set_worker_up(&mut world, WEST, false);
     world.advance(Millis::secs(12));
-    assert_eq!(world.last_promotion().state, State::Ended(Outcome::Done));
+    assert_eq!(world.last_promotion().state, State::Ended(PromotionOutcome::Done));
     let activation = world.last_promotion().step(Step::Activate).unwrap();
     assert!(matches!(activation.state, StepState::Failed { .. }));
 }
@@ -145,7 +145,7 @@ fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
         }
     }
     world.advance(Millis::secs(5));
-    assert_eq!(world.last_promotion().state, State::Ended(Outcome::Done));
+    assert_eq!(world.last_promotion().state, State::Ended(PromotionOutcome::Done));
     assert_eq!(world.scope().assigned.as_str(), WEST);
     assert!(world.scope().is_idle() && world.holder().is_none());
 }

@@ -5,7 +5,7 @@ use crate::machine::diagnose::{Class, Diagnosis, diagnose};
 use crate::machine::notify::due::notices;
 use crate::model::command::{Command, CommandResult, Found, Initialize, OpenSession, Outcome};
 use crate::model::config::{CLUSTER_VERSION, ClusterId};
-use crate::model::notify::Event;
+use crate::model::notify::NoticeEvent;
 use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, State};
 use crate::model::refusal::Refusal;
@@ -119,7 +119,10 @@ fn vacant_scope_is_granted_in_place_with_approval() {
     world.run_as_user("ben", approve_command(id, Some("repaired"))).unwrap();
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), Some(EAST.into()));
-    assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
+    assert_eq!(
+        world.machine.promotions()[&id].state,
+        State::Ended(promotion::PromotionOutcome::Done)
+    );
     assert!(
         world.machine.open_reviews().next().is_none() && confirmed_diagnoses(&world).is_empty()
     );
@@ -187,7 +190,7 @@ fn activation_that_misses_its_deadline_pages_until_it_finishes() {
         [Class::PromotionOverdue { promotion: id, scope: warm(), step: Step::Activate }]
     );
     let is_notified = |world: &World| {
-        notices(&world.machine).iter().any(|it| it.key.event == Event::Overdue && it.urgent)
+        notices(&world.machine).iter().any(|it| it.key.event == NoticeEvent::Overdue && it.urgent)
     };
     assert!(is_notified(&world));
     world.worker_report_overrides.clear();

@@ -9,7 +9,7 @@ use crate::controller::{explain, steps};
 use crate::machine::diagnose::{Class, diagnose};
 use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
-use crate::model::promotion::{Kind, Outcome, PromotionId, State};
+use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State};
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::region::{RegionName, SHIPPED_ALIASES};
@@ -278,6 +278,6 @@ fn switchover_rolls_back_if_the_holder_is_lost_before_sealing() {
     world.lost_regions.insert(from, world.now);
     world.advance(Millis::secs(40));
     let ended = &world.machine.promotions()[&id].state;
-    assert!(matches!(ended, State::Ended(Outcome::RolledBack { .. })), "{ended:?}");
+    assert!(matches!(ended, State::Ended(PromotionOutcome::RolledBack { .. })), "{ended:?}");
     assert_eq!(world.scope().history, before, "no other session was granted the scope");
 }

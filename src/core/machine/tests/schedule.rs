@@ -5,7 +5,7 @@ use crate::machine::notify::due::notices;
 use crate::model::command::{
     CancelRules, Command, CommandResult, Outcome, PauseScope, RestoreRegion,
 };
-use crate::model::rules::{Change, RuleId, State};
+use crate::model::rules::{RuleDiff, RuleId, RuleState};
 use crate::model::schedule::ATTEMPT_WINDOW;
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
@@ -14,7 +14,7 @@ const HOUR: Millis = Millis::mins(60);
 
 fn request_scheduled(world: &mut World, to: &str, ahead: Millis) -> CommandResult {
     let at = world.wall() + ahead;
-    let change = Change::Switchover { scope: warm(), to: to.into(), at };
+    let change = RuleDiff::Switchover { scope: warm(), to: to.into(), at };
     world.propose_rule("ana", change)
 }
 
@@ -38,7 +38,7 @@ fn scheduled_switchover_starts_on_time_with_its_original_approvals() {
 #[test]
 fn scheduled_move_cancels_the_return_to_a_drained_region() {
     let mut world = World::at_latest_version(Mode::Approve);
-    world.propose_rule("ana", Change::Drain { region: EAST.into(), span: HOUR }).unwrap();
+    world.propose_rule("ana", RuleDiff::Drain { region: EAST.into(), span: HOUR }).unwrap();
     world.approve_rule("ben", 1).unwrap();
     world.advance(Millis::secs(20));
     let first = world.holder().unwrap();
@@ -94,8 +94,8 @@ fn schedule_rejects_invalid_or_second_requests_and_can_be_cancelled() {
 /// Returns the state of a rule change, as `history R-n` shows it.
 fn rule_state(world: &World, rule: u64) -> String {
     match &world.machine.rules()[&RuleId(rule)].state {
-        State::Waiting => "waiting".to_owned(),
-        State::Ended(outcome) => outcome.to_string(),
+        RuleState::Waiting => "waiting".to_owned(),
+        RuleState::Ended(outcome) => outcome.to_string(),
     }
 }
 

@@ -6,7 +6,7 @@ use crate::model::command::{Command, Found, Outcome, codec};
 use crate::model::config::market::{Assignment, Listing};
 use crate::model::config::{ClusterConfig, ClusterId, RegionConfig};
 use crate::model::refusal::Refusal;
-use crate::model::rules::Change;
+use crate::model::rules::RuleDiff;
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::region::RegionName;
@@ -120,7 +120,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
 fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     let mut world = World::at_latest_version(Mode::Approve);
     assert_refused(
-        world.propose_rule("root", Change::Adopt),
+        world.propose_rule("root", RuleDiff::Adopt),
         "no worker reports data from another cluster",
     );
     let moved = world.switchover("us-west-2");
@@ -136,7 +136,7 @@ fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     assert_eq!(world.holder(), None);
     assert_eq!(world.machine.foreign_token(world.scope()), Some(token));
 
-    world.propose_rule("root", Change::Adopt).unwrap();
+    world.propose_rule("root", RuleDiff::Adopt).unwrap();
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), None, "one approval is not enough");
     world.approve_rule("ben", 1).unwrap();

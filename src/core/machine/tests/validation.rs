@@ -92,7 +92,7 @@ fn start_switchover(world: &mut World) -> PromotionId {
 }
 
 fn is_done(world: &World, id: PromotionId) -> bool {
-    world.machine.promotions()[&id].state == State::Ended(promotion::Outcome::Done)
+    world.machine.promotions()[&id].state == State::Ended(promotion::PromotionOutcome::Done)
 }
 
 #[test]

@@ -21,8 +21,10 @@ use crate::model::promotion::{Kind, Promotion, PromotionId};
 use crate::model::reconcile::{End, Fates, ReconcileResult};
 use crate::model::record::RecordKey;
 use crate::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
-use crate::model::rules::{Change, RuleId};
-use crate::model::scope::{Epoch, Mode, PartitionWrites, Role, Scope, ScopeId, ScopePolicy, Tier};
+use crate::model::rules::{RuleDiff, RuleId};
+use crate::model::scope::{
+    Epoch, Mode, PartitionWrites, Scope, ScopeId, ScopePolicy, SinkRole, Tier,
+};
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::users::{Actor, Grant, OperatorId, Person, Role as PersonRole};
 use crate::types::chain::Chain;
@@ -89,7 +91,7 @@ pub(crate) struct Worker {
     sealed_at: WallTime,
     highest_token: Token,
     token: Token,
-    role: Role,
+    role: SinkRole,
     sealed: Option<Sealed>,
     barrier: Option<Position>,
     first_visible: Option<WallTime>,
@@ -246,7 +248,7 @@ impl World {
             .insert(name.into(), Worker { name: name.into(), ..Worker::new(region.into()) });
     }
 
-    pub fn propose_rule(&mut self, who: &str, change: Change) -> CommandResult {
+    pub fn propose_rule(&mut self, who: &str, change: RuleDiff) -> CommandResult {
         let reason = Some("disks".to_owned());
         self.run_as_user(who, Command::ProposeRules(ProposeRules { change, reason }))
     }
@@ -517,7 +519,7 @@ impl World {
             }
             _ => {
                 worker.leases = None;
-                worker.role = Role::CatchingUp;
+                worker.role = SinkRole::CatchingUp;
                 return;
             }
         }
@@ -547,7 +549,7 @@ impl World {
                 }
             }
             Want::Replica { upstream, token } => {
-                worker.role = Role::Replica;
+                worker.role = SinkRole::Replica;
                 worker.barrier = None;
                 worker.first_visible = None;
                 worker.highest_token = worker.highest_token.max(token);
@@ -567,7 +569,7 @@ impl World {
                 }
             }
             Want::Drain { .. } => {
-                worker.role = Role::Replica;
+                worker.role = SinkRole::Replica;
                 if worker.barrier.is_none() {
                     worker.append(0, WallTime(START_WALL_MS + self.now.0));
                     worker.barrier = Some(worker.end);
@@ -717,7 +719,7 @@ impl Worker {
             sealed_at: WallTime(0),
             highest_token: Token::NONE,
             token: Token::NONE,
-            role: Role::CatchingUp,
+            role: SinkRole::CatchingUp,
             sealed: None,
             barrier: None,
             first_visible: None,
@@ -730,7 +732,7 @@ impl Worker {
     }
 
     fn seal(&mut self, token: Token) {
-        self.role = Role::Replica;
+        self.role = SinkRole::Replica;
         self.highest_token = self.highest_token.max(token);
         self.sealed = Some(Sealed { token, end: self.end });
     }
@@ -738,7 +740,7 @@ impl Worker {
     /// Restarts the worker. Its data is kept, and its session is lost.
     pub fn restart(&mut self) {
         self.leases = None;
-        self.role = Role::CatchingUp;
+        self.role = SinkRole::CatchingUp;
         self.up = true;
     }
 
@@ -752,10 +754,10 @@ impl Worker {
     }
 
     fn become_primary(&mut self, token: Token, now: LogTime, wall: WallTime) {
-        if self.role == Role::Primary && self.token == token {
+        if self.role == SinkRole::Primary && self.token == token {
             return;
         }
-        (self.role, self.token, self.sealed) = (Role::Primary, token, None);
+        (self.role, self.token, self.sealed) = (SinkRole::Primary, token, None);
         self.highest_token = self.highest_token.max(token);
         self.append(0, wall); // Each epoch opens with an empty record.
         self.first_visible = Some(wall);
@@ -763,7 +765,7 @@ impl Worker {
     }
 
     fn seal_if_due(&mut self, now: LogTime, wall: WallTime) {
-        if self.role == Role::Primary && now >= self.batch_due {
+        if self.role == SinkRole::Primary && now >= self.batch_due {
             self.append(4, wall);
             self.batch_due = now + BATCH_INTERVAL;
         }

@@ -3,7 +3,7 @@
 use super::due_traffic_deliveries;
 use crate::machine::tests::world::{EAST, WEST, World, command_driver, warm};
 use crate::model::command::{Command, NotificationResult};
-use crate::model::notify::{Event, Lead};
+use crate::model::notify::{Lead, NoticeEvent};
 use crate::model::plan::Step;
 use crate::model::promotion::{self, PromotionId, State, StepState};
 use crate::model::scope::Mode;
@@ -70,7 +70,10 @@ fn promotion_waits_until_each_driver_has_redirected() {
     world.advance(Millis::secs(20));
     let state = redirect_state(&world, id);
     assert!(matches!(state, StepState::Done { .. }), "{state:?}");
-    assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
+    assert_eq!(
+        world.machine.promotions()[&id].state,
+        State::Ended(promotion::PromotionOutcome::Done)
+    );
 }
 
 #[test]
@@ -125,7 +128,7 @@ fn world_with_veto() -> World {
 
 fn respond_to_preflight(world: &mut World, failed: Option<&str>, refused: bool) {
     let call = due_traffic_deliveries(&world.machine).next().unwrap();
-    assert_eq!((call.driver.as_str(), call.notice.key.event), ("balancer", Event::Moving));
+    assert_eq!((call.driver.as_str(), call.notice.key.event), ("balancer", NoticeEvent::Moving));
     let result = Command::NotificationResult(NotificationResult {
         refused,
         ..NotificationResult::new(call.key(), 1, failed)
@@ -182,7 +185,7 @@ fn unresponsive_driver_blocks_a_switchover_but_not_a_failover() {
 
 fn rollback_reason(world: &World, id: PromotionId) -> String {
     match &world.machine.promotions()[&id].state {
-        State::Ended(promotion::Outcome::RolledBack { why }) => why.clone(),
+        State::Ended(promotion::PromotionOutcome::RolledBack { why }) => why.clone(),
         other => panic!("{id} is {other:?}"),
     }
 }

@@ -10,7 +10,7 @@
 use super::ClusterConfig;
 use super::edit::Edit;
 use crate::model::notify::Driver;
-use crate::model::rules::{Change, RuleChange, RuleId};
+use crate::model::rules::{RuleChange, RuleDiff, RuleId};
 use crate::types::name::Name;
 use std::collections::BTreeMap;
 
@@ -111,7 +111,7 @@ impl Edit {
     }
 }
 
-impl Change {
+impl RuleDiff {
     /// Returns a copy with redacted URLs. Each ends in the id of the rule change, so that the real URL can be looked up
     /// later.
     pub fn redacted(&self, rule: RuleId) -> Self {
@@ -202,7 +202,7 @@ impl Secrets<'_> {
             None => (tag, false),
         };
         let rule = self.rules.get(&rule.parse::<RuleId>().ok()?)?;
-        let Change::Configuration { edits } = &rule.change else { return None };
+        let RuleDiff::Configuration { edits } = &rule.change else { return None };
         let sides = edits.iter().filter_map(Edit::drivers);
         let mut drivers = sides.map(|(was, becomes)| if before { was } else { becomes });
         drivers.find_map(|drivers| drivers.get(name)).and_then(|it| it.way.url())
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
     use crate::machine::tests::world::{config, webhook_driver};
     use crate::model::notify::{EscalationLevel, Notify};
-    use crate::model::rules::State;
+    use crate::model::rules::RuleState;
     use crate::model::scope::Mode;
     use crate::model::users::{Actor, OperatorId};
     use crate::types::time::{Millis, Stamp};
@@ -229,14 +229,14 @@ mod tests {
     fn rule(id: u64, edits: Vec<Edit>) -> RuleChange {
         RuleChange {
             id: RuleId(id),
-            change: Change::Configuration { edits },
+            change: RuleDiff::Configuration { edits },
             requester: Actor::Person(OperatorId("ana".into())),
             reason: None,
             opened: Stamp::default(),
             expires: None,
             people_needed: 2,
             approvals: BTreeMap::new(),
-            state: State::Waiting,
+            state: RuleState::Waiting,
             ended: None,
         }
     }
@@ -301,7 +301,7 @@ mod tests {
             "{description}"
         );
         let rules = BTreeMap::from([(RuleId(7), rule(7, edits.clone()))]);
-        let Change::Configuration { edits: seen } = rules[&RuleId(7)].change.redacted(RuleId(7))
+        let RuleDiff::Configuration { edits: seen } = rules[&RuleId(7)].change.redacted(RuleId(7))
         else {
             panic!("expected a configuration change")
         };

@@ -13,7 +13,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use candles::CandleWatch;
 use cryptorun_core::model::scope::Tier;
-use cursor::{CursorAdvance, RecordCursor, StreamCursor, TradeCursor};
+use cursor::{CursorAdvance, RecordCursor, StreamCursor, TradeStreamCursor};
 use futures_util::stream::{self, StreamExt};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ pub(in crate::api) async fn stream(
     let after = after
         .transpose()
         .map_err(|()| problem(400, "malformed_query", "the event id is not one of this route"))?;
-    let trade = TradeCursor::at_time(api.session.reader_time());
+    let trade = TradeStreamCursor::at_time(api.session.reader_time());
     let mut cursor = after.unwrap_or(StreamCursor { record: None, trade });
     let mut parts = Vec::new();
     if wanted.contains("candles") {

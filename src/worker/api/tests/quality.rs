@@ -20,7 +20,8 @@ const HOUR_US: u64 = 3_600_000_000;
 
 pub(super) async fn get<T: DeserializeOwned>(lab: &TestWorkers, region: &str, path: &str) -> T {
     let (api, _folder) = api_of(lab.site(region).shared);
-    let reader = SpiffeId::new("test.example", "trial", Class::Person, region, "ana").unwrap();
+    let reader =
+        SpiffeId::new("test.example", "trial", IdentityClass::Person, region, "ana").unwrap();
     let (status, text) = get_text(&api, reader, path).await;
     assert_eq!(status, 200, "{path}: {text}");
     serde_json::from_str(&text).unwrap()

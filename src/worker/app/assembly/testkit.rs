@@ -38,9 +38,9 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::metrics::Metrics;
-use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
+use cryptorun_platform::net::{CallError, Duplex, Peer, PeerHandler, Peers};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
@@ -448,7 +448,8 @@ impl FakeConnections {
             && !state.cut_off_regions.contains(to.as_str());
         let service =
             state.services.get(to.as_str()).filter(|_| is_open).ok_or(CallError::Unreachable)?;
-        let from = SpiffeId::new("test.example", "trial", Class::Worker, self.region, "w").unwrap();
+        let from = SpiffeId::new("test.example", "trial", IdentityClass::Worker, self.region, "w")
+            .unwrap();
         Ok((Arc::clone(service), Peer::named(([127, 0, 0, 1], 1).into(), from)))
     }
 }
@@ -483,7 +484,7 @@ impl Control for FakeConnections {
         std::future::pending().await
     }
 
-    async fn directives(&self, _: usize, _: &str) -> Option<cryptorun_platform::https::Events> {
+    async fn directives(&self, _: usize, _: &str) -> Option<cryptorun_platform::https::SseStream> {
         None
     }
 }

@@ -5,7 +5,7 @@ use crate::tiers::warm::batch::tests::{batch, row};
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
-use cryptorun_platform::identity::Class;
+use cryptorun_platform::identity::IdentityClass;
 use tempfile::TempDir;
 
 const STORE: &str = "warm-global/candles.sqlite";
@@ -39,7 +39,8 @@ impl Host {
     }
 
     fn backups(&self, data: &str) -> Backups {
-        let id = SpiffeId::new("test.example", "trial", Class::Worker, "us-east-1", "w").unwrap();
+        let id = SpiffeId::new("test.example", "trial", IdentityClass::Worker, "us-east-1", "w")
+            .unwrap();
         let vault = Destination::Folder(self.root.path().join("vault"));
         Backups::open(&self.root.path().join(data), &vault, &id).unwrap()
     }

@@ -11,7 +11,7 @@ use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_platform::clock::ManualClock;
 
 /// Returns an identity in the east region.
-pub(crate) fn id(class: Class, name: &str) -> SpiffeId {
+pub(crate) fn id(class: IdentityClass, name: &str) -> SpiffeId {
     SpiffeId::new("test.example", "trial", class, EAST, name).unwrap()
 }
 
@@ -49,19 +49,19 @@ fn open_session(state: &SessionState) {
 
 #[test]
 fn removed_user_is_denied_once_the_new_table_arrives() {
-    let (session, ana) = (session(), id(Class::Person, "ana"));
+    let (session, ana) = (session(), id(IdentityClass::Person, "ana"));
     let access = access(&session, None);
     session.set_people(user_table(4, &[("ana", None), ("service:grafana", None)]));
     assert_eq!(access.check_read(&ana, Some(&warm())), Ok(()));
-    assert_eq!(access.check_read(&id(Class::Service, "grafana"), None), Ok(()));
-    let service = access.check_read(&id(Class::Service, "ana"), None);
+    assert_eq!(access.check_read(&id(IdentityClass::Service, "grafana"), None), Ok(()));
+    let service = access.check_read(&id(IdentityClass::Service, "ana"), None);
     assert!(service.is_err(), "a service does not get the role of a user with its name");
 
     session.set_people(user_table(5, &[("ben", None)]));
     assert!(access.check_read(&ana, None).unwrap_err().to_string().contains("role reader"));
     session.set_people(user_table(4, &[("ana", None)]));
     assert!(access.check_read(&ana, None).is_err(), "an older table changes nothing");
-    for class in [Class::Worker, Class::Node] {
+    for class in [IdentityClass::Worker, IdentityClass::Node] {
         assert_eq!(access.check_read(&id(class, "1"), Some(&warm())), Ok(()), "{class:?}");
     }
 }
@@ -71,13 +71,13 @@ fn role_for_one_tier_does_not_grant_other_tiers() {
     let session = session();
     session.set_people(user_table(1, &[("ana", Some(Tier::Cold)), ("ben", Some(Tier::Warm))]));
     let access = access(&session, None);
-    assert!(access.check_read(&id(Class::Person, "ana"), Some(&warm())).is_err());
-    assert_eq!(access.check_read(&id(Class::Person, "ben"), Some(&warm())), Ok(()));
+    assert!(access.check_read(&id(IdentityClass::Person, "ana"), Some(&warm())).is_err());
+    assert_eq!(access.check_read(&id(IdentityClass::Person, "ben"), Some(&warm())), Ok(()));
 }
 
 #[test]
 fn users_are_denied_with_a_reason_before_first_cluster_contact() {
-    let (session, ana) = (session(), id(Class::Person, "ana"));
+    let (session, ana) = (session(), id(IdentityClass::Person, "ana"));
     let access = access(&session, None);
     assert_eq!(access.check_read(&ana, None), Err(Denied::NoUserTable(None)));
     let error = "nothing listens on h:7400";

@@ -5,7 +5,7 @@
 //! had no fresh quote has no row.
 
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{IdRange, Level, Quote, Source};
+use crate::ingest::model::{BookLevel, IdRange, Quote, Source};
 use crate::lock;
 use crate::tiers::cold::to_table_scale;
 use crate::tiers::hot::HotTier;
@@ -139,8 +139,8 @@ impl NewQuotes {
 }
 
 fn to_table_quote(source: &Source, second: u64, quote: Quote) -> quotes::TableQuote {
-    let price = |level: Level| to_table_scale(level.price.into(), quote.price_scale);
-    let quantity = |level: Level| to_table_scale(level.qty.into(), quote.qty_scale);
+    let price = |level: BookLevel| to_table_scale(level.price.into(), quote.price_scale);
+    let quantity = |level: BookLevel| to_table_scale(level.qty.into(), quote.qty_scale);
     quotes::TableQuote {
         venue: source.venue.as_str().into(),
         symbol: source.symbol.clone(),
@@ -158,7 +158,7 @@ mod tests {
     use crate::ingest::test_util::source;
 
     fn quote_with_bid(bid: i64) -> Quote {
-        let level = |price| Level { price, qty: 3 };
+        let level = |price| BookLevel { price, qty: 3 };
         Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
     }
 

@@ -42,8 +42,8 @@ use cryptorun_core::types::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock as _, ManualClock};
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_platform::net::{CallError, Duplex, Peer, PeerHandler, Peers};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
@@ -108,7 +108,8 @@ impl Peers for DirectPeer {
 
 impl DirectPeer {
     fn peer(&self) -> Peer {
-        let from = SpiffeId::new("test.example", "trial", Class::Worker, self.from, "w").unwrap();
+        let from =
+            SpiffeId::new("test.example", "trial", IdentityClass::Worker, self.from, "w").unwrap();
         Peer::named(([127, 0, 0, 1], 1).into(), from)
     }
 }

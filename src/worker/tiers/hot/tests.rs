@@ -3,7 +3,7 @@
 use super::*;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
 use crate::ingest::history::VenueHistories;
-use crate::ingest::model::{Level, Quote, Side, Trade, VenueId};
+use crate::ingest::model::{BookLevel, Quote, Side, Trade, VenueId};
 use crate::ingest::test_util::source;
 use crate::replication::access::tests::{directive, session};
 use crate::replication::peers::tests::peer;
@@ -30,7 +30,7 @@ fn new_clock() -> Arc<TokioClock> {
 }
 
 fn quote(bid: i64) -> Quote {
-    let level = |price| Level { price, qty: 5 };
+    let level = |price| BookLevel { price, qty: 5 };
     Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
 }
 
@@ -268,7 +268,7 @@ async fn venues_rank_by_freshness_reliability_delay_and_priority() {
     let feeds = VenueId::ALL.into_iter().zip(&senders).map(feed).collect();
     let hot = HotTier::empty(hot_config(&clock, REGIONS[0], None, feeds));
     let report = |secs_ago: u64, unverified_for: u64, valid: bool| {
-        let level = Level { price: 10, qty: 5 };
+        let level = BookLevel { price: 10, qty: 5 };
         let at_us = 1_700_000_000_000_000 - secs_ago * 1_000_000;
         let quote = Quote { bid: level, ask: level, price_scale: 1, qty_scale: 8, at_us };
         let (last_quote, unverified_for) = (Some(quote), Duration::from_secs(unverified_for));

@@ -10,7 +10,7 @@ use std::str::FromStr;
 pub struct StreamCursor {
     /// The position in the warm log; `None` in a stream without candles.
     pub record: Option<RecordCursor>,
-    pub trade: TradeCursor,
+    pub trade: TradeStreamCursor,
 }
 
 /// The last warm record whose candles were sent. Records are identical in every region.
@@ -24,7 +24,7 @@ pub struct RecordCursor {
 
 /// The last trade read. Its offset is valid only in one worker's event log; its time is valid in every region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TradeCursor {
+pub struct TradeStreamCursor {
     pub at: LogOffset,
     pub at_us: u64,
 }
@@ -32,7 +32,7 @@ pub struct TradeCursor {
 #[derive(Clone, Copy)]
 pub enum CursorAdvance {
     Record(RecordCursor),
-    Trade(TradeCursor),
+    Trade(TradeStreamCursor),
 }
 
 impl RecordCursor {
@@ -41,7 +41,7 @@ impl RecordCursor {
     }
 }
 
-impl TradeCursor {
+impl TradeStreamCursor {
     pub fn at_time(at: WallTime) -> Self {
         Self { at: LogOffset::default(), at_us: at.0.saturating_mul(1000) }
     }
@@ -58,7 +58,7 @@ impl StreamCursor {
 
 impl fmt::Display for StreamCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TradeCursor { at: LogOffset { segment, offset }, at_us } = self.trade;
+        let TradeStreamCursor { at: LogOffset { segment, offset }, at_us } = self.trade;
         write!(f, "{at_us}-{segment}-{offset}")?;
         self.record.iter().try_for_each(|RecordCursor { seq, hash }| write!(f, "-{seq}-{hash}"))
     }
@@ -76,6 +76,6 @@ impl FromStr for StreamCursor {
             [seq, hash] => Some(RecordCursor { seq, hash }),
             _ => return Err(()),
         };
-        Ok(Self { record, trade: TradeCursor { at: LogOffset { segment, offset }, at_us } })
+        Ok(Self { record, trade: TradeStreamCursor { at: LogOffset { segment, offset }, at_us } })
     }
 }

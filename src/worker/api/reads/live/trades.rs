@@ -1,6 +1,6 @@
 //! The trade events of `/v1/data/stream`, read from the event log in arrival order.
 
-use super::cursor::{CursorAdvance, TradeCursor};
+use super::cursor::{CursorAdvance, TradeStreamCursor};
 use super::{Step, reset_event};
 use crate::api::WorkerApi;
 use crate::ingest::ids::IdSet;
@@ -39,13 +39,13 @@ impl TradeWatch {
         api: &WorkerApi,
         peer: &Peer,
         selection: &Selection,
-        after: Option<TradeCursor>,
+        after: Option<TradeStreamCursor>,
     ) -> Self {
         let is_served = |it: &&Source| is_source_selected(selection, it) && api.may_send(it, peer);
         let served = api.hot.sources().iter().filter(is_served);
         let sent_ids = served.map(|it| (it.clone(), IdSet::new())).collect();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
-        if let Some(TradeCursor { at, at_us }) = after {
+        if let Some(TradeStreamCursor { at, at_us }) = after {
             match api.log.tail_after(at, at_us) {
                 Some(exact) => tail = exact,
                 None => {
@@ -78,7 +78,10 @@ impl TradeWatch {
                 write_json_row(&mut json, &to_table_trade(&trade), &mut times);
                 event = Some(Event::default().event("trade").data(String::from_utf8_lossy(&json)));
             }
-            steps.push((event, Some(CursorAdvance::Trade(TradeCursor { at, at_us: trade.at_us }))));
+            steps.push((
+                event,
+                Some(CursorAdvance::Trade(TradeStreamCursor { at, at_us: trade.at_us })),
+            ));
         }
         Some((steps, self))
     }

@@ -8,7 +8,7 @@ use super::digest::{TradeDigest, split_range};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade, VenueId};
 use crate::ingest::region_updates::Update;
-use crate::storage::codec::{DecodeError, decode, encode};
+use crate::storage::codec::{CodecError, decode, encode};
 use crate::tiers::hot::HotTier;
 use crate::tiers::hot::catch_up::CatchUpCursor;
 use bytes::Bytes;
@@ -56,7 +56,7 @@ pub enum CompareError {
     #[error("it is unreachable, or its program does not support comparisons")]
     Unreachable,
     #[error("cannot decode its message: {0}")]
-    Unreadable(DecodeError),
+    Unreadable(CodecError),
     #[error("it sent an unexpected message")]
     UnexpectedMessage,
     #[error("the event log here cannot be read")]
