@@ -9,7 +9,7 @@
 //!  2. A restored node neither votes nor campaigns until it has the log and the vote of a leader that a quorum
 //!     confirmed without it. That log has every entry that the node once acknowledged and that was committed.
 
-use crate::codec::rpc::{self, CatchUpTarget, Progress};
+use crate::codec::rpc::{self, Floor, Progress};
 use crate::log_store::LogStore;
 use crate::network::lane;
 use crate::node::Inner;
@@ -65,7 +65,7 @@ enum Phase {
     /// The disk was restored from a backup, and no quorum-confirmed leader is known yet. The node neither votes nor
     /// follows.
     Fenced,
-    CatchingUp(CatchUpTarget),
+    CatchingUp(Floor),
     /// The recovery is complete. Peers that were offline may still remember a batch count from before the restore.
     Recovered,
 }
@@ -143,24 +143,21 @@ impl Recovery {
     /// Processes a peer's [`Progress`] message, and returns this node's own.
     pub async fn respond(&self, node: &Inner, peer: u64, request: &Progress) -> Progress {
         self.receive(peer, request);
-        let catch_up_target =
-            if request.wants_catch_up_target { confirm_catch_up_target(node).await } else { None };
-        Progress { catch_up_target, ..self.progress_message_for(peer) }
+        let floor = if request.wants_floor { confirm_catch_up_target(node).await } else { None };
+        Progress { floor, ..self.progress_message_for(peer) }
     }
 
     /// Exchanges [`Progress`] messages with a peer. Returns the peer's vote and last log id if they were requested and
     /// the peer is the leader.
-    async fn exchange(&self, peer: u64, wants_catch_up_target: bool) -> Option<CatchUpTarget> {
-        let request = rpc::encode_progress(&Progress {
-            wants_catch_up_target,
-            ..self.progress_message_for(peer)
-        })
-        .ok()?;
+    async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
+        let request =
+            rpc::encode_progress(&Progress { wants_floor, ..self.progress_message_for(peer) })
+                .ok()?;
         match self.peers.call(peer, lane::PROGRESS, request.into(), self.election_max * 2).await {
             Ok(response) => {
                 let response = rpc::decode_progress(&response).ok()?;
                 self.receive(peer, &response);
-                response.catch_up_target
+                response.floor
             }
             // A peer that runs an older program, or does not know this node, remembers no batch count for it.
             Err(CallError::Refused(_)) => {
@@ -176,16 +173,12 @@ impl Recovery {
         let is_valid = state.checked_peers.contains(&peer)
             && matches!(state.phase, Phase::Normal | Phase::Recovered);
         Progress {
-            sender_synced_batches: is_valid.then(|| self.log.segments().synced_batches()),
-            receiver_synced_batches: state
-                .peer_synced_batches
-                .get(&peer)
-                .copied()
-                .unwrap_or_default(),
+            own_batches: is_valid.then(|| self.log.segments().synced_batches()),
+            peer_batches: state.peer_synced_batches.get(&peer).copied().unwrap_or_default(),
             applied: *self.applied.borrow(),
             condition: self.own_condition(&state),
-            wants_catch_up_target: false,
-            catch_up_target: None,
+            wants_floor: false,
+            floor: None,
         }
     }
 
@@ -194,19 +187,17 @@ impl Recovery {
         let is_first = state.checked_peers.insert(peer);
         if is_first
             && state.phase == Phase::Normal
-            && message.receiver_synced_batches > self.synced_batches_at_start
+            && message.peer_batches > self.synced_batches_at_start
         {
             tracing::warn!(
                 peer,
                 batches = self.synced_batches_at_start,
-                remembered = message.receiver_synced_batches,
+                remembered = message.peer_batches,
                 "the disk was restored to an earlier state; not voting until this node has caught up"
             );
             state.phase = Phase::Fenced;
         }
-        state
-            .peer_synced_batches
-            .extend(message.sender_synced_batches.map(|batches| (peer, batches)));
+        state.peer_synced_batches.extend(message.own_batches.map(|batches| (peer, batches)));
         match message.condition {
             Some(condition) => state.conditions.insert(peer, (condition, now)),
             None => state.conditions.remove(&peer),
@@ -227,7 +218,7 @@ impl Recovery {
     }
 
     /// Ends the recovery once this node's disk has caught up with the leader's vote and last log id, given in `floor`.
-    async fn finish_if_caught_up(&self, floor: CatchUpTarget) {
+    async fn finish_if_caught_up(&self, floor: Floor) {
         let has_vote = self.log.vote().is_some_and(|vote| vote.leader_id >= floor.vote.leader_id);
         // Wait one election timeout: before the restore, this node may have promised a leader not to vote for that
         // long.
@@ -300,10 +291,10 @@ fn peers_of(node: &Inner) -> BTreeSet<u64> {
 }
 
 /// Returns this node's vote and last log id, if a quorum confirms now that it is the leader.
-async fn confirm_catch_up_target(node: &Inner) -> Option<CatchUpTarget> {
+async fn confirm_catch_up_target(node: &Inner) -> Option<Floor> {
     let vote =
         node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;
     node.confirm_leadership(false).await.ok()?;
     let last = node.log.last_and_purged().0;
-    (node.log.vote() == Some(vote)).then_some(CatchUpTarget { vote, last })
+    (node.log.vote() == Some(vote)).then_some(Floor { vote, last })
 }

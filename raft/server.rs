@@ -5,7 +5,7 @@
 //! of the receive buffer.
 
 use crate::codec::frame::FrameKind;
-use crate::codec::rpc::{self, Chunk, ChunkReply, ConfirmedReadIndex};
+use crate::codec::rpc::{self, Chunk, ChunkReply, ReadFrom};
 use crate::disk_id::WrongDisk;
 use crate::network::lane;
 use crate::node::Inner;
@@ -173,7 +173,7 @@ impl PeerHandler for PeerService {
                 let lease = rpc::decode_read_index(&body).map_err(to_service_error)?;
                 let (index, term) =
                     self.node.confirm_leadership(lease).await.map_err(to_service_error)?;
-                rpc::encode_read_index_reply(ConfirmedReadIndex { index, term })
+                rpc::encode_read_index_reply(ReadFrom { index, term })
             }
             lane::PROGRESS => {
                 let request = rpc::decode_progress(&body).map_err(to_service_error)?;

@@ -47,7 +47,7 @@ pub(crate) enum ChunkReply {
 /// The log index that a follower must have applied before it serves a read, and the term in which the leader confirmed
 /// that index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ConfirmedReadIndex {
+pub(crate) struct ReadFrom {
     pub index: u64,
     pub term: u64,
 }
@@ -57,20 +57,20 @@ pub(crate) struct ConfirmedReadIndex {
 pub(crate) struct Progress {
     /// The number of write batches that the sender's Raft log has synced. `None` until the sender knows that its disk
     /// was not restored from a backup.
-    pub sender_synced_batches: Option<u64>,
+    pub own_batches: Option<u64>,
     /// The number of write batches that the receiver's Raft log has synced, as the sender remembers it.
-    pub receiver_synced_batches: u64,
+    pub peer_batches: u64,
     pub applied: u64,
     pub condition: Option<NodeCondition>,
-    /// Set by a node with a restored disk to ask for the leader's vote and last log id ([`CatchUpTarget`]).
-    pub wants_catch_up_target: bool,
-    pub catch_up_target: Option<CatchUpTarget>,
+    /// Set by a node with a restored disk to ask for the leader's vote and last log id ([`Floor`]).
+    pub wants_floor: bool,
+    pub floor: Option<Floor>,
 }
 
 /// The vote and last log id of a leader that a quorum has confirmed. A node with a restored disk must reach both before
 /// it votes again.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct CatchUpTarget {
+pub(crate) struct Floor {
     pub vote: Vote,
     pub last: Option<LogId>,
 }
@@ -272,43 +272,25 @@ pub(crate) fn decode_read_index(bytes: &[u8]) -> Result<bool, RaftCodecError> {
     decode_message(bytes, FrameKind::ReadIndex, |fields| fields.flag("lease"))
 }
 
-pub(crate) fn encode_read_index_reply(
-    reply: ConfirmedReadIndex,
-) -> Result<Vec<u8>, RaftCodecError> {
+pub(crate) fn encode_read_index_reply(reply: ReadFrom) -> Result<Vec<u8>, RaftCodecError> {
     let body = [reply.index.to_le_bytes(), reply.term.to_le_bytes()].concat();
     frame::wrap(FrameKind::ReadIndexResponse, VERSION, &body)
 }
 
-pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ConfirmedReadIndex, RaftCodecError> {
+pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ReadFrom, RaftCodecError> {
     decode_message(bytes, FrameKind::ReadIndexResponse, |fields| {
-        Ok(ConfirmedReadIndex { index: fields.u64()?, term: fields.u64()? })
+        Ok(ReadFrom { index: fields.u64()?, term: fields.u64()? })
     })
 }
 
 pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecError> {
-    let Progress {
-        sender_synced_batches,
-        receiver_synced_batches,
-        applied,
-        condition,
-        wants_catch_up_target,
-        catch_up_target,
-    } = message;
+    let Progress { own_batches, peer_batches, applied, condition, wants_floor, floor } = message;
     frame::frame(FrameKind::Progress, VERSION, |out| {
         let mut fixed = Vec::new();
-        put(
-            &mut fixed,
-            &(
-                sender_synced_batches,
-                receiver_synced_batches,
-                applied,
-                condition,
-                wants_catch_up_target,
-            ),
-        )?;
+        put(&mut fixed, &(own_batches, peer_batches, applied, condition, wants_floor))?;
         put_length_prefixed(out, &fixed)?;
-        out.push(u8::from(catch_up_target.is_some()));
-        if let Some(CatchUpTarget { vote, last }) = catch_up_target {
+        out.push(u8::from(floor.is_some()));
+        if let Some(Floor { vote, last }) = floor {
             put_vote(out, vote);
             put_log_id_opt(out, last.as_ref());
         }
@@ -318,25 +300,13 @@ pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecEr
 
 pub(crate) fn decode_progress(bytes: &[u8]) -> Result<Progress, RaftCodecError> {
     decode_message(bytes, FrameKind::Progress, |fields| {
-        let (
-            sender_synced_batches,
-            receiver_synced_batches,
-            applied,
-            condition,
-            wants_catch_up_target,
-        ) = get(fields.length_prefixed_bytes()?)?;
-        let catch_up_target = match fields.flag("floor")? {
-            true => Some(CatchUpTarget { vote: get_vote(fields)?, last: get_log_id_opt(fields)? }),
+        let (own_batches, peer_batches, applied, condition, wants_floor) =
+            get(fields.length_prefixed_bytes()?)?;
+        let floor = match fields.flag("floor")? {
+            true => Some(Floor { vote: get_vote(fields)?, last: get_log_id_opt(fields)? }),
             false => None,
         };
-        Ok(Progress {
-            sender_synced_batches,
-            receiver_synced_batches,
-            applied,
-            condition,
-            wants_catch_up_target,
-            catch_up_target,
-        })
+        Ok(Progress { own_batches, peer_batches, applied, condition, wants_floor, floor })
     })
 }
 

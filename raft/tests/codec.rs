@@ -9,7 +9,7 @@ mod samples;
 
 use super::frame::FrameKind;
 use super::log::LogRecord;
-use super::rpc::{self, Chunk, ChunkReply, ConfirmedReadIndex};
+use super::rpc::{self, Chunk, ChunkReply, ReadFrom};
 use super::snapshot::AppliedState;
 use super::*;
 use crate::disk_id::DiskId;
@@ -351,12 +351,12 @@ fn messages_and_snapshots_keep_their_bytes() {
     ask.leadership_transfer = true;
     let voted = rpc::VoteReply { vote, vote_granted: true, last_log_id: Some(id(3, 9)) };
     let progress = rpc::Progress {
-        sender_synced_batches: Some(7),
-        receiver_synced_batches: 812,
+        own_batches: Some(7),
+        peer_batches: 812,
         applied: 9,
         condition: Some(cryptorun_core::model::node_condition::NodeCondition::Behind),
-        wants_catch_up_target: true,
-        catch_up_target: Some(rpc::CatchUpTarget { vote, last: Some(id(3, 9)) }),
+        wants_floor: true,
+        floor: Some(rpc::Floor { vote, last: Some(id(3, 9)) }),
     };
     let chunk = Chunk { vote, meta: meta(), total: 10, offset: 4, bytes: b"piece".to_vec() };
     let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(5, 1) };
@@ -381,7 +381,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("transferred changed", rpc::encode_transfer_reply(&Err(changed))),
         ("transferred unflushed", rpc::encode_transfer_reply(&Err(unflushed))),
         ("read index", rpc::encode_read_index(true)),
-        ("read from", rpc::encode_read_index_reply(ConfirmedReadIndex { index: 9, term: 4 })),
+        ("read from", rpc::encode_read_index_reply(ReadFrom { index: 9, term: 4 })),
         ("audit fetch", rpc::encode_audit_fetch(5, 100)),
         ("audit bodies", rpc::encode_audit_entries(&audited)),
         ("forward", rpc::encode_opaque(FrameKind::Forward, b"opaque")),

@@ -584,12 +584,12 @@ async fn restarted_follower_does_not_vote_during_the_leader_lease() {
     cluster.start(follower, disk).await;
     lock(&cluster.services).clear();
     let progress = rpc::Progress {
-        sender_synced_batches: None,
-        receiver_synced_batches: 0,
+        own_batches: None,
+        peer_batches: 0,
         applied: 0,
         condition: None,
-        wants_catch_up_target: false,
-        catch_up_target: None,
+        wants_floor: false,
+        floor: None,
     };
     let progress = rpc::encode_progress(&progress).expect("encodes");
     cluster.call(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
