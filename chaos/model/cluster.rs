@@ -2,8 +2,8 @@
 //!
 //! Each entry goes through [`Machine::apply`]. The result is canonicalized, so that histories with the same future
 //! behaviour become one state:
-//! 1. Times are shifted so that `now` is always [`NOW`]. This is sound because `apply`, `advance` and directives use
-//!    only time differences.
+//! 1. Times are shifted so that `now` is always [`NOW`]. This is sound because `apply`, `due_commands` and directives
+//!    use only time differences.
 //! 2. Every entry has log index 1, so `rev` is constant. Workers use `rev` only to choose between two directives, and
 //!    the model's workers always read the current directive.
 //! 3. Informational data is dropped: the audit log and its head, step notes, end reasons, evidence, measurements, times
@@ -71,7 +71,7 @@ impl Cluster {
         &self.0.machine
     }
 
-    /// Returns the commands that [`steps::advance`] would propose.
+    /// Returns the commands that [`steps::due_commands`] would propose.
     pub fn controller_proposals(&self) -> &[Digested<Command>] {
         self.0.proposals.get_or_init(|| {
             steps::due_commands(&self.0.machine).into_iter().map(Digested::new).collect()

@@ -1,8 +1,8 @@
 //! The leader's control loop: advances promotions, regrants leases and requests failovers.
 //!
-//! [`advance`] computes the next commands from the state machine alone, so a new leader continues where the old leader
-//! stopped, and a duplicate command is refused. The loop remembers only pending and recently refused commands, to avoid
-//! repeating them immediately.
+//! [`due_commands`] computes the next commands from the state machine alone, so a new leader continues where the old
+//! leader stopped, and a duplicate command is refused. The loop remembers only pending and recently refused commands,
+//! to avoid repeating them immediately.
 //!
 //! During a promotion, a worker's status report can enable the next steps. Their commands are proposed as soon as the
 //! report is appended to the log, without waiting for the report to commit (`steps::plan_ahead`).

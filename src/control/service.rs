@@ -1,6 +1,6 @@
 //! The service layer: the admin API's operations, independent of HTTP and TLS. The HTTP handlers and the simulator both call them.
 //!
-//! An operation takes a [`Caller`] with a verified certificate, and either reads the state machine or proposes a
+//! An operation takes a `Caller` with a verified certificate, and either reads the state machine or proposes a
 //! command. A successful response reflects committed state, and an unknown outcome is reported as unknown. This module
 //! keeps no state that must survive a restart.
 

@@ -12,7 +12,7 @@ pub type Result<T = (), E = ProbeError> = std::result::Result<T, E>;
 
 /// The reason why a check failed or could not run. The reason is only ever printed.
 ///
-/// Every error converts into a `Failure`, which therefore cannot implement `Error` itself.
+/// Every error converts into a `ProbeError`, which therefore cannot implement `Error` itself.
 #[derive(Debug)]
 pub struct ProbeError(String);
 
@@ -35,7 +35,7 @@ impl<E: std::error::Error> From<E> for ProbeError {
 }
 
 pub trait OrFail<T> {
-    /// Converts a missing value into a [`Failure`].
+    /// Converts a missing value into a [`ProbeError`].
     fn or_fail(self, reason: impl Display) -> Result<T>;
 }
 

@@ -2,7 +2,7 @@
 //!
 //! One connection per peer carries all traffic. Calls have ids and complete in any order, streams keep their order, and
 //! queued frames are batched into one write. [`FramedPeers`] maintains the connections and implements [`Peers`];
-//! [`serve_framed`] dispatches incoming calls and streams to a [`Service`].
+//! [`serve_framed`] dispatches incoming calls and streams to a [`PeerHandler`].
 //!
 //! Invariants:
 //! 1. A connection is used only after the server's hello, so a rejected certificate appears as an unreachable peer,
@@ -21,7 +21,7 @@ pub use peers::{FramedPeers, PeerStatus, PeerTarget};
 pub use server::serve_framed;
 
 #[cfg(doc)]
-use crate::net::{Peers, Service};
+use crate::net::{PeerHandler, Peers};
 
 mod mux;
 mod peers;

@@ -1,5 +1,5 @@
 //! Transport-independent interfaces for calls and ordered streams between peers. `framed` is the production
-//! implementation; the simulator's `Peers` delivers each call to the target's `Service` after a simulated delay.
+//! implementation; the simulator's `Peers` delivers each call to the target's `PeerHandler` after a simulated delay.
 //!
 //! Invariants:
 //! 1. `CallError::Unreachable` means that nothing was sent, so retrying is safe.
@@ -65,7 +65,7 @@ pub enum CallError {
     Refused(String),
 }
 
-/// An error returned by a [`Service`]. The caller receives its text as [`CallError::Refused`].
+/// An error returned by a [`PeerHandler`]. The caller receives its text as [`CallError::Refused`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ServiceError(pub String);

@@ -7,7 +7,7 @@
 //! | --- | --- | --- |
 //! | `chaos` | [`Fault::measured`] | evidence of the effect, then recovery |
 //! | `diagnosis` | [`Fault::diagnosed_as`] | a diagnosis in `status` |
-//! | `indicators` | [`Fault::raises`] | objectives, checks and counters that turn red, then green |
+//! | `indicators` | [`Fault::expecting_indicators`] | objectives, checks and counters that turn red, then green |
 //! | `soak-faults` | [`Fault::alerts`] | one Prometheus alert, or none |
 
 mod cold;

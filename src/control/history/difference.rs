@@ -27,7 +27,7 @@ pub(super) fn diff_values(before: &Value, now: &Value) -> Value {
     Value::Object(differing)
 }
 
-/// Applies a diff from [`between`] to an object in place.
+/// Applies a diff from [`diff_values`] to an object in place.
 pub(super) fn apply(now: &mut Value, difference: Value) {
     let (Value::Object(members), Value::Object(mut differing)) = (&mut *now, difference) else {
         return;

@@ -209,7 +209,7 @@ pub enum PromotionOutcome {
 }
 
 impl PromotionOutcome {
-    /// The [`Outcome::as_str`] name of every outcome.
+    /// The [`PromotionOutcome::as_str`] name of every outcome.
     pub const NAMES: [&str; 7] =
         ["done", "rolled_back", "superseded", "denied", "cancelled", "expired", "void"];
 

@@ -38,7 +38,7 @@ pub struct SegmentWriter {
     spares: Spares,
     active: ActiveSegment,
     next_batch: u64,
-    /// Records of the batch being built. `starts` holds their offsets in this buffer.
+    /// Records of the batch being built. `record_offsets` holds their offsets in this buffer.
     records: BatchBuffer,
     record_offsets: Vec<usize>,
     buf: Vec<u8>,

@@ -174,7 +174,7 @@ impl Copier {
         }
     }
 
-    /// Blocks all access to the tables' folder while `veto` returns a reason.
+    /// Blocks all access to the tables' folder while `location_check` returns a reason.
     pub fn with_location_check(
         self,
         location_check: impl Fn() -> Option<String> + Send + Sync + 'static,

@@ -41,8 +41,8 @@ pub(super) struct SourceVenueFacts {
     latest_change: u64,
 }
 
-/// The response to a [`FACTS`] request for what a worker has learned from the venues. The request carries the `change`
-/// number of the previous response, or 0 to get everything.
+/// The response to a `VENUE_FACTS` request for what a worker has learned from the venues. The request carries the
+/// `change` number of the previous response, or 0 to get everything.
 #[derive(Serialize, Deserialize)]
 pub(super) struct VenueFactsPage {
     pub change: u64,
