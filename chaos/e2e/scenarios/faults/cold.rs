@@ -34,7 +34,7 @@ pub async fn import_without_followers(trial: &mut Trial<'_>) -> Result {
     }
     // Wait until the followers' sessions have expired. The control plane then gives the holder no peer to replicate to.
     let alone = wait_for("the followers' sessions expired", HANG_TIMEOUT, async || {
-        let status = world.ana().run_cli(&["replication", "status"]).await?.stdout;
+        let status = world.ana().run_cli(&["replication", "status", "--symptoms"]).await?.stdout;
         let is_down = |site: &Site| status.contains(&format!("worker_down {}", site.name));
         ensure(followers().all(is_down), &status)
     });
