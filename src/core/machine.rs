@@ -8,13 +8,14 @@
 //!
 //! 1. The same state and entry give the same state, response and changed records.
 //! 2. A refused command changes only the time (which may expire leases), the audit log and the request table. There are
-//!    two exceptions: a refused approval ends its promotion or rule change if the state on which the request was based
-//!    has changed, and a refused duplicate worker is recorded as a session that may not renew.
+//!    two exceptions: a refused approval ends or restates its promotion or rule change if the state on which the request
+//!    was based has changed, and a refused duplicate worker is recorded as a session that may not renew.
 //! 3. `changed_records` names exactly the records that differ.
 //!
 //! The state machine uses no clock, randomness, I/O or Raft types. Each file in `machine/` applies one group of
 //! commands.
 
+mod access;
 mod actual_loss;
 mod adopt;
 mod applications;
@@ -29,6 +30,7 @@ pub mod diagnose;
 pub mod drain_plan;
 mod drains;
 mod duplicates;
+mod enrollment;
 mod incidents;
 mod index;
 pub mod lease_expiry;
@@ -39,10 +41,13 @@ pub mod notify;
 mod promotions;
 mod reconcile;
 mod restore;
+mod roster_changes;
 mod rules;
 mod schedule;
 mod sessions;
+mod signatures;
 pub mod silence;
+mod statements;
 #[cfg(test)]
 pub(crate) mod tests;
 mod topology;
@@ -52,6 +57,7 @@ mod upkeep;
 
 pub(crate) use notifications::{SHARED_PAGE_WITHIN, shares_lost_region_page};
 pub use restore::backup;
+pub use roster_changes::AUDIT_ROSTER;
 pub use sessions::MAX_STALLED_RENEWALS;
 
 use crate::model::audit::{AuditEntry, AuditHead, Mark};
@@ -59,6 +65,7 @@ use crate::model::break_glass::BrokenGlass;
 use crate::model::command::{Command, CommandResult, Entry, Found, Initialize, Outcome, codec};
 use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
 use crate::model::drain::Drain;
+use crate::model::enrollment::Enrollment;
 use crate::model::incident::IncidentRecord;
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::promotion::{Promotion, PromotionId};
@@ -78,6 +85,7 @@ use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
 use crate::types::time::{LogTime, Millis, Stamp};
+use signatures::{SigningState, VerifiedSignature};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -105,6 +113,7 @@ pub struct Machine {
     pub(crate) reconciliations: BTreeMap<ScopeId, Reconciliation>,
     pub(crate) retired_scopes: BTreeMap<ScopeId, Scope>,
     pub(crate) incidents: BTreeMap<Name, IncidentRecord>,
+    pub(crate) signing: SigningState,
     pub(crate) index: index::Index,
 }
 
@@ -132,13 +141,16 @@ impl fmt::Debug for Machine {
             .field("glass", &self.unreviewed_break_glass)
             .field("schedule", &self.schedule)
             .field("reconciliations", &self.reconciliations);
-        // `retired` and `incidents` are omitted when empty, because this output is compared with that of earlier
-        // releases, which have neither field.
+        // These fields are omitted when empty, because this output is compared with that of earlier releases, which
+        // lack them.
         if !self.retired_scopes.is_empty() {
             fields.field("retired", &self.retired_scopes);
         }
         if !self.incidents.is_empty() {
             fields.field("incidents", &self.incidents);
+        }
+        if self.signing != SigningState::default() {
+            fields.field("signing", &self.signing);
         }
         fields.finish()
     }
@@ -162,6 +174,8 @@ struct ApplyContext<'a> {
     /// Whether the entry may have changed a worker's directives.
     directives_changed: bool,
     changed_records: BTreeSet<RecordKey>,
+    /// The actor's signature, from its verification until the approval is accepted.
+    signature: Option<VerifiedSignature>,
 }
 
 impl ApplyContext<'_> {
@@ -286,6 +300,7 @@ impl Machine {
             forwarding_node: entry.via,
             directives_changed: false,
             changed_records: BTreeSet::from([RecordKey::Clock]),
+            signature: None,
         };
         self.expire_leases(&mut context);
         let answer = match self.stored_response(entry) {
@@ -339,6 +354,7 @@ impl Machine {
         match command {
             Command::Found(found) => return self.create_cluster(context, found),
             Command::Initialize(init) => return self.initialize(context, init),
+            Command::InitializeSigned(init) => return self.initialize_signed(context, init),
             Command::Restore(restore) => return self.restore(context, restore),
             _ => {}
         }
@@ -350,6 +366,7 @@ impl Machine {
         match command {
             Command::Found(found) => self.create_cluster(context, found),
             Command::Initialize(init) => self.initialize(context, init),
+            Command::InitializeSigned(init) => self.initialize_signed(context, init),
             Command::Restore(restore) => self.restore(context, restore),
             Command::OpenSession(open) => self.open_session(context, open),
             Command::Renew(renew) => self.renew(context, renew),
@@ -397,6 +414,13 @@ impl Machine {
             Command::CompareTrades(compared) => self.compare_trades(context, compared),
             Command::OpenIncident(open) => self.record_incident(context, open),
             Command::CloseIncident(close) => self.close_incident(context, close),
+            Command::Sign(sign) => self.sign(context, sign),
+            Command::OfferKey(offer) => self.offer_key(context, offer),
+            Command::OfferRoster(offer) => self.offer_roster(context, offer),
+            Command::Invite(invite) => self.invite(context, invite),
+            Command::Join(join) => self.join(context, join),
+            Command::DeliverCertificate(delivery) => self.deliver_certificate(context, delivery),
+            Command::Revoke(revoke) => self.revoke(context, revoke),
         }
     }
 
@@ -558,6 +582,17 @@ impl Machine {
             RecordKey::AuditMarks => Some(&self.audit_retention_marks[..])
                 .filter(|m| !m.is_empty())
                 .map(RecordRef::AuditMarks),
+            RecordKey::Roster(number) => {
+                self.signing.chain.entry(*number).map(|it| RecordRef::Roster(&it.record))
+            }
+            RecordKey::Statement(id) => self.signing.statements.get(id).map(RecordRef::Statement),
+            RecordKey::Proof(id) => self.signing.proofs.get(id).map(RecordRef::Proof),
+            RecordKey::Enrollment => Some(&self.signing.enrollment)
+                .filter(|it| **it != Enrollment::default())
+                .map(RecordRef::Enrollment),
+            RecordKey::Revocations => {
+                Some(&self.signing.revoked).filter(|it| !it.is_empty()).map(RecordRef::Revocations)
+            }
         }
     }
 
@@ -588,10 +623,15 @@ impl Machine {
         }
         keys.extend(self.retired_scopes.keys().cloned().map(RecordKey::Retired));
         keys.extend(self.incidents.keys().cloned().map(RecordKey::Incident));
+        keys.extend((1..=self.signing.chain.last_number()).map(RecordKey::Roster));
+        keys.extend(self.signing.statements.keys().copied().map(RecordKey::Statement));
+        keys.extend(self.signing.proofs.keys().cloned().map(RecordKey::Proof));
+        let single = [RecordKey::Enrollment, RecordKey::Revocations].into_iter();
+        keys.extend(single.filter(|key| self.record(key).is_some()));
         keys
     }
 
-    /// Inserts a stored record. Loading every record of [`Machine::keys`] rebuilds the state machine.
+    /// Inserts a stored record. Loading every record of [`Machine::keys`] in order rebuilds the state machine.
     pub fn load(&mut self, record: Record) {
         self.index.mark_loaded();
         match record {
@@ -645,6 +685,11 @@ impl Machine {
             Record::AuditMarks(marks) => self.audit_retention_marks = marks,
             Record::Retired(scope) => drop(self.retired_scopes.insert(scope.id.clone(), scope)),
             Record::Incident(it) => drop(self.incidents.insert(it.opening.subject.clone(), it)),
+            Record::Roster(entry) => self.signing.chain.load(entry),
+            Record::Statement(it) => drop(self.signing.statements.insert(it.request, it)),
+            Record::Proof(it) => drop(self.signing.proofs.insert(it.scope.clone(), it)),
+            Record::Enrollment(enrollment) => self.signing.enrollment = enrollment,
+            Record::Revocations(revoked) => self.signing.revoked = revoked,
         }
     }
 }

@@ -11,6 +11,7 @@ pub mod parse;
 pub mod position;
 pub mod quality;
 pub mod region;
+pub mod ssh;
 pub mod symbol;
 pub(crate) mod text;
 pub mod time;

@@ -10,6 +10,7 @@ use crate::model::checks;
 use crate::model::plan::Step;
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::reconcile::Order;
+use crate::model::roster::moves::MoveProof;
 use crate::model::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey, WorkerAddresses};
 use crate::types::feature::SEVERAL_WORKERS_SINCE;
@@ -62,6 +63,12 @@ pub struct Directive {
     /// The age at which the holder removes the scope's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Millis>,
+    /// The number of the roster entry in force; absent while signed approvals are off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roster: Option<u64>,
+    /// The proof of the scope's latest move, which a worker verifies before it accepts the last epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<MoveProof>,
 }
 
 impl Directive {
@@ -82,6 +89,8 @@ impl Directive {
             validate: None,
             merged_at: None,
             retention: None,
+            roster: None,
+            proof: None,
         }
     }
 
@@ -91,7 +100,7 @@ impl Directive {
         self.members.iter().chain(peers).any(|region| region != own)
     }
 
-    /// Returns whether two directives are equal, ignoring `rev`, `members`, `validate` and `merged_at`.
+    /// Returns whether two directives are equal, ignoring `rev`, `members`, `validate`, `merged_at`, `roster` and `proof`.
     pub fn same_content(&self, other: &Self) -> bool {
         let Self { scope, rev: _, want, epochs, peers, .. } = self;
         let Self { reconcile, partition_writes, quarantined, residency, cluster_version, .. } =
@@ -205,6 +214,8 @@ pub fn directives_for_session(machine: &Machine, key: &SessionKey) -> Vec<Direct
                     .cluster()
                     .and_then(|it| it.config.retention.get(&scope.id))
                     .copied(),
+                roster: machine.roster().map(|roster| roster.number),
+                proof: machine.move_proof(&scope.id).cloned(),
             }
         })
         .collect()

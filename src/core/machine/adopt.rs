@@ -72,7 +72,7 @@ impl Machine {
     }
 
     /// Returns the region with the longest copy from the earlier cluster. The assigned region wins a tie.
-    fn longest_copy(&self, scope: &Scope) -> Option<RegionName> {
+    pub(super) fn longest_copy(&self, scope: &Scope) -> Option<RegionName> {
         self.foreign_token(scope)?;
         let ranked = self
             .reporting_sinks(scope)

@@ -10,6 +10,7 @@ use crate::model::decision::{Decision, PredicateName};
 use crate::model::promotion::{self, BoundFacts, Promotion, PromotionId, State};
 use crate::model::refusal::Refusal;
 use crate::model::scope::ScopeId;
+use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role};
 use crate::types::feature::{ALL_MEMBERS_ROLE_SINCE, SUPERSEDING_SINCE};
 use crate::types::region::RegionName;
@@ -22,18 +23,23 @@ impl Machine {
     ) -> CommandResult {
         let operator = context.require_user(Role::Approver)?;
         let promotion = self.promotion(approve.promotion)?.clone();
-        self.require_waiting(context, &promotion)?;
+        self.require_waiting(&promotion)?;
+        let request = ProposalId::Promotion(promotion.id);
+        self.require_signature(context, request)?;
         self.require_role(&operator, Role::Approver, &promotion.scope, Some(&promotion.to))?;
         if promotion.approvals.contains_key(&operator) {
             return Err(Refusal::SamePerson { operator, promotion: promotion.id });
         }
+        // With signed approvals, the requester signs after the request and need not give a reason either.
         if promotion.reason.is_none()
+            && promotion.requester != *context.actor
             && promotion.approvals.values().all(|a| is_blank(&a.reason))
             && is_blank(&approve.reason)
         {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", promotion.id) });
         }
         self.void_if_approvals_outdated(context, promotion.id)?;
+        self.record_signature(context, request);
         let approval = promotion::Approval {
             at: context.at,
             reason: approve.reason.clone(),
@@ -80,11 +86,7 @@ impl Machine {
         context.mark_directives_changed();
     }
 
-    pub(super) fn require_waiting(
-        &self,
-        context: &ApplyContext,
-        promotion: &Promotion,
-    ) -> Result<(), Refusal> {
+    pub(super) fn require_waiting(&self, promotion: &Promotion) -> Result<(), Refusal> {
         let over = |outcome: String| Refusal::Ended { promotion: promotion.id, outcome };
         match &promotion.state {
             State::Waiting => {}
@@ -103,9 +105,8 @@ impl Machine {
             State::Ended(outcome) => return Err(over(outcome.as_str().to_owned())),
         }
         // The request expires as soon as either clock reaches its deadline.
-        let has_expired =
-            context.now() >= promotion.expires_log || context.at.wall >= promotion.expires_wall;
-        if has_expired {
+        let now = self.clock.now;
+        if now.log >= promotion.expires_log || now.wall >= promotion.expires_wall {
             return Err(over("expired".to_owned()));
         }
         Ok(())
@@ -118,8 +119,7 @@ impl Machine {
         scope: &ScopeId,
         region: Option<&RegionName>,
     ) -> Result<(), Refusal> {
-        let person = self.cluster.as_ref().and_then(|c| c.config.people.get(operator));
-        if person.is_some_and(|person| person.has_role(role, Some(scope), region)) {
+        if self.user(operator).is_some_and(|person| person.has_role(role, Some(scope), region)) {
             return Ok(());
         }
         Err(Refusal::NotAllowed { who: operator.to_string(), role })
@@ -172,6 +172,7 @@ impl Machine {
         facts.verdicts.clear();
         let mut differences = facts.differences(&now);
         differences.extend(self.revoked_approver(promotion));
+        differences.extend(self.insufficient_signatures(promotion));
         if !differences.is_empty() {
             return Err(Refusal::Void { promotion: promotion.id, differences });
         }

@@ -6,6 +6,7 @@ use crate::model::command::{Approve, BreakGlass, CommandResult, Outcome, ReviewG
 use crate::model::promotion::{Kind, PromotionId, State};
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
+use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role};
 use std::collections::BTreeMap;
 
@@ -23,6 +24,7 @@ impl Machine {
         let by = context.require_user(Role::Approver)?;
         let id = request.promotion;
         let promotion = self.promotion(id)?;
+        self.require_signature(context, ProposalId::Promotion(id))?;
         let refuse = |why: String| Err(invalid(format!("breaking the glass for {id}"), why));
         if promotion.kind == Kind::Switchover {
             return refuse("a switchover can wait: its holder answers".to_owned());
@@ -43,8 +45,9 @@ impl Machine {
                 Approve { promotion: id, reason, certificate: request.certificate.clone() };
             self.approve(context, &approve)?;
         } else {
-            self.require_waiting(context, promotion)?;
+            self.require_waiting(promotion)?;
             self.void_if_approvals_outdated(context, id)?;
+            self.record_signature(context, ProposalId::Promotion(id));
         }
         let promotion = self.promotion(id)?;
         if promotion.state == State::Waiting {
@@ -82,6 +85,7 @@ impl Machine {
         let id = review.promotion;
         let refusal = |why: &str| invalid(format!("reviewing {id}"), why);
         let promotion = self.promotion(id)?;
+        self.require_signature(context, ProposalId::Promotion(id))?;
         self.require_role(&who, Role::Approver, &promotion.scope, Some(&promotion.to))?;
         let glass = self.unreviewed_break_glass.get(&id);
         let glass = glass.ok_or_else(|| refusal("nobody moved it alone, or it was reviewed"))?;
@@ -92,6 +96,7 @@ impl Machine {
             return Err(Refusal::ReasonMissing { what: format!("reviewing {id}") });
         }
         let detail = format!("moved alone by {}: {}", glass.by, review.reason);
+        self.record_signature(context, ProposalId::Promotion(id));
         self.unreviewed_break_glass.remove(&id);
         context.mark_record_changed(RecordKey::Glass(id));
         self.append_audit(context, "review", &id.to_string(), &detail);

@@ -99,9 +99,13 @@ impl Machine {
     /// Returns the change that voids a rule change's approvals, if one of its approvers has lost the required role.
     pub(super) fn revoked_rule_approver(&self, rule: &RuleChange) -> Option<Difference> {
         let has_role = |who: &OperatorId| {
-            let is_requester = rule.requester == Actor::Person(who.clone());
-            let role = if is_requester { rule.change.proposer_role() } else { Role::Approver };
-            self.require_global_role(who, role).is_ok()
+            // The requester's signature counts only as an approver's.
+            if rule.requester == Actor::Person(who.clone()) && !self.is_signed_change(&rule.change)
+            {
+                self.may_propose(who, &rule.change).is_ok()
+            } else {
+                self.require_rule_approver(who, rule.id).is_ok()
+            }
         };
         rule.approvals.keys().find(|who| !has_role(who)).map(revoked_user_difference)
     }

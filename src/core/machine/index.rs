@@ -386,6 +386,7 @@ impl Machine {
             .map(|(seq, it)| (*seq, it.clone()))
             .collect();
         Self {
+            signing: self.signing.clone(),
             clock: self.clock,
             cluster: self.cluster.clone(),
             regions: self.regions.clone(),
@@ -490,6 +491,7 @@ mod tests {
         let mut world = World::running(Mode::Approve);
         let actor = Actor::Controller;
         let mut context = ApplyContext {
+            signature: None,
             index: 99,
             at: world.machine.now(),
             actor: &actor,

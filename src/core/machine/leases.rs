@@ -14,6 +14,7 @@ use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
+use crate::model::statement::ProposalId;
 use crate::types::feature::{
     LIVENESS_SINCE, PROMOTION_IN_PLACE_SINCE, RELEASE_POSITION_SINCE, RELEASE_TIME_SINCE,
     SUPERSEDING_SINCE,
@@ -374,6 +375,9 @@ impl Machine {
             });
         }
         let before = before.filter(|before| *before != region);
+        if let Some(promotion) = promotion.filter(|_| before.is_some()) {
+            self.record_proof(context, ProposalId::Promotion(promotion), id);
+        }
         let moved = match &before {
             Some(before) => format!("{before} -> {region}"),
             None => region.to_string(),

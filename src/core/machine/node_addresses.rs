@@ -2,9 +2,11 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, PreferLeader, RemoveNode};
+use crate::model::membership::{MemberChange, PERMIT_LIFETIME};
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::NodeAddress;
+use crate::model::rules::{RuleDiff, RuleOutcome, RuleState};
 use crate::model::users::{OperatorId, Role};
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
@@ -27,6 +29,48 @@ impl Machine {
         address: &NodeAddress,
     ) -> Result<(), Refusal> {
         self.require_global_role(who, Role::Admin)?;
+        self.validate_node_address(address)?;
+        self.require_permit(MemberChange::Set(address.clone()))
+    }
+
+    /// Checks a change of the voters for which a user requests approval.
+    pub(super) fn validate_member_change(&self, change: &MemberChange) -> Result<(), Refusal> {
+        if self.roster().is_none() {
+            return Err(invalid(
+                "members",
+                "without signed approvals, an admin changes them directly",
+            ));
+        }
+        match change {
+            MemberChange::Set(address) => self.validate_node_address(address),
+            MemberChange::Remove { .. } => Ok(()),
+        }
+    }
+
+    /// With signed approvals, checks that the last approved change of a region's node is this change, and recent. A
+    /// permit is not used up, so that an interrupted change can be repeated.
+    fn require_permit(&self, change: MemberChange) -> Result<(), Refusal> {
+        let permits = self.rules.values().filter_map(|rule| match (&rule.change, &rule.state) {
+            (RuleDiff::Members(it), RuleState::Ended(RuleOutcome::Applied))
+                if it.region() == change.region() =>
+            {
+                Some((rule.ended?, it))
+            }
+            _ => None,
+        });
+        let now = self.clock.now;
+        let is_permitted = permits.max_by_key(|(at, _)| at.log).is_some_and(|(at, permitted)| {
+            *permitted == change
+                && now.log.since(at.log).max(now.wall.since(at.wall)) < PERMIT_LIFETIME
+        });
+        if is_permitted || self.roster().is_none() {
+            Ok(())
+        } else {
+            Err(Refusal::ApprovalRequired { change })
+        }
+    }
+
+    fn validate_node_address(&self, address: &NodeAddress) -> Result<(), Refusal> {
         let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
         match cluster.config.region_of(address.node) {
             Some(other) if *other != address.region => {
@@ -43,8 +87,9 @@ impl Machine {
     ///
     /// # Errors
     /// The refusal that the command itself would get.
-    pub fn may_remove_node(&self, who: &OperatorId) -> Result<(), Refusal> {
-        self.require_global_role(who, Role::Admin)
+    pub fn may_remove_node(&self, who: &OperatorId, leave: &RemoveNode) -> Result<(), Refusal> {
+        self.require_global_role(who, Role::Admin)?;
+        self.require_permit(MemberChange::Remove { region: leave.region.clone(), node: leave.node })
     }
 
     pub(super) fn set_node_address(
@@ -73,7 +118,7 @@ impl Machine {
         context: &mut ApplyContext,
         leave: &RemoveNode,
     ) -> CommandResult {
-        self.may_remove_node(&context.require_user(Role::Admin)?)?;
+        self.may_remove_node(&context.require_user(Role::Admin)?, leave)?;
         let detail = format!("node {} was taken out", leave.node);
         self.append_audit(context, "seat", leave.region.as_str(), &detail);
         Ok(Outcome::Done)

@@ -82,8 +82,7 @@ impl Machine {
 
     /// Returns whether a user is an operator of any scope. Drivers are shared by all scopes.
     fn is_operator(&self, who: &OperatorId) -> bool {
-        let person = self.cluster.as_ref().and_then(|c| c.config.people.get(who));
-        person.is_some_and(|person| person.has_role(Role::Operator, None, None))
+        self.user(who).is_some_and(|person| person.has_role(Role::Operator, None, None))
     }
 
     /// Starts the `on_silence` timer of each promotion that a delivered notice asked to approve.

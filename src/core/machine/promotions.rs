@@ -14,6 +14,7 @@ use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepRec
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, describe_differences};
 use crate::model::scope::{Mode, Phase, Scope};
+use crate::model::statement::{ProposalId, SignedStatement};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::{CHECKS_SINCE, LIVENESS_SINCE};
 use crate::types::position::{Hash, Position};
@@ -28,16 +29,20 @@ impl Machine {
         request: &RequestPromotion,
     ) -> CommandResult {
         let scope = self.scope(&request.scope)?;
+        let mut signed_in_advance = None;
         let (by, people) = match context.actor {
             Actor::Person(id) => {
                 self.require_role(id, Role::Operator, &request.scope, Some(&request.to))?;
                 let (at, reason) = (context.at, request.reason.clone());
                 let approval = promotion::Approval { at, reason, certificate: None };
-                (Requester::Person(id.clone()), BTreeMap::from([(id.clone(), approval)]))
+                // With signed approvals only a signature counts, and the statement follows from the request.
+                let own = self.roster().is_none().then(|| (id.clone(), approval));
+                (Requester::Person(id.clone()), own.into_iter().collect())
             }
             Actor::Controller => {
                 match self.preapproved_requester_and_approvals(scope, &request.to, context) {
-                    Some((by, names)) if request.kind == Kind::Switchover => {
+                    Some((rule, by, names)) if request.kind == Kind::Switchover => {
+                        signed_in_advance = self.advance_approval(rule, scope, &request.to)?;
                         (Requester::PreApproved(by), names)
                     }
                     _ => (Requester::Controller, BTreeMap::new()),
@@ -64,7 +69,7 @@ impl Machine {
         if let Some(named) = request.plan.filter(|named| *named != plan) {
             return Err(Refusal::PlanChanged { named: named.short(), current: plan.short() });
         }
-        let id = self.open_promotion(context, request, decision, people);
+        let id = self.open_promotion(context, request, decision, people, signed_in_advance);
         if *context.actor == Actor::Controller && request.kind == Kind::Switchover {
             self.unschedule(context, &request.scope);
         }
@@ -78,6 +83,7 @@ impl Machine {
         request: &RequestPromotion,
         decision: Decision,
         approvals: BTreeMap<OperatorId, promotion::Approval>,
+        signed_in_advance: Option<SignedStatement>,
     ) -> PromotionId {
         let id = PromotionId(self.clock.next_promotion);
         self.clock.next_promotion += 1;
@@ -140,6 +146,11 @@ impl Machine {
         self.index_record(&RecordKey::Promotion(id));
         self.append_audit(context, "request", &id.to_string(), &detail);
         self.append_audit(context, "evidence", &id.to_string(), &evidence);
+        match signed_in_advance {
+            Some(signed) => self.store_statement(context, ProposalId::Promotion(id), signed),
+            None if missing > 0 => self.state_promotion(context, id),
+            None => {}
+        }
         for (who, detail) in advance_approvals {
             self.append_audit_as(context, Actor::Person(who), "approve", &id.to_string(), &detail);
         }

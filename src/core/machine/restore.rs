@@ -119,15 +119,24 @@ impl Machine {
         Ok(Outcome::Restoring { next: next_part })
     }
 
-    /// Validates a whole part before any of it is loaded. Its audit entries must continue the hash chain, so an edited
-    /// entry is rejected.
+    /// Validates a whole part before any of it is loaded. Its audit and roster entries must continue their hash chains,
+    /// so an edited entry is rejected.
     fn validate_restore_part(&self, records: &[Record]) -> Result<(), Refusal> {
-        let mut end = self.audit_head.end;
+        let (mut end, mut chain) = (self.audit_head.end, self.signing.chain.clone());
         for record in records {
             match record {
                 Record::Audit(entry) => {
                     end = audit::verify(end, std::slice::from_ref(entry))
                         .map_err(|seq| invalid("audit", format!("entry {seq} does not follow")))?;
+                }
+                Record::Roster(entry) => {
+                    let refusal = |why: String| invalid("roster", why);
+                    chain
+                        .push_trusted(entry.signed.clone())
+                        .map_err(|it| refusal(it.to_string()))?;
+                    if entry.number != chain.last_number() {
+                        return Err(refusal(format!("entry {} is out of order", entry.number)));
+                    }
                 }
                 Record::Clock(_)
                 | Record::Cluster(_)
@@ -158,12 +167,17 @@ impl Machine {
             Record::Rule(it) => RecordKey::Rule(it.id),
             Record::Preference(_) => RecordKey::Preference,
             Record::Glass(it) => RecordKey::Glass(it.promotion),
+            Record::Roster(it) => RecordKey::Roster(it.number),
+            Record::Proof(it) => RecordKey::Proof(it.scope.clone()),
+            Record::Revocations(_) => RecordKey::Revocations,
             // Sessions, requests and other transient records belong to the old cluster. The remaining kinds are set
             // from the backup's header.
             Record::Session(_)
             | Record::Request(_)
             | Record::Receipt(_)
             | Record::Incident(_)
+            | Record::Statement(_)
+            | Record::Enrollment(_)
             | Record::Drain(_)
             | Record::Scheduled(_)
             | Record::Reconciliation(_)
@@ -375,6 +389,10 @@ pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
                 | RecordKey::Review(_)
                 | RecordKey::Rule(_)
                 | RecordKey::Preference
+                | RecordKey::Glass(_)
+                | RecordKey::Roster(_)
+                | RecordKey::Proof(_)
+                | RecordKey::Revocations
         )
     };
     let keys = machine.keys().into_iter().filter(kept);

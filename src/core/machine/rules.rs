@@ -10,17 +10,69 @@ use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::Progress;
+use crate::model::roster::change::RosterChange;
 use crate::model::rules::{self, RuleChange, RuleDiff, RuleId, RuleState};
-use crate::model::users::{OperatorId, Role};
+use crate::model::statement::ProposalId;
+use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::{COMMAND_ENCODING_SINCE, MASKED_SECRETS_SINCE, SUPERSEDING_SINCE};
+use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
 /// Maximum number of rule changes in the state machine. Older ended ones remain only in the audit log.
 const MAX_RULES_KEPT: usize = 1000;
+/// How long a recovery stays open after its delay, so that an outage at that moment does not void it.
+const RECOVERY_GRACE: Millis = Millis::days(1);
 
 impl Machine {
     pub fn rules(&self) -> &BTreeMap<RuleId, RuleChange> {
         &self.rules
+    }
+
+    /// Checks that a user may request a change. Any approver may request changes of their own keys.
+    ///
+    /// # Errors
+    /// The refusal that the request would get.
+    pub fn may_propose(&self, who: &OperatorId, change: &RuleDiff) -> Result<(), Refusal> {
+        match change {
+            RuleDiff::Roster(RosterChange::Found { .. }) => Err(invalid(
+                "roster",
+                "only a new cluster begins with one key; run: cryptorun roster enable",
+            )),
+            RuleDiff::Roster(
+                RosterChange::AddKey { user, .. } | RosterChange::RemoveKey { user, .. },
+            ) if user == who && self.is_approver_anywhere(who) && !self.is_suspended(who) => Ok(()),
+            _ => self.require_global_role(who, change.proposer_role()),
+        }
+    }
+
+    /// Checks that a user may approve a rule change.
+    pub(super) fn require_rule_approver(
+        &self,
+        who: &OperatorId,
+        id: RuleId,
+    ) -> Result<(), Refusal> {
+        let Some(rule) = self.rules.get(&id) else {
+            return self.require_global_role(who, Role::Approver);
+        };
+        let signed = self.roster().zip(self.signed_statement(ProposalId::Rule(id)));
+        match &rule.change {
+            RuleDiff::Roster(RosterChange::Suspend { .. })
+                if rule.requester != Actor::Person(who.clone()) =>
+            {
+                Err(invalid(
+                    id.to_string(),
+                    format!("only {}, who requested it, signs a suspension", rule.requester),
+                ))
+            }
+            RuleDiff::Roster(RosterChange::Reinstate { user })
+                if user == who
+                    && signed
+                        .is_some_and(|(roster, it)| roster.may_sign_own_reinstatement(who, it)) =>
+            {
+                Ok(())
+            }
+            _ => self.require_global_role(who, Role::Approver),
+        }
     }
 
     pub(super) fn propose_rules(
@@ -28,19 +80,19 @@ impl Machine {
         context: &mut ApplyContext,
         proposal: &ProposeRules,
     ) -> CommandResult {
-        let needs = proposal.change.proposer_role();
-        let who = context.require_user(needs)?;
-        self.require_global_role(&who, needs)?;
+        let who = context.require_user(proposal.change.proposer_role())?;
+        self.may_propose(&who, &proposal.change)?;
         self.validate_change(&proposal.change)?;
+        self.roster_after(&proposal.change, context.actor)?;
         if let RuleDiff::Drain { region, .. } = &proposal.change {
             self.require_drain_targets(region, &who)?;
         }
-        let same = |rule: &&RuleChange| {
-            rule.is_open()
-                && std::mem::discriminant(&rule.change) == std::mem::discriminant(&proposal.change)
-        };
+        let same = |rule: &&RuleChange| rule.is_open() && rule.change.blocks(&proposal.change);
         if let Some(waiting) = self.rules.values().find(same) {
             return Err(Refusal::RuleWaits { rule: waiting.id });
+        }
+        if proposal.change == RuleDiff::Adopt {
+            self.adopt_roster(context);
         }
         let id = self.open_rule(context, &who, proposal.change.clone(), proposal.reason.clone());
         self.apply_rule_if_approved(context, id)
@@ -54,7 +106,7 @@ impl Machine {
         }
     }
 
-    /// Opens a rule change with the requester as its first approver.
+    /// Opens a rule change. Without signed approvals, the requester is its first approver.
     pub(super) fn open_rule(
         &mut self,
         context: &mut ApplyContext,
@@ -64,10 +116,16 @@ impl Machine {
     ) -> RuleId {
         let id = RuleId(self.rules.last_key_value().map_or(1, |(last, _)| last.0 + 1));
         let limits = self.limits();
-        // A restore request never expires, because the cluster needs it until it is approved.
-        let is_restore = matches!(change, RuleDiff::Restore { .. });
-        let expires = (!is_restore)
-            .then(|| (context.now() + limits.approval, context.at.wall + limits.approval));
+        let lifetime = match (&change, self.roster()) {
+            // These never expire, because the cluster needs them until they are approved.
+            (RuleDiff::Restore { .. } | RuleDiff::Roster(RosterChange::Found { .. }), _) => None,
+            (_, Some(roster)) if change.is_recovery() => {
+                Some(Millis(roster.settings.recovery_delay.0 + RECOVERY_GRACE.0))
+            }
+            _ => Some(limits.approval),
+        };
+        let expires = lifetime.map(|span| (context.now() + span, context.at.wall + span));
+        let is_signed = self.is_signed_change(&change);
         let reason = reason.filter(|reason| !reason.trim().is_empty());
         let approval = Approval { at: context.at, reason: reason.clone(), certificate: None };
         let config = self.cluster.as_ref().map(|cluster| &cluster.config);
@@ -79,18 +137,20 @@ impl Machine {
             opened: context.at,
             expires,
             people_needed: config.map_or(0, |it| it.approvals_for_rule_change()),
-            approvals: BTreeMap::from([(who.clone(), approval)]),
+            approvals: (!is_signed).then(|| (who.clone(), approval)).into_iter().collect(),
             state: RuleState::Waiting,
             ended: None,
         };
-        let detail = format!(
-            "{}: {}; needs {} more",
+        let asked = format!(
+            "{}: {}",
             self.audited_change(&rule),
-            rule.reason.as_deref().unwrap_or("none given"),
-            rule.approvals_missing()
+            rule.reason.as_deref().unwrap_or("none given")
         );
         context.mark_record_changed(RecordKey::Rule(id));
         self.rules.insert(id, rule);
+        self.restate_rule(context, id);
+        let missing = self.rules.get(&id).map_or(0, RuleChange::approvals_missing);
+        let detail = format!("{asked}; needs {missing} more");
         self.append_audit(context, "request", &id.to_string(), &detail);
         id
     }
@@ -101,12 +161,16 @@ impl Machine {
         approve: &ApproveRules,
     ) -> CommandResult {
         let operator = context.require_user(Role::Approver)?;
-        self.require_global_role(&operator, Role::Approver)?;
-        let rule = self.waiting_rule(context, approve.rule)?.clone();
+        self.require_rule_approver(&operator, approve.rule)?;
+        let rule = self.waiting_rule(approve.rule)?.clone();
+        self.require_signature(context, ProposalId::Rule(rule.id))?;
         if rule.approvals.contains_key(&operator) {
             return Err(Refusal::SamePersonRule { operator, rule: rule.id });
         }
-        if rule.approvals.values().all(|a| is_blank(&a.reason)) && is_blank(&approve.reason) {
+        // With signed approvals, the requester signs after the request and need not give a reason either.
+        let has_reason =
+            rule.reason.is_some() || rule.approvals.values().any(|it| !is_blank(&it.reason));
+        if !has_reason && is_blank(&approve.reason) && rule.requester != *context.actor {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", rule.id) });
         }
         let revoked = self.revoked_rule_approver(&rule).map(|revoked| {
@@ -117,6 +181,7 @@ impl Machine {
             self.end_rule(context, rule.id, rules::RuleOutcome::Void { why });
             return Err(refusal);
         }
+        self.record_signature(context, ProposalId::Rule(rule.id));
         let approval = Approval {
             at: context.at,
             reason: approve.reason.clone(),
@@ -137,18 +202,25 @@ impl Machine {
     fn apply_rule_if_approved(&mut self, context: &mut ApplyContext, id: RuleId) -> CommandResult {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?.clone();
         let people_missing = rule.approvals_missing();
-        if people_missing == 0 {
-            self.apply_rule(context, &rule);
-            self.end_rule(context, id, rules::RuleOutcome::Applied);
+        if people_missing == 0 && rule.is_open() {
+            self.carry_out_rule(context, &rule);
         }
         Ok(Outcome::Rule { id, people_missing })
     }
 
-    fn apply_rule(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
+    pub(super) fn apply_rule(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
         match &rule.change {
             RuleDiff::ClusterVersion { to, .. } => self.raise_version(context, *to),
-            RuleDiff::Restore { .. } => self.approve_restore(context),
-            RuleDiff::Adopt => self.adopt(context, rule),
+            RuleDiff::Restore { .. } => {
+                self.approve_restore(context);
+                self.record_all_proofs(context, rule.id);
+            }
+            RuleDiff::Adopt => {
+                self.adopt(context, rule);
+                self.record_all_proofs(context, rule.id);
+            }
+            // The roster's entry is in the statement, and a permit is the applied rule change itself.
+            RuleDiff::Roster(_) | RuleDiff::Members(_) => {}
             RuleDiff::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             RuleDiff::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))
@@ -164,7 +236,7 @@ impl Machine {
     ) -> CommandResult {
         let by = context.require_user(Role::Approver)?;
         self.require_global_role(&by, Role::Approver)?;
-        let id = self.waiting_rule(context, deny.rule)?.id;
+        let id = self.waiting_rule(deny.rule)?.id;
         if deny.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: format!("denying {id}") });
         }
@@ -181,7 +253,7 @@ impl Machine {
         if self.cancel_scheduled(context, &by, cancel.rule)? {
             return Ok(Outcome::Done);
         }
-        let rule = self.waiting_rule(context, cancel.rule)?;
+        let rule = self.waiting_rule(cancel.rule)?;
         let (id, own) = (rule.id, rule.requester == *context.actor);
         if !own {
             self.require_global_role(&by, Role::Approver)?;
@@ -231,11 +303,12 @@ impl Machine {
             RuleDiff::Configuration { edits } => {
                 self.edited_config(edits).err().map(|refusal| void(refusal.to_string()))
             }
-            // A restore request waits indefinitely.
-            RuleDiff::Restore { .. } => None,
+            // A restore request waits indefinitely. `restate_rule` checks a change of the roster.
+            RuleDiff::Restore { .. } | RuleDiff::Roster(_) => None,
             RuleDiff::ClusterVersion { .. }
             | RuleDiff::Drain { .. }
             | RuleDiff::Switchover { .. }
+            | RuleDiff::Members(_)
             | RuleDiff::Adopt => self
                 .revoked_rule_approver(rule)
                 .map(|revoked| void(format!("{} {}", revoked.field, revoked.now))),
@@ -268,7 +341,7 @@ impl Machine {
         self.append_end_audit(context, action, id, &detail);
     }
 
-    fn change_rule(
+    pub(super) fn change_rule(
         &mut self,
         context: &mut ApplyContext,
         id: RuleId,
@@ -281,13 +354,13 @@ impl Machine {
     }
 
     /// Returns a rule change that waits for approval. Also checks its expiry, which may have passed without a tick.
-    fn waiting_rule(&self, context: &ApplyContext, id: RuleId) -> Result<&RuleChange, Refusal> {
+    pub(super) fn waiting_rule(&self, id: RuleId) -> Result<&RuleChange, Refusal> {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?;
         let ended = |outcome: String| Refusal::RuleEnded { rule: id, outcome };
         match &rule.state {
             RuleState::Ended(outcome) => Err(ended(outcome.to_string())),
             RuleState::Waiting => match rule.expires {
-                Some((log, wall)) if context.now() >= log || context.at.wall >= wall => {
+                Some((log, wall)) if self.clock.now.log >= log || self.clock.now.wall >= wall => {
                     Err(ended(rules::RuleOutcome::Expired.to_string()))
                 }
                 _ => Ok(rule),
@@ -327,6 +400,8 @@ impl Machine {
                 self.validate_placement(&self.edited_config(edits)?)
             }
             RuleDiff::Adopt => self.may_adopt(),
+            RuleDiff::Members(change) => self.validate_member_change(change),
+            RuleDiff::Roster(_) => Ok(()), // `roster_after` checks it.
         }
     }
 
@@ -346,8 +421,7 @@ impl Machine {
 
     /// Checks that a user has a role without a tier or region restriction, as cluster-wide actions require.
     pub(super) fn require_global_role(&self, who: &OperatorId, role: Role) -> Result<(), Refusal> {
-        let person = self.cluster.as_ref().and_then(|c| c.config.people.get(who));
-        if person.is_some_and(|person| person.has_global_role(role)) {
+        if self.user(who).is_some_and(|person| person.has_global_role(role)) {
             return Ok(());
         }
         Err(Refusal::NotAllowed { who: who.to_string(), role })

@@ -68,22 +68,26 @@ impl Machine {
         self.schedule.insert(scope.clone(), scheduled);
     }
 
-    /// Returns the requester and the approvals for a switchover that the controller requests, taken from the scheduled
-    /// switchover or the drain that it carries out.
+    /// Returns the rule change, its requester and its approvals for a switchover that the controller requests, taken
+    /// from the scheduled switchover or the drain that it carries out.
     pub(super) fn preapproved_requester_and_approvals(
         &self,
         scope: &Scope,
         to: &RegionName,
         context: &ApplyContext,
-    ) -> Option<(OperatorId, BTreeMap<OperatorId, Approval>)> {
+    ) -> Option<(RuleId, OperatorId, BTreeMap<OperatorId, Approval>)> {
         let scheduled =
             self.schedule.get(&scope.id).filter(|it| it.is_due(context.at) && it.to == *to);
         if let Some(it) = scheduled {
             let approvals = rules::inherited_approvals(&it.people, it.rule, context.at);
-            return Some((it.by.clone(), approvals));
+            return Some((it.rule, it.by.clone(), approvals));
         }
         let drain = self.covering_drain(scope, to)?;
-        Some((drain.by.clone(), rules::inherited_approvals(&drain.people, drain.rule, context.at)))
+        Some((
+            drain.rule,
+            drain.by.clone(),
+            rules::inherited_approvals(&drain.people, drain.rule, context.at),
+        ))
     }
 
     /// Removes a scope's scheduled switchover, once it has a promotion or is no longer wanted.

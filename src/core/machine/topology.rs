@@ -76,6 +76,9 @@ impl Machine {
         let mut scope = Scope::new(id.clone(), policy.clone(), context.now(), context.index);
         if let Some(earlier) = self.retired_scopes.remove(id) {
             context.mark_record_changed(RecordKey::Retired(id.clone()));
+            if self.signing.proofs.remove(id).is_some() {
+                context.mark_record_changed(RecordKey::Proof(id.clone()));
+            }
             if policy.members.contains(&earlier.assigned) {
                 (scope.assigned, scope.last_known) = (earlier.assigned, earlier.last_known);
             }

@@ -280,6 +280,8 @@ impl Machine {
             self.end_promotion(context, id, promotion::PromotionOutcome::Expired);
         }
         self.expire_rules(context);
+        self.restate_rules(context);
+        self.apply_due_recoveries(context);
         self.expire_scheduled(context);
         self.finish_retirements(context);
         self.void_obsolete_requests(context);
@@ -351,7 +353,7 @@ impl Machine {
         (cooldown.verdict == Verdict::Yes).then(|| difference(cooldown.name, "in force", "over"))
     }
 
-    /// Removes expired sessions, and old requests, receipts, incidents, promotions and reviews.
+    /// Removes expired sessions, and old requests, receipts, incidents, statements, invitations, promotions and reviews.
     fn prune(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();
@@ -370,6 +372,8 @@ impl Machine {
         }
         self.forget_receipts(context);
         self.forget_incidents(context);
+        self.forget_statements(context);
+        self.forget_invitations(context);
         while self.promotions.len() > MAX_PROMOTIONS_KEPT {
             let Some((&id, _)) = self.promotions.iter().find(|(_, p)| !p.is_open()) else { break };
             self.promotions.remove(&id);

@@ -5,9 +5,11 @@
 //! changed payload needs a new struct and a new tag.
 
 pub mod codec;
+pub mod signing;
 
 use crate::model::config::edit::Edit;
 use crate::model::config::{ClusterConfig, ClusterId};
+use crate::model::enrollment::{Invite, Join};
 use crate::model::incident::{CloseIncident, OpenIncident};
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::plan::Step;
@@ -21,12 +23,13 @@ use crate::model::scope::{ScopeId, Withheld};
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::trade_comparison::ComparedTrades;
 use crate::model::users::Actor;
-use crate::types::feature::INCIDENTS_SINCE;
+use crate::types::feature::{INCIDENTS_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE};
 use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{LogTime, Millis, Stamp};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
+use signing::{DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, Revoke, Sign};
 
 /// A command in the Raft log, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +140,22 @@ pub enum Command {
     OpenIncident(OpenIncident),
     /// Records the end of an incident.
     CloseIncident(CloseIncident),
+    /// Approves, breaks glass or reviews, with a signature.
+    Sign(Sign),
+    /// Initializes the cluster, and requests a roster with the sender's key.
+    InitializeSigned(InitializeSigned),
+    /// Offers the sender's key for the first roster.
+    OfferKey(OfferKey),
+    /// Offers the roster entries that a worker has pinned and the cluster lacks.
+    OfferRoster(OfferRoster),
+    /// Records an invitation.
+    Invite(Invite),
+    /// Uses the invitation whose certificate the sender presents.
+    Join(Join),
+    /// Stores the certificate that an invited user waits for.
+    DeliverCertificate(DeliverCertificate),
+    /// Adds certificates to the revoked ones.
+    Revoke(Revoke),
 }
 
 impl Command {
@@ -154,6 +173,14 @@ impl Command {
             Self::CompareTrades(_) => 3,
             Self::Initialize(_) | Self::AuditDataAct(_) => 4,
             Self::OpenIncident(_) | Self::CloseIncident(_) => INCIDENTS_SINCE,
+            Self::Sign(_)
+            | Self::InitializeSigned(_)
+            | Self::OfferKey(_)
+            | Self::OfferRoster(_)
+            | Self::Invite(_)
+            | Self::Join(_)
+            | Self::DeliverCertificate(_) => SIGNED_APPROVALS_SINCE,
+            Self::Revoke(_) => REVOCATIONS_SINCE,
             Self::ProposeRules(request) => match &request.change {
                 rules::RuleDiff::ClusterVersion { .. } | rules::RuleDiff::Restore { .. } => 1,
                 rules::RuleDiff::Drain { .. } | rules::RuleDiff::Switchover { .. } => 2,
@@ -161,6 +188,7 @@ impl Command {
                     edits.iter().map(Edit::min_cluster_version).fold(2, u32::max)
                 }
                 rules::RuleDiff::Adopt => 4,
+                rules::RuleDiff::Roster(_) | rules::RuleDiff::Members(_) => SIGNED_APPROVALS_SINCE,
             },
             _ => 1,
         }
@@ -190,6 +218,12 @@ impl Command {
             Self::Reconcile(ask) => ask.scope.to_string(),
             Self::ClaimReview(claim) => claim.review.to_string(),
             Self::DecideReview(decide) => decide.review.to_string(),
+            Self::Sign(sign) => sign.request.to_string(),
+            Self::OfferKey(_)
+            | Self::OfferRoster(_)
+            | Self::Invite(_)
+            | Self::Join(_)
+            | Self::DeliverCertificate(_) => "roster".to_owned(),
             Self::ProposeRules(_)
             | Self::SetNodeAddress(_)
             | Self::RemoveNode(_)
@@ -201,7 +235,7 @@ impl Command {
     /// Returns the command's name for logs.
     pub fn as_str(&self) -> &'static str {
         match self {
-            Self::Found(_) | Self::Initialize(_) => "found",
+            Self::Found(_) | Self::Initialize(_) | Self::InitializeSigned(_) => "found",
             Self::OpenSession(_) => "open_session",
             Self::Renew(_) => "renew",
             Self::EndSession(_) => "end_session",
@@ -244,6 +278,13 @@ impl Command {
             Self::AuditDataAct(_) => "audit_data_act",
             Self::OpenIncident(_) => "open_incident",
             Self::CloseIncident(_) => "close_incident",
+            Self::Sign(_) => "sign",
+            Self::OfferKey(_) => "offer_key",
+            Self::OfferRoster(_) => "offer_roster",
+            Self::Invite(_) => "invite",
+            Self::Join(_) => "join",
+            Self::DeliverCertificate(_) => "deliver_certificate",
+            Self::Revoke(_) => "revoke",
         }
     }
 }

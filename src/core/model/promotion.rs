@@ -299,7 +299,7 @@ pub struct Promotion {
     pub evidence: Hash,
     /// The number of distinct approvers needed.
     pub people_needed: u32,
-    /// The approvals. A user's own request counts as one.
+    /// The approvals. Without signed approvals, a user's own request counts as one.
     pub approvals: BTreeMap<OperatorId, Approval>,
     pub state: State,
     /// The time of the first delivered notification.

@@ -5,20 +5,26 @@ use crate::model::audit::{AuditEntry, AuditHead, Mark};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::config::Cluster;
 use crate::model::drain::Drain;
+use crate::model::enrollment::Enrollment;
 use crate::model::incident::IncidentRecord;
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::reconcile::Reconciliation;
 use crate::model::report::RegionRecord;
 use crate::model::restore::Restored;
+use crate::model::revocation::RevokedCertificate;
+use crate::model::roster::chain::RosterRecord;
+use crate::model::roster::moves::MoveProof;
 use crate::model::rules::{RuleChange, RuleId};
 use crate::model::schedule::Scheduled;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
+use crate::model::statement::{ProposalId, RequestStatement};
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The key of a record. Snapshots list records in key order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,6 +65,16 @@ pub enum RecordKey {
     Retired(ScopeId),
     /// The latest incident of a subject, such as a region.
     Incident(Name),
+    /// An entry of the roster, by number.
+    Roster(u64),
+    /// The statement of an open request, with its signatures.
+    Statement(ProposalId),
+    /// The proof of a scope's latest move.
+    Proof(ScopeId),
+    /// The invitations and the offered keys.
+    Enrollment,
+    /// The revoked certificates.
+    Revocations,
 }
 
 /// The content of a record. Values exist only briefly on their way to or from storage, so the enum's size matters
@@ -87,6 +103,11 @@ pub enum Record {
     AuditMarks(Vec<Mark>),
     Retired(Scope),
     Incident(IncidentRecord),
+    Roster(RosterRecord),
+    Statement(RequestStatement),
+    Proof(MoveProof),
+    Enrollment(Enrollment),
+    Revocations(BTreeSet<RevokedCertificate>),
 }
 
 macro_rules! borrowed {
@@ -123,6 +144,8 @@ borrowed! {
     Rule(RuleChange), Restored(Restored), Preference([RegionName]),
     Receipt(Receipt), Drain(Drain), Glass(BrokenGlass), Scheduled(Scheduled),
     Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope), Incident(IncidentRecord),
+    Roster(RosterRecord), Statement(RequestStatement), Proof(MoveProof), Enrollment(Enrollment),
+    Revocations(BTreeSet<RevokedCertificate>),
 }
 
 /// The state machine's time and id counters.

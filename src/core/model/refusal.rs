@@ -1,9 +1,11 @@
 //! The reasons for which the state machine refuses a command. Every node computes the same refusal.
 
 use crate::model::decision::Predicate;
+use crate::model::membership::MemberChange;
 use crate::model::promotion::{Difference, Kind, PromotionId};
 use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
+use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role, format_missing_approvers};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, WallTime};
@@ -283,10 +285,24 @@ pub enum Refusal {
         "service {service} may not hold {scope}; add it to that scope's `services` in cluster.yaml"
     )]
     NotGranted { service: String, scope: ScopeId },
+    /// Signed approvals are on, and an approval came without a signature.
+    #[error(
+        "{request} needs a signature by a key in the roster; a certificate alone cannot approve"
+    )]
+    SignatureRequired { request: ProposalId },
+    /// A signature is invalid, or its key is not the sender's key in the roster.
+    #[error("the signature for {request} is refused: {why}")]
+    BadSignature { request: ProposalId, why: String },
+    /// A change of the voters has no approved rule change.
+    #[error("one user cannot {change}; it needs an approved rule change")]
+    ApprovalRequired { change: MemberChange },
 }
 
 /// The [`Refusal::kind`] of [`Refusal::NotGranted`].
 pub const NOT_GRANTED: &str = "not_granted";
+
+/// The [`Refusal::kind`] of [`Refusal::ApprovalRequired`].
+pub const APPROVAL_REQUIRED: &str = "approval_required";
 
 /// The [`Refusal::kind`] that tells a worker to exit.
 pub const DUPLICATE_WORKER: &str = "duplicate_worker";
@@ -356,6 +372,9 @@ impl Refusal {
             Self::SessionOpen { .. } => "session_open",
             Self::DuplicateWorker { .. } => DUPLICATE_WORKER,
             Self::NotGranted { .. } => NOT_GRANTED,
+            Self::SignatureRequired { .. } => "signature_required",
+            Self::BadSignature { .. } => "bad_signature",
+            Self::ApprovalRequired { .. } => APPROVAL_REQUIRED,
         }
     }
 

@@ -5,7 +5,9 @@
 
 use crate::model::config::ClusterId;
 use crate::model::config::edit::Edit;
+use crate::model::membership::MemberChange;
 use crate::model::promotion::Approval;
+use crate::model::roster::change::RosterChange;
 use crate::model::scope::ScopeId;
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::parse::ParseError;
@@ -70,6 +72,10 @@ pub enum RuleDiff {
     },
     /// Take over the data that workers have from an earlier cluster.
     Adopt,
+    /// Changes the roster.
+    Roster(RosterChange),
+    /// Permits a change of the voters.
+    Members(MemberChange),
 }
 
 impl RuleDiff {
@@ -80,7 +86,23 @@ impl RuleDiff {
             Self::ClusterVersion { .. }
             | Self::Restore { .. }
             | Self::Configuration { .. }
-            | Self::Adopt => Role::Admin,
+            | Self::Adopt
+            | Self::Members(_) => Role::Admin,
+            Self::Roster(change) => change.proposer_role(),
+        }
+    }
+
+    /// Returns whether this change replaces lost keys.
+    pub fn is_recovery(&self) -> bool {
+        matches!(self, Self::Roster(RosterChange::Recover { .. }))
+    }
+
+    /// Returns whether a waiting request for this change keeps users from requesting `other`.
+    pub(crate) fn blocks(&self, other: &Self) -> bool {
+        match self {
+            // A suspension must not wait behind a new user's key.
+            Self::Roster(_) | Self::Members(_) => self == other,
+            _ => std::mem::discriminant(self) == std::mem::discriminant(other),
         }
     }
 
@@ -103,6 +125,8 @@ impl fmt::Display for RuleDiff {
                 taken.wall
             ),
             Self::Adopt => f.write_str("adopt the workers' data from an earlier cluster"),
+            Self::Roster(change) => change.fmt(f),
+            Self::Members(change) => change.fmt(f),
             Self::Drain { region, span } => write!(f, "drain {region} for {span} at most"),
             Self::Switchover { scope, to, at } => write!(f, "move {scope} to {to} at {at}"),
             Self::Configuration { edits } => {
@@ -170,7 +194,7 @@ impl fmt::Display for RuleOutcome {
 pub struct RuleChange {
     pub id: RuleId,
     pub change: RuleDiff,
-    /// The requester. A user's own request counts as an approval.
+    /// The requester. Without signed approvals, a user's own request counts as an approval.
     pub requester: Actor,
     pub reason: Option<String>,
     /// The time of the request.

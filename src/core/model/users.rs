@@ -1,18 +1,38 @@
 //! Users, their roles, and the actors that submit commands.
 
+use crate::model::revocation::RevokedCertificate;
 use crate::model::scope::{ScopeId, Tier};
+use crate::model::statement::SignedStatement;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
+
+const SERVICE_PREFIX: &str = "service:";
 
 /// A user name, such as `ana`. One person has one name, whatever certificates they hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OperatorId(pub String);
+
+impl OperatorId {
+    /// Returns the name under which an actor's roles are listed. Services are listed as `service:<id>`, so that a service
+    /// with a user's name gets none of that user's roles.
+    pub fn of(actor: &Actor) -> Option<Self> {
+        match actor {
+            Actor::Person(id) => Some(id.clone()),
+            Actor::Service(name) => Some(Self(format!("{SERVICE_PREFIX}{name}"))),
+            Actor::Worker(_) | Actor::Node(_) | Actor::Controller | Actor::Time => None,
+        }
+    }
+
+    pub fn is_service(&self) -> bool {
+        self.0.starts_with(SERVICE_PREFIX)
+    }
+}
 
 impl From<&str> for OperatorId {
     fn from(text: &str) -> Self {
@@ -131,19 +151,20 @@ pub struct PeopleTable {
     /// The version of the configuration that this table was taken from.
     pub version: u64,
     pub people: BTreeMap<OperatorId, Person>,
+    /// All entries of the roster, oldest first. Empty while signed approvals are off.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roster: Vec<SignedStatement>,
+    /// The certificates that any node has seen revoked.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub revoked: BTreeSet<RevokedCertificate>,
 }
 
-/// Looks up an actor in the table of users. Services are listed as `service:<id>`, so that a service with a user's name
-/// gets none of that user's roles.
+/// Looks up an actor in the table of users.
 pub fn lookup_actor<'p>(
     people: &'p BTreeMap<OperatorId, Person>,
     actor: &Actor,
 ) -> Option<&'p Person> {
-    match actor {
-        Actor::Person(id) => people.get(id),
-        Actor::Service(name) => people.get(&OperatorId(format!("service:{name}"))),
-        Actor::Worker(_) | Actor::Node(_) | Actor::Controller | Actor::Time => None,
-    }
+    people.get(&OperatorId::of(actor)?)
 }
 
 /// The originator of a command, verified by certificate.

@@ -69,3 +69,7 @@ pub const BACKUP_ROLE_SINCE: u32 = 5;
 /// First version that states in every warm and cold record the time up to which each source's trades are known to be
 /// complete.
 pub const PROOFS_SINCE: u32 = 5;
+/// First version that has signed approvals and invitations.
+pub const SIGNED_APPROVALS_SINCE: u32 = 5;
+/// First version that replicates revoked certificates.
+pub const REVOCATIONS_SINCE: u32 = 5;

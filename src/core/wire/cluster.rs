@@ -5,6 +5,7 @@ use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, ClusterConfig, 
 use crate::model::node_condition::NodeCondition;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
+use crate::types::ssh::PublicKey;
 use crate::types::time::{Millis, Timing, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,9 @@ pub struct InitRequest {
     /// The number of nodes that must respond with empty disks.
     pub expect: u32,
     pub config: ClusterConfig,
+    /// The caller's signing key, to begin with signed approvals. The caller must then sign the returned rule change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signing_key: Option<PublicKey>,
 }
 
 /// `POST /v1/cluster/transfer-leader`.

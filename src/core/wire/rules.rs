@@ -1,6 +1,8 @@
 //! API types for proposing and inspecting rule changes (`R-n`).
 
 use crate::model::config::edit::Edit;
+use crate::model::membership::MemberChange;
+use crate::model::roster::change::RosterChange;
 use crate::model::rules::RuleChange;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,10 @@ pub enum RuleAsked {
         /// The edits to the configuration that `GET /v1/config` returns.
         edits: Vec<Edit>,
     },
+    /// Changes the roster.
+    Roster(RosterChange),
+    /// Permits a change of the voters.
+    Members(MemberChange),
 }
 
 /// A rule change with its current status.

@@ -14,6 +14,7 @@ use crate::model::refusal::Refusal;
 use crate::model::report::{COVERS_PREFIX, ScopeReport};
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::model::users::Actor;
+use crate::model::users::OperatorId;
 use crate::types::feature::{
     CHECKS_SINCE, LIVENESS_SINCE, LOSS_UNITS_SINCE, SYMBOL_CHECKS_SINCE, UNLIMITED_HOT_MOVES_SINCE,
 };
@@ -657,7 +658,13 @@ impl<'a> DecisionInputs<'a> {
         let is_automatic =
             !self.is_user_request() && self.scope.mode == Mode::Auto && !self.is_limited();
         let needed = if is_automatic { 0 } else { self.scope.policy.people };
-        (needed, needed.saturating_sub(u32::from(self.is_user_request())))
+        (needed, needed.saturating_sub(u32::from(self.approving_requester().is_some())))
+    }
+
+    /// Returns the requesting user, if the request brings that user's approval with it.
+    fn approving_requester(&self) -> Option<&OperatorId> {
+        let user = self.request.by.person();
+        user.filter(|user| self.machine.counts_as_approver(user, &self.scope.id, &self.request.to))
     }
 
     pub(super) fn approvals_predicate(&self) -> Predicate {
@@ -665,7 +672,7 @@ impl<'a> DecisionInputs<'a> {
         let names: Vec<String> =
             match self.request.promotion.and_then(|id| self.machine.promotions().get(&id)) {
                 Some(promotion) => promotion.approvals.keys().map(ToString::to_string).collect(),
-                None => self.request.by.person().iter().map(ToString::to_string).collect(),
+                None => self.approving_requester().iter().map(ToString::to_string).collect(),
             };
         let who = match names.is_empty() {
             true => "nobody yet".to_owned(),

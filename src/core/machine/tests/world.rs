@@ -832,6 +832,11 @@ impl Machine {
             RecordKey::Scheduled(id) => drop(self.schedule.remove(id)),
             RecordKey::Reconciliation(id) => drop(self.reconciliations.remove(id)),
             RecordKey::AuditMarks => self.audit_retention_marks.clear(),
+            RecordKey::Roster(_) => self.signing.chain = Default::default(),
+            RecordKey::Statement(id) => drop(self.signing.statements.remove(id)),
+            RecordKey::Proof(id) => drop(self.signing.proofs.remove(id)),
+            RecordKey::Enrollment => self.signing.enrollment = Default::default(),
+            RecordKey::Revocations => self.signing.revoked.clear(),
         }
     }
 }

@@ -152,8 +152,8 @@ impl ClusterConfig {
     }
 
     /// Returns the configured users without the services, which cannot approve.
-    fn human_users(&self) -> impl Iterator<Item = &Person> {
-        let human = |(id, _): &(&OperatorId, &Person)| !id.0.starts_with("service:");
+    pub(crate) fn human_users(&self) -> impl Iterator<Item = &Person> {
+        let human = |(id, _): &(&OperatorId, &Person)| !id.is_service();
         self.people.iter().filter(human).map(|(_, person)| person)
     }
 }

@@ -1,0 +1,337 @@
+//! Signed approvals: verifies a signature, counts it as its owner's approval, and keeps the proof of each move.
+//!
+//! Invariants:
+//! 1. Once there is a roster, a user is among a request's approvals only with a verified signature of its statement.
+//! 2. A scope is granted to another region only with a proof that the workers accept.
+
+use super::{ApplyContext, Machine};
+use crate::model::command::signing::Sign;
+use crate::model::command::{Approve, ApproveRules, BreakGlass, CommandResult, ReviewGlass};
+use crate::model::enrollment::Enrollment;
+use crate::model::promotion::{Difference, Promotion, State};
+use crate::model::record::RecordKey;
+use crate::model::refusal::{Refusal, invalid};
+use crate::model::revocation::RevokedCertificate;
+use crate::model::roster::Roster;
+use crate::model::roster::chain::RosterChain;
+use crate::model::roster::moves::{AUDIT_AUTHORIZED, MoveProof};
+use crate::model::rules::RuleId;
+use crate::model::scope::{Scope, ScopeId};
+use crate::model::statement::{
+    self, AUDIT_SIGNED, ProposalId, Purpose, RequestStatement, SignedStatement, Statement,
+};
+use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::region::RegionName;
+use crate::types::ssh::{PublicKey, Signature};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The records of signed approvals and of revoked certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SigningState {
+    pub chain: RosterChain,
+    pub statements: BTreeMap<ProposalId, RequestStatement>,
+    pub proofs: BTreeMap<ScopeId, MoveProof>,
+    pub enrollment: Enrollment,
+    pub revoked: BTreeSet<RevokedCertificate>,
+}
+
+/// A signature that was verified, and that belongs to the acting user.
+pub(super) struct VerifiedSignature {
+    statement: Statement,
+    signature: Signature,
+}
+
+impl Machine {
+    /// Returns the roster in force, or `None` while signed approvals are off.
+    pub fn roster(&self) -> Option<&Roster> {
+        self.signing.chain.current()
+    }
+
+    pub fn roster_chain(&self) -> &RosterChain {
+        &self.signing.chain
+    }
+
+    /// Returns the proof of a scope's latest move. A scope that has not moved since it entered the roster has none.
+    pub fn move_proof(&self, scope: &ScopeId) -> Option<&MoveProof> {
+        self.signing.proofs.get(scope)
+    }
+
+    /// Returns the statement of an open request with its signatures.
+    pub fn signed_statement(&self, request: ProposalId) -> Option<&SignedStatement> {
+        self.signing.statements.get(&request).map(|record| &record.signed)
+    }
+
+    /// Returns a user's keys whose signature of a request would count now.
+    pub fn usable_keys(
+        &self,
+        user: &OperatorId,
+        request: ProposalId,
+        purpose: Purpose,
+    ) -> Vec<PublicKey> {
+        let has_signed =
+            self.signed_statement(request).is_some_and(|it| it.signatures.contains_key(user));
+        let may_sign = match request {
+            _ if has_signed && purpose == Purpose::Approve => false,
+            ProposalId::Promotion(id) => self.promotions.get(&id).is_some_and(|it| {
+                self.require_role(user, Role::Approver, &it.scope, Some(&it.to)).is_ok()
+            }),
+            ProposalId::Rule(id) => self.require_rule_approver(user, id).is_ok(),
+        };
+        let keys = self
+            .signing_roster(request)
+            .filter(|_| may_sign)
+            .and_then(|mut it| it.users.remove(user));
+        keys.map(|it| it.keys.into_iter().collect()).unwrap_or_default()
+    }
+
+    /// Returns whether a user's request for a move leads to an approval by that user. With signed approvals, it does
+    /// only for an approver who has a key, because the client then signs.
+    pub(super) fn counts_as_approver(
+        &self,
+        user: &OperatorId,
+        scope: &ScopeId,
+        to: &RegionName,
+    ) -> bool {
+        self.roster().is_none_or(|roster| {
+            let mut users = roster.active_users();
+            users.any(|(id, it)| {
+                id == user && it.roles.has_role(Role::Approver, Some(scope), Some(to))
+            })
+        })
+    }
+
+    pub(super) fn sign(&mut self, context: &mut ApplyContext, sign: &Sign) -> CommandResult {
+        let Sign { request, purpose, reason, certificate, .. } = sign.clone();
+        if let ProposalId::Rule(id) = request {
+            self.restate_rule(context, id);
+        }
+        let statement = self.statement(request, purpose)?;
+        let user = self.verify_signer(context.actor, sign, &statement)?;
+        let signature = VerifiedSignature { statement, signature: sign.signature.clone() };
+        self.act_as(context, user, |machine, context| {
+            context.signature = Some(signature);
+            match (request, purpose) {
+                (ProposalId::Rule(rule), _) => {
+                    machine.approve_rules(context, &ApproveRules { rule, reason, certificate })
+                }
+                (ProposalId::Promotion(promotion), Purpose::Approve) => {
+                    machine.approve(context, &Approve { promotion, reason, certificate })
+                }
+                (ProposalId::Promotion(promotion), Purpose::BreakGlass) => {
+                    let reason = reason.unwrap_or_default();
+                    machine.break_glass(context, &BreakGlass { promotion, reason, certificate })
+                }
+                (ProposalId::Promotion(promotion), Purpose::Review) => {
+                    let reason = reason.unwrap_or_default();
+                    machine.review_break_glass(context, &ReviewGlass { promotion, reason })
+                }
+            }
+        })
+    }
+
+    /// Verifies a signature and returns the user whose key made it.
+    fn verify_signer(
+        &self,
+        sender: &Actor,
+        sign: &Sign,
+        statement: &Statement,
+    ) -> Result<OperatorId, Refusal> {
+        let refusal = |why: String| Refusal::BadSignature { request: sign.request, why };
+        let key =
+            sign.signature.verify(&statement.0).map_err(|error| refusal(error.to_string()))?;
+        let owner =
+            self.signing_roster(sign.request).and_then(|roster| roster.owner(&key).cloned());
+        let owner = owner.ok_or_else(|| {
+            refusal(format!("the key {} is not in the roster", key.fingerprint()))
+        })?;
+        match sender {
+            Actor::Service(_) => Ok(owner),
+            Actor::Person(id) if *id == owner => Ok(owner),
+            _ => Err(refusal(format!(
+                "the key {} belongs to {owner}, not to {sender}",
+                key.fingerprint()
+            ))),
+        }
+    }
+
+    /// Returns the roster whose keys sign a request. The first entry is signed with the keys that it lists.
+    fn signing_roster(&self, request: ProposalId) -> Option<Roster> {
+        self.roster().cloned().or_else(|| Roster::read(&self.signed_statement(request)?.statement))
+    }
+
+    /// Runs part of a command with a user as its actor.
+    pub(super) fn act_as<T>(
+        &mut self,
+        context: &mut ApplyContext,
+        user: OperatorId,
+        act: impl FnOnce(&mut Self, &mut ApplyContext) -> T,
+    ) -> T {
+        let actor = Actor::Person(user);
+        let changed_records = std::mem::take(&mut context.changed_records);
+        let mut inner =
+            ApplyContext { actor: &actor, changed_records, signature: None, ..*context };
+        let result = act(self, &mut inner);
+        context.changed_records = inner.changed_records;
+        context.directives_changed = inner.directives_changed;
+        result
+    }
+
+    /// Refuses an approval that needs a signature and has none.
+    pub(super) fn require_signature(
+        &self,
+        context: &ApplyContext,
+        request: ProposalId,
+    ) -> Result<(), Refusal> {
+        let is_needed = self.roster().is_some() || self.signing.statements.contains_key(&request);
+        match is_needed && context.signature.is_none() {
+            true => Err(Refusal::SignatureRequired { request }),
+            false => Ok(()),
+        }
+    }
+
+    /// Audits the acting user's signature, once the approval is accepted, and adds it to the request's statement. A
+    /// break-glass statement replaces the ordinary one.
+    pub(super) fn record_signature(&mut self, context: &mut ApplyContext, request: ProposalId) {
+        let (Some(VerifiedSignature { statement, signature }), Actor::Person(user)) =
+            (context.signature.take(), context.actor)
+        else {
+            return;
+        };
+        let detail = statement::audit_detail(&statement, &signature);
+        self.append_audit(context, AUDIT_SIGNED, &request.to_string(), &detail);
+        if statement.action() == statement::action::REVIEW {
+            return;
+        }
+        let known = self.signed_statement(request).filter(|known| known.statement == statement);
+        let mut signed = known.cloned().unwrap_or_else(|| SignedStatement::unsigned(statement));
+        signed.signatures.insert(user.clone(), signature);
+        self.store_statement(context, request, signed);
+    }
+
+    pub(super) fn store_statement(
+        &mut self,
+        context: &mut ApplyContext,
+        request: ProposalId,
+        signed: SignedStatement,
+    ) {
+        context.mark_record_changed(RecordKey::Statement(request));
+        self.signing.statements.insert(request, RequestStatement { request, signed });
+    }
+
+    /// Removes the signatures of waiting requests whose keys have left the roster or whose users are suspended.
+    pub(super) fn drop_invalid_signatures(&mut self, context: &mut ApplyContext) {
+        let Some(roster) = self.roster().cloned() else { return };
+        let records = self.signing.statements.values().filter(|it| self.is_waiting(it.request));
+        for RequestStatement { request, mut signed } in records.cloned().collect::<Vec<_>>() {
+            let is_invalid = |user: &&OperatorId| {
+                roster.is_suspended(user) || !roster.is_signed_by(&signed, user)
+            };
+            for user in signed.signatures.keys().filter(is_invalid).cloned().collect::<Vec<_>>() {
+                signed.signatures.remove(&user);
+                self.store_statement(context, request, signed.clone());
+                match request {
+                    ProposalId::Promotion(id) => {
+                        self.change_promotion(context, id, |it| drop(it.approvals.remove(&user)))
+                    }
+                    ProposalId::Rule(id) => {
+                        self.change_rule(context, id, |it| drop(it.approvals.remove(&user)))
+                    }
+                }
+                let detail = format!("the signature of {user} no longer counts");
+                self.append_audit(context, "unsigned", &request.to_string(), &detail);
+            }
+        }
+    }
+
+    fn is_waiting(&self, request: ProposalId) -> bool {
+        match request {
+            ProposalId::Promotion(id) => {
+                self.promotions.get(&id).is_some_and(|it| it.state == State::Waiting)
+            }
+            ProposalId::Rule(id) => self.rules.get(&id).is_some_and(|it| it.is_open()),
+        }
+    }
+
+    /// Removes the statements that no open promotion, rule change, drain or scheduled switchover needs. The audit log
+    /// keeps the signed ones.
+    pub(super) fn forget_statements(&mut self, context: &mut ApplyContext) {
+        let is_needed = |request: ProposalId| match request {
+            ProposalId::Promotion(id) => self.promotions.get(&id).is_some_and(Promotion::is_open),
+            ProposalId::Rule(id) => {
+                self.is_waiting(request)
+                    || self.drains.values().any(|drain| drain.rule == id)
+                    || self.schedule.values().any(|scheduled| scheduled.rule == id)
+            }
+        };
+        let requests = self.signing.statements.keys().copied();
+        for request in requests.filter(|it| !is_needed(*it)).collect::<Vec<_>>() {
+            self.signing.statements.remove(&request);
+            context.mark_record_changed(RecordKey::Statement(request));
+        }
+    }
+
+    /// Returns the proof that a request's signatures would give for a move now.
+    fn proof_from(&self, request: ProposalId, scope: &Scope, to: &RegionName) -> MoveProof {
+        let signed = self.signed_statement(request).filter(|it| !it.signatures.is_empty());
+        let (roster, token) = (self.signing.chain.last_number(), scope.highest);
+        MoveProof {
+            scope: scope.id.clone(),
+            to: to.clone(),
+            token,
+            roster,
+            signed: signed.cloned(),
+        }
+    }
+
+    /// Returns the signed statement of a drain or a scheduled switchover, if there is a roster.
+    ///
+    /// # Errors
+    /// The statement does not cover this move, or too few of its signers are left.
+    pub(super) fn advance_approval(
+        &self,
+        rule: RuleId,
+        scope: &Scope,
+        to: &RegionName,
+    ) -> Result<Option<SignedStatement>, Refusal> {
+        if self.roster().is_none() {
+            return Ok(None);
+        }
+        let proof = self.proof_from(ProposalId::Rule(rule), scope, to);
+        let refusal = |error| {
+            invalid(format!("moving {} to {to} under {rule}", scope.id), format!("{error}"))
+        };
+        proof.check_signers(&self.signing.chain).map_err(refusal)?;
+        Ok(proof.signed)
+    }
+
+    /// Returns the change that voids a running promotion, if workers would not accept its signatures.
+    pub(super) fn insufficient_signatures(&self, promotion: &Promotion) -> Option<Difference> {
+        self.roster().filter(|_| promotion.state == State::Running)?;
+        let scope = self.scopes.get(&promotion.scope)?;
+        let proof = self.proof_from(ProposalId::Promotion(promotion.id), scope, &promotion.to);
+        let now = format!("not: {}", proof.check_signers(&self.signing.chain).err()?);
+        Some(Difference { field: "signing".to_owned(), bound: "sufficient".to_owned(), now })
+    }
+
+    /// Stores and audits the proof that a request has put a scope into the region to which it is now assigned.
+    pub(super) fn record_proof(
+        &mut self,
+        context: &mut ApplyContext,
+        request: ProposalId,
+        id: &ScopeId,
+    ) {
+        let Some(scope) = self.roster().and(self.scopes.get(id)) else { return };
+        let proof = self.proof_from(request, scope, &scope.assigned);
+        self.append_audit(context, AUDIT_AUTHORIZED, &id.to_string(), &proof.audit_detail());
+        self.signing.proofs.insert(id.clone(), proof);
+        context.mark_record_changed(RecordKey::Proof(id.clone()));
+        self.change_scope(context, id, |_| {});
+    }
+
+    /// Records the proof for every scope after a restore or an adoption, whose statement lists all holders.
+    pub(super) fn record_all_proofs(&mut self, context: &mut ApplyContext, rule: RuleId) {
+        for id in self.scopes.keys().cloned().collect::<Vec<_>>() {
+            self.record_proof(context, ProposalId::Rule(rule), &id);
+        }
+    }
+}

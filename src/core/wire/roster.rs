@@ -1,0 +1,97 @@
+//! API types for signed approvals: the roster, statements, signatures and invitations.
+
+use crate::model::enrollment::Invitation;
+use crate::model::roster::Roster;
+use crate::model::rules::RuleId;
+use crate::model::statement::{ProposalId, Purpose, SignedStatement, Statement};
+use crate::model::users::OperatorId;
+use crate::types::position::Hash;
+use crate::types::ssh::{PublicKey, Signature};
+use crate::types::time::WallTime;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// `GET /v1/roster`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RosterStatus {
+    /// The roster in force; absent while signed approvals are off.
+    pub current: Option<Roster>,
+    /// The hash of the first entry, which identifies the roster.
+    pub first_hash: Option<Hash>,
+    /// All entries with their signatures, oldest first.
+    pub entries: Vec<SignedStatement>,
+    /// The keys that users have offered for the first roster.
+    pub offered_keys: BTreeMap<OperatorId, PublicKey>,
+    /// The invitations that have not expired.
+    pub invitations: Vec<Invitation>,
+    /// The recoveries from lost keys that wait.
+    pub recoveries: Vec<PendingRecovery>,
+}
+
+/// A recovery from lost keys that any approver can still deny.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PendingRecovery {
+    pub rule: RuleId,
+    /// A one-sentence summary.
+    pub what: String,
+    /// The earliest time at which it takes effect without a quorum.
+    pub due: WallTime,
+}
+
+/// `GET /v1/statements/{id}`, and one line of `GET /v1/statements`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct StatementStatus {
+    pub request: ProposalId,
+    /// The text to sign.
+    pub statement: Statement,
+    /// The users who have signed.
+    pub signed_by: Vec<OperatorId>,
+    /// The number of signatures still needed.
+    pub people_missing: u32,
+    /// The caller's keys whose signature would count. Empty if the caller may not sign, or has signed.
+    pub your_keys: Vec<PublicKey>,
+    /// The address at which a passkey can sign; absent if the roster names no approval page.
+    pub link: Option<String>,
+}
+
+/// `POST /v1/statements/{id}/signatures`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SignRequest {
+    #[serde(default)]
+    pub purpose: Purpose,
+    pub signature: Signature,
+    /// The reason, for the audit log.
+    #[serde(default)]
+    pub reason: Option<String>,
+}
+
+/// `POST /v1/roster/keys`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct OfferKeyRequest {
+    pub key: PublicKey,
+}
+
+/// `POST /v1/roster/entries`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct OfferRosterRequest {
+    /// Consecutive entries that begin a chain, or continue one that the cluster knows.
+    pub entries: Vec<SignedStatement>,
+}
+
+/// `POST /v1/invitations/{guest}/certificate`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct CertificateDelivery {
+    /// The invited user's certificate in PEM.
+    pub certificate: String,
+}
