@@ -1,15 +1,19 @@
 //! Decides which actor may submit which command, by the roles in the route table.
 
-use crate::caller::{Permission, check, person};
+use crate::caller::{Permission, check, person, require_user};
 use crate::http::{Route, route};
 use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::command::signing::InitializeSigned;
 use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, Release, Renew,
 };
 use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::roster::change::RosterChange;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::session::{SessionKey, split_worker_name, worker_name};
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::{Actor, Role};
 use cryptorun_core::types::region::RegionName;
 
@@ -42,8 +46,16 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::ClaimReview(_)
         | Command::CompareTrades(_)
         | Command::AuditDataAct(_)
+        | Command::InitializeSigned(_)
+        | Command::OfferKey(_)
+        | Command::OfferRoster(_)
+        | Command::Invite(_)
+        | Command::Join(_)
+        | Command::DeliverCertificate(_)
+        | Command::Revoke(_)
         | Command::TurnedAway(_) => true,
         Command::Approve(_)
+        | Command::Sign(_)
         | Command::Deny(_)
         | Command::BreakGlass(_)
         | Command::ReviewGlass(_)
@@ -65,11 +77,13 @@ pub fn is_forwardable(command: &Command) -> bool {
 
 /// Checks the actor's role for a command's scope and region. The state machine checks everything else.
 pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResult<()> {
-    let needs = |route: &Route| match route.permission {
-        Permission::Role(role) if route.is_cluster_wide => {
-            check_user_has_global_role(machine, actor, role)
+    // A service may read the whole cluster, but only a user may change it.
+    let needs = |route: &Route| {
+        check_route(machine, actor, route)?;
+        match route.permission {
+            Permission::Role(role) if route.is_cluster_wide => require_user(actor, role).map(drop),
+            _ => Ok(()),
         }
-        _ => check_route(machine, actor, route),
     };
     let about = |route: &Route, scope| check_scope_role(machine, actor, route.permission, scope);
     let moves = |route: &Route, id| check_promotion_role(machine, actor, route.permission, id);
@@ -88,7 +102,11 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         | Command::CompareTrades(CompareTrades { session, .. }) => {
             check_session_owner(machine, actor, session, None)
         }
-        Command::Found(c) | Command::Initialize(Initialize { cluster: c, .. }) => match actor {
+        Command::Found(c)
+        | Command::Initialize(Initialize { cluster: c, .. })
+        | Command::InitializeSigned(InitializeSigned {
+            init: Initialize { cluster: c, .. }, ..
+        }) => match actor {
             Actor::Person(id)
                 if c.config.people.get(id).is_some_and(|p| p.has_global_role(Role::Admin)) =>
             {
@@ -126,8 +144,24 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             about(const { route("post", "/v1/reconciliations") }, Some(&c.scope))
         }
         // The required role depends on the kind of rule change, and some kinds have their own HTTP route.
-        Command::ProposeRules(c) => {
-            check_user_has_global_role(machine, actor, c.change.proposer_role())
+        Command::ProposeRules(c) => match actor {
+            Actor::Person(who) if machine.may_propose(who, &c.change).is_ok() => Ok(()),
+            _ => check_user_has_global_role(machine, actor, c.change.proposer_role()),
+        },
+        Command::Sign(c) => check_statement_access(machine, actor, c.request),
+        Command::OfferKey(_) => needs(const { route("post", "/v1/roster/keys") }),
+        Command::OfferRoster(_) => needs(const { route("post", "/v1/roster/entries") }),
+        Command::Invite(_) => needs(const { route("post", "/v1/invitations") }),
+        Command::DeliverCertificate(_) => {
+            needs(const { route("post", "/v1/invitations/{guest}/certificate") })
+        }
+        Command::Join(_) => {
+            needs(const { route("post", "/v1/invitations/{guest}/join") })?;
+            // The certificate of an invitation that has ended must not be able to fill the log.
+            match actor {
+                Actor::Service(guest) => Ok(machine.invitation(guest).map(drop)?),
+                _ => Ok(()),
+            }
         }
         Command::ApproveRules(_) => needs(const { route("post", "/v1/rules/{id}/approve") }),
         Command::DenyRules(_) => needs(const { route("post", "/v1/rules/{id}/deny") }),
@@ -139,7 +173,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         Command::RemoveNode(_) => needs(const { route("delete", "/v1/cluster/members/{node}") }),
         Command::PreferLeader(_) => needs(const { route("post", "/v1/cluster/preference") }),
         // The state machine checks the caller against the user table in the backup.
-        Command::Restore(_) => require_user(actor, Role::Admin),
+        Command::Restore(_) => require_user(actor, Role::Admin).map(drop),
         Command::Report(c) => match actor {
             Actor::Node(id)
                 if machine
@@ -150,7 +184,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             }
             _ => Err(RequestFailure::forbidden(format!("{actor} may not report for {}", c.region))),
         },
-        Command::TurnedAway(_) => match actor {
+        Command::TurnedAway(_) | Command::Revoke(_) => match actor {
             Actor::Node(_) => Ok(()),
             _ => Err(RequestFailure::forbidden(format!("{actor} is not a node"))),
         },
@@ -180,8 +214,32 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
 /// Checks that the actor has the permission that `route` requires.
 pub(crate) fn check_route(machine: &Machine, actor: &Actor, route: &Route) -> ApiResult<()> {
     match route.permission {
-        Permission::Role(role) if route.is_cluster_wide => check_global_role(machine, actor, role),
+        Permission::RoleOr(_, exception) if exception.covers(actor, machine) => Ok(()),
+        Permission::Role(role) | Permission::RoleOr(role, _) if route.is_cluster_wide => {
+            check_global_role(machine, actor, role)
+        }
         need => check(actor, machine, need, None, None),
+    }
+}
+
+/// Checks that the actor may read a request's statement and submit a signature of it. Any reader may, because the key
+/// decides whose approval a signature is. A suspended user may only for the end of that suspension.
+pub(crate) fn check_statement_access(
+    machine: &Machine,
+    actor: &Actor,
+    request: ProposalId,
+) -> ApiResult<()> {
+    let change = match request {
+        ProposalId::Rule(id) => machine.rules().get(&id).map(|rule| &rule.change),
+        ProposalId::Promotion(_) => None,
+    };
+    match (actor, change) {
+        (Actor::Person(who), Some(RuleDiff::Roster(RosterChange::Reinstate { user })))
+            if who == user && machine.is_suspended(who) =>
+        {
+            Ok(())
+        }
+        _ => check(actor, machine, Permission::Role(Role::Reader), None, None),
     }
 }
 
@@ -228,15 +286,7 @@ pub(crate) fn check_global_role(machine: &Machine, actor: &Actor, role: Role) ->
 /// Like [`check_global_role`], but rejects services.
 fn check_user_has_global_role(machine: &Machine, actor: &Actor, role: Role) -> ApiResult<()> {
     check_global_role(machine, actor, role)?;
-    require_user(actor, role)
-}
-
-/// Fails unless the actor is a human user. The error says that the actor lacks `role`.
-fn require_user(actor: &Actor, role: Role) -> ApiResult<()> {
-    match actor {
-        Actor::Person(_) => Ok(()),
-        _ => Err(RequestFailure::not_allowed(actor, role)),
-    }
+    require_user(actor, role).map(drop)
 }
 
 /// Requires a role that covers every member region of the scope.

@@ -5,8 +5,9 @@
 
 use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::enrollment::GUEST_PREFIX;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::model::users::{Actor, OperatorId, Person, Role, lookup_actor};
+use cryptorun_core::model::users::{Actor, OperatorId, Person, Role};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use std::sync::Arc;
@@ -35,6 +36,34 @@ pub enum Permission {
     Worker,
     /// A worker or a service, acting on its own session.
     SessionOwner,
+    /// A caller with at least this role, or one whom the operation allows a part of the route.
+    RoleOr(Role, Exception),
+    /// The holder of an invitation's certificate.
+    Guest,
+}
+
+/// The callers whom a route admits without its role. The operation limits what they may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exception {
+    /// A suspended user, who may read and sign only the end of that suspension.
+    SuspendedUser,
+    /// The holder of an invitation's certificate, who may read only that invitation.
+    Guest,
+    /// A user who is an approver for any tier or region, and who may request only some changes of the roster.
+    Approver,
+}
+
+impl Exception {
+    pub(crate) fn covers(self, actor: &Actor, machine: &Machine) -> bool {
+        match (self, actor) {
+            (Self::SuspendedUser, Actor::Person(id)) => machine.is_suspended(id),
+            (Self::Guest, Actor::Service(name)) => name.starts_with(GUEST_PREFIX),
+            (Self::Approver, Actor::Person(id)) => {
+                machine.user(id).is_some_and(|it| it.has_role(Role::Approver, None, None))
+            }
+            _ => false,
+        }
+    }
 }
 
 impl Caller {
@@ -54,7 +83,7 @@ impl Caller {
         Ok(Self { actor, spiffe, certificate })
     }
 
-    /// Returns the caller's entry in the user table.
+    /// Returns the caller's entry in the user table, or `None` while the caller is suspended.
     pub fn person<'m>(&self, machine: &'m Machine) -> Option<&'m Person> {
         person(&self.actor, machine)
     }
@@ -70,7 +99,7 @@ impl Caller {
     /// Like [`Self::operator`], but fails if the caller is not a human user. The error says that the caller lacks
     /// `role`.
     pub fn require_user(&self, role: Role) -> ApiResult<&OperatorId> {
-        self.operator().ok_or_else(|| RequestFailure::not_allowed(&self.actor, role))
+        require_user(&self.actor, role)
     }
 }
 
@@ -81,7 +110,15 @@ pub fn node_number(id: &str) -> Option<u64> {
 }
 
 pub(crate) fn person<'m>(actor: &Actor, machine: &'m Machine) -> Option<&'m Person> {
-    lookup_actor(&machine.cluster()?.config.people, actor)
+    machine.user(&OperatorId::of(actor)?)
+}
+
+/// Returns the actor's user id. Fails for any other actor, with an error that says that the actor lacks `role`.
+pub(crate) fn require_user(actor: &Actor, role: Role) -> ApiResult<&OperatorId> {
+    match actor {
+        Actor::Person(id) => Ok(id),
+        _ => Err(RequestFailure::not_allowed(actor, role)),
+    }
 }
 
 /// Checks that the actor has permission `need`, for the scope and region if they are given.
@@ -105,17 +142,25 @@ pub fn check(
             return Err(RequestFailure::forbidden(format!("{actor} is not a worker or a service")));
         }
         Permission::RoleOrWorker(_) if worker || is_candidate => return Ok(()),
-        Permission::RoleOrWorker(role) | Permission::Role(role) => role,
+        Permission::Guest if Exception::Guest.covers(actor, machine) => return Ok(()),
+        Permission::Guest => {
+            return Err(RequestFailure::forbidden(format!("{actor} holds no invitation")));
+        }
+        Permission::RoleOr(_, exception) if exception.covers(actor, machine) => return Ok(()),
+        Permission::RoleOrWorker(role) | Permission::RoleOr(role, _) | Permission::Role(role) => {
+            role
+        }
     };
     let is_uninitialized = machine.cluster().is_none();
     let may_read = is_uninitialized && role == Role::Reader && matches!(actor, Actor::Person(_));
     if may_read || person(actor, machine).is_some_and(|line| line.has_role(role, scope, region)) {
         return Ok(());
     }
-    match is_uninitialized {
-        true => Err(RequestFailure::no_local_state()),
-        false => Err(RequestFailure::not_allowed(actor, role)),
-    }
+    Err(match OperatorId::of(actor).filter(|id| machine.is_suspended(id)) {
+        Some(id) => RequestFailure::suspended(&id),
+        None if is_uninitialized => RequestFailure::no_local_state(),
+        None => RequestFailure::not_allowed(actor, role),
+    })
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod reads;
 mod regions;
 mod responses;
 mod reviews;
+mod roster;
 mod routes;
 mod rules;
 mod sessions;

@@ -6,7 +6,7 @@
 use crate::log::{MemberError, ProposeError, RaftReadError};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::model::users::{Actor, Role};
+use cryptorun_core::model::users::{Actor, OperatorId, Role};
 use cryptorun_core::wire::Problem;
 use std::fmt::Display;
 
@@ -119,6 +119,12 @@ impl RequestFailure {
         Self::NotAllowed { who: actor.to_string(), role }
     }
 
+    pub fn suspended(user: &OperatorId) -> Self {
+        Self::forbidden(format!(
+            "{user} is suspended and has no access; an admin can request the end of that: cryptorun user reinstate {user}"
+        ))
+    }
+
     /// Returns the error for a node that is not initialized or has a new disk. Another node may serve the request.
     pub fn no_local_state() -> Self {
         let why = "the cluster is not initialized, or this node has not joined it yet; \
@@ -208,6 +214,14 @@ impl RequestFailure {
             Self::Refused(Refusal::Void { .. }) => {
                 "the request has ended; review what changed and submit a new one if needed"
             }
+            Self::Refused(Refusal::SignatureRequired { request }) => {
+                return Some(format!(
+                    "run `cryptorun replication approve {request}` with a release that signs, or sign the text of GET /v1/statements/{request}"
+                ));
+            }
+            Self::Refused(Refusal::ApprovalRequired { .. }) => {
+                "request the change with POST /v1/rules, and repeat this request once it is approved"
+            }
             Self::Refused(Refusal::Predicates { scope, to, .. }) => {
                 let ScopeId { tier, group } = scope;
                 return Some(format!(
@@ -254,7 +268,11 @@ fn missing_role_refusal(who: &str, role: Role) -> Refusal {
 
 fn refusal_status(refusal: &Refusal) -> u16 {
     match refusal {
-        Refusal::NotAllowed { .. } | Refusal::NotGranted { .. } => 403,
+        Refusal::NotAllowed { .. }
+        | Refusal::NotGranted { .. }
+        | Refusal::SignatureRequired { .. }
+        | Refusal::BadSignature { .. }
+        | Refusal::ApprovalRequired { .. } => 403,
         Refusal::NoSession { .. }
         | Refusal::NoScope { .. }
         | Refusal::NoPromotion { .. }

@@ -11,6 +11,7 @@ mod cluster;
 mod drains;
 mod history;
 mod init;
+mod invitations;
 mod members;
 mod nodes;
 mod notify;
@@ -18,15 +19,16 @@ mod promotions;
 mod read;
 mod region_failover;
 mod reviews;
+mod roster;
 mod rules;
 mod sessions;
+mod statements;
 mod submit;
 
 pub use audit::AuditQuery;
 pub use history::{OfflineSimulationError, simulate_offline};
 pub use read::ReadQuery;
 pub(crate) use read::StatusInputs;
-pub(crate) use rules::can_approve as can_approve_rule;
 pub use sessions::KnownVersions;
 
 use crate::access_denials::AccessDenialLog;

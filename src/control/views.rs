@@ -15,7 +15,6 @@ pub use scopes::{
 
 use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
-use crate::service::can_approve_rule;
 use cryptorun_core::controller::incident::{ActiveIncident, LocalView, incidents};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose, health};
@@ -23,8 +22,10 @@ use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::Extended;
 use cryptorun_core::model::notify::NoticeEvent;
 use cryptorun_core::model::promotion::{Kind, Promotion, State};
+use cryptorun_core::model::rules::RuleChange;
 use cryptorun_core::model::severity::Severity;
-use cryptorun_core::model::users::{Role, format_missing_approvers};
+use cryptorun_core::model::statement::{ProposalId, Purpose};
+use cryptorun_core::model::users::{OperatorId, Role, format_missing_approvers};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, ScopeStatus, SessionStatus, Status};
@@ -202,28 +203,40 @@ fn pending_actions(
 
 /// Returns whether the caller's approval would count for this promotion now.
 pub fn can_approve(machine: &Machine, promotion: &Promotion, caller: &Caller) -> bool {
-    let Some(operator) = caller.operator() else { return false };
-    let person = machine.cluster().and_then(|c| c.config.people.get(operator));
-    promotion.state == State::Waiting
-        && !promotion.approvals.contains_key(operator)
-        && person.is_some_and(|p| {
-            p.has_role(Role::Approver, Some(&promotion.scope), Some(&promotion.to))
+    caller.operator().is_some_and(|user| would_count(machine, promotion, user))
+}
+
+/// Returns whether the caller's approval would count for this rule change now.
+pub(crate) fn can_approve_rule(machine: &Machine, rule: &RuleChange, caller: &Caller) -> bool {
+    let user =
+        caller.operator().filter(|user| rule.is_open() && !rule.approvals.contains_key(*user));
+    user.is_some_and(|user| {
+        can_sign(machine, ProposalId::Rule(rule.id), user).unwrap_or_else(|| {
+            machine.user(user).is_some_and(|it| it.has_global_role(Role::Approver))
         })
+    })
 }
 
 /// Returns the users who may approve the promotion and have not yet done so.
 fn approvers(machine: &Machine, promotion: &Promotion) -> Vec<String> {
-    machine
-        .cluster()
-        .into_iter()
-        .flat_map(|cluster| &cluster.config.people)
-        .filter(|(id, person)| {
-            !id.0.starts_with("service:")
-                && !promotion.approvals.contains_key(*id)
-                && person.has_role(Role::Approver, Some(&promotion.scope), Some(&promotion.to))
+    let users = machine.users().map(|(id, _)| id);
+    let able = users.filter(|id| !id.is_service() && would_count(machine, promotion, id));
+    able.map(ToString::to_string).collect()
+}
+
+fn would_count(machine: &Machine, promotion: &Promotion, user: &OperatorId) -> bool {
+    let Promotion { id, scope, to, .. } = promotion;
+    promotion.state == State::Waiting
+        && !promotion.approvals.contains_key(user)
+        && can_sign(machine, ProposalId::Promotion(*id), user).unwrap_or_else(|| {
+            machine.user(user).is_some_and(|it| it.has_role(Role::Approver, Some(scope), Some(to)))
         })
-        .map(|(id, _)| id.to_string())
-        .collect()
+}
+
+/// Returns whether a user has a key whose signature of a request would count, or `None` if it needs no signatures.
+fn can_sign(machine: &Machine, request: ProposalId, user: &OperatorId) -> Option<bool> {
+    let is_signed = machine.roster().is_some() || machine.signed_statement(request).is_some();
+    is_signed.then(|| !machine.usable_keys(user, request, Purpose::Approve).is_empty())
 }
 
 /// Builds the response to `GET /v1/regions`.

@@ -144,7 +144,9 @@ pub(super) async fn with_request_limits(
 
 /// Returns the audit subject for a path: the promotion or rule change id in it, or else the path itself.
 fn audit_subject(path: &str) -> &str {
-    let id = ["/v1/promotions/", "/v1/rules/"].iter().find_map(|of| path.strip_prefix(of));
+    let id = ["/v1/promotions/", "/v1/rules/", "/v1/statements/"]
+        .iter()
+        .find_map(|of| path.strip_prefix(of));
     id.and_then(|rest| rest.split('/').next()).filter(|id| !id.is_empty()).unwrap_or(path)
 }
 

@@ -6,11 +6,11 @@
 
 use super::extract::peer_of;
 use super::{
-    HttpState, audit, cluster, history, leases, notify, promotions, reads, regions, reviews, rules,
-    sessions,
+    HttpState, audit, cluster, history, leases, notify, promotions, reads, regions, reviews,
+    roster, rules, sessions,
 };
 use crate::authz::check_route;
-use crate::caller::{Caller, Permission};
+use crate::caller::{Caller, Exception, Permission};
 use crate::problem::{ApiResult, RequestFailure};
 use axum::Router;
 use axum::extract::{Request, State};
@@ -47,6 +47,10 @@ const APPROVER: Permission = Permission::Role(Role::Approver);
 const WORKER: Permission = Permission::Worker;
 const SESSION_OWNER: Permission = Permission::SessionOwner;
 const ADMIN: Permission = Permission::Role(Role::Admin);
+const READER_OR_SUSPENDED: Permission = Permission::RoleOr(Role::Reader, Exception::SuspendedUser);
+const READER_OR_GUEST: Permission = Permission::RoleOr(Role::Reader, Exception::Guest);
+const ADMIN_OR_APPROVER: Permission = Permission::RoleOr(Role::Admin, Exception::Approver);
+const GUEST: Permission = Permission::Guest;
 const BACKUP: Permission = Permission::Role(Role::Backup);
 
 const fn is_present(words: &[&str]) -> bool {
@@ -203,13 +207,33 @@ routes! {
     "Get a rule change"
     get "/v1/rules/{id}" READER => rules::get_by_id;
     "Request a rule change; leader only"
-    post "/v1/rules" ADMIN over everything at leader => rules::create;
+    post "/v1/rules" ADMIN_OR_APPROVER over everything at leader => rules::create;
     "Approve a rule change; leader only"
     post "/v1/rules/{id}/approve" APPROVER over everything at leader => rules::approve;
     "Deny a rule change; leader only"
     post "/v1/rules/{id}/deny" APPROVER over everything at leader => rules::deny;
     "Cancel a rule change"
     post "/v1/rules/{id}/cancel" OPERATOR => rules::cancel;
+    "Get the roster with all its entries"
+    get "/v1/roster" READER => roster::status;
+    "Offer the caller's key for the first roster"
+    post "/v1/roster/keys" APPROVER => roster::offer_key;
+    "Return the roster entries that a restored or new cluster lacks"
+    post "/v1/roster/entries" WORKER => roster::offer_entries;
+    "List the statements of the requests that wait for signatures"
+    get "/v1/statements" READER_OR_SUSPENDED => roster::statements;
+    "Get the statement to sign for a promotion or a rule change"
+    get "/v1/statements/{id}" READER_OR_SUSPENDED => roster::statement;
+    "Approve, break glass or review with a signature, whose key decides the user; leader only"
+    post "/v1/statements/{id}/signatures" READER_OR_SUSPENDED at leader => roster::sign;
+    "Record an invitation; only an admin may, unless it is for a recovery"
+    post "/v1/invitations" APPROVER over everything => roster::invite;
+    "Get an invitation and its progress"
+    get "/v1/invitations/{guest}" READER_OR_GUEST => roster::invitation;
+    "Use an invitation"
+    post "/v1/invitations/{guest}/join" GUEST => roster::join;
+    "Deliver an invited user's certificate, as the inviter or an admin"
+    post "/v1/invitations/{guest}/certificate" APPROVER over everything => roster::certificate;
     "Get the caller's identity and roles"
     get "/v1/whoami" ANY_IDENTITY => reads::whoami;
     "Get this OpenAPI document"

@@ -4,15 +4,18 @@
 //! configuration. Repeating the request completes an interrupted initialization.
 
 use super::Service;
+use super::roster::check_signing_key;
 use crate::authz::authorize;
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::{self, Hello, PeerReply, PeerRequest};
 use crate::problem::{ApiResult, RequestFailure};
+use cryptorun_core::model::command::signing::InitializeSigned;
 use cryptorun_core::model::command::{Command, Found, Initialize, SetClusterVersion};
 use cryptorun_core::model::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
+use cryptorun_core::types::feature::SIGNED_APPROVALS_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, InitRequest, Versions};
 use cryptorun_platform::boxed;
@@ -40,12 +43,13 @@ impl Service {
     /// Handles `POST /v1/cluster/init`.
     #[boxed]
     pub async fn init(&self, caller: &Caller, request: InitRequest) -> ApiResult<Accepted> {
-        let config = request.config;
+        let InitRequest { expect, config, signing_key } = request;
         self.require_uninitialized()?;
         let cluster = Found { id: self.generate_cluster_id(), config: config.clone() };
         let found = Command::Found(cluster.clone());
         self.read_machine(|machine, _| authorize(machine, &caller.actor, &found))?;
-        self.check_initial_config(&config, request.expect)?;
+        self.check_initial_config(&config, expect)?;
+        signing_key.iter().try_for_each(check_signing_key)?;
         if self.log().is_empty() {
             self.ensure_peers_are_uninitialized().await?;
         }
@@ -55,8 +59,16 @@ impl Service {
             let why = "a node runs an older program that cannot replicate symbols or application scopes; upgrade it first";
             return Err(RequestFailure::conflict(why));
         }
+        if signing_key.is_some() && version < SIGNED_APPROVALS_SINCE {
+            let why = "a node runs an older program that cannot verify signed approvals; upgrade it first";
+            return Err(RequestFailure::conflict(why));
+        }
         self.start_raft(&initial).await?;
-        let initialize = Command::Initialize(Initialize { cluster, version });
+        let init = Initialize { cluster, version };
+        let initialize = match signing_key {
+            Some(key) => Command::InitializeSigned(InitializeSigned { init, key }),
+            None => Command::Initialize(init),
+        };
         let accepted = if initialize.min_cluster_version() <= version {
             self.submit_after_first_election(caller, initialize).await?
         } else {

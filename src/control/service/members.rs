@@ -8,14 +8,18 @@
 //!  2. Raft's membership changes only if the state machine would accept the change ([`Service::change_members`]).
 
 use super::init::{POLL_INTERVAL, member};
+use super::roster::NAMES_BYTES_MAX;
+use super::submit::check_size;
 use super::{Service, resolve_region};
 use crate::caller::Caller;
-use crate::log::Member;
+use crate::log::{Member, MemberView};
 use crate::peer_rpc::Hello;
 use crate::problem::{ApiResult, RequestFailure};
-use cryptorun_core::model::command::{Command, RemoveNode};
+use cryptorun_core::model::command::{Command, RemoveNode, TurnedAway};
+use cryptorun_core::model::membership::MemberChange;
+use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
-use cryptorun_core::model::users::Role;
+use cryptorun_core::model::users::{Actor, Role};
 use cryptorun_core::wire::{Accepted, AddMemberRequest, Versions};
 use cryptorun_raft::DiskId;
 use std::time::Duration;
@@ -35,16 +39,23 @@ impl Service {
         let region = self.read_machine(|machine, _| resolve_region(machine, &request.region))?;
         let AddMemberRequest { node, raft, api, replaces, .. } = request;
         let address = NodeAddress { region: region.clone(), node, raft, api };
+        check_size("a node's addresses", &address, NAMES_BYTES_MAX)?;
+        let member = self.log().members().into_iter().find(|m| m.node == address.node);
+        let is_voter = member.as_ref().is_some_and(|member| member.voter);
+        // Users must not be asked to approve a change that would then be refused.
+        if !is_voter && self.read_machine(|machine, _| machine.roster().is_some()) {
+            self.check_one_node_per_region(&address, replaces)?;
+        }
         let join = async {
-            let member = self.log().members().into_iter().find(|m| m.node == address.node);
-            if member.as_ref().is_some_and(|member| member.voter) {
+            if is_voter {
                 return Ok(());
             }
             self.check_one_node_per_region(&address, replaces)?;
             let joined_disk = member.and_then(|member| member.member.disk).map(DiskId::number);
             self.join_as_learner(&address, joined_disk).await?;
             // Catching up is slow, so the caller may have lost the admin role in the meantime.
-            self.check_membership_command(caller, &Command::SetNodeAddress(address.clone()))?;
+            self.check_membership_command(caller, &Command::SetNodeAddress(address.clone()))
+                .await?;
             match replaces {
                 None => self.log().promote(node).await?,
                 Some(old) => self.log().replace(old, node).await?,
@@ -66,22 +77,57 @@ impl Service {
         command: Command,
         change: impl Future<Output = ApiResult<()>> + Send,
     ) -> ApiResult<Accepted> {
-        self.check_membership_command(caller, &command)?;
+        self.check_membership_command(caller, &command).await?;
         change.await?;
         self.submit(caller, None, command).await
     }
 
-    /// Checks that the state machine would accept this membership command from the caller.
-    fn check_membership_command(&self, caller: &Caller, command: &Command) -> ApiResult<()> {
-        let denied = || RequestFailure::not_allowed(&caller.actor, Role::Admin);
-        let who = caller.operator().ok_or_else(denied)?;
-        self.read_machine(|machine, _| match command {
-            Command::SetNodeAddress(address) => {
-                machine.may_set_node_address(who, address).map_err(RequestFailure::from)
+    /// Checks that the state machine would accept this membership command from the caller. A missing approval is
+    /// audited before the response.
+    async fn check_membership_command(&self, caller: &Caller, command: &Command) -> ApiResult<()> {
+        let who = caller.require_user(Role::Admin)?;
+        let verdict = self.read_machine(|machine, _| match command {
+            Command::SetNodeAddress(address) => machine.may_set_node_address(who, address),
+            Command::RemoveNode(leave) => machine.may_remove_node(who, leave),
+            _ => Err(Refusal::NotAllowed { who: who.to_string(), role: Role::Admin }),
+        });
+        if let Err(refusal @ Refusal::ApprovalRequired { .. }) = &verdict {
+            // The command itself is not proposed: an approval that arrived in between would let it record a change that
+            // Raft has not made.
+            let why = format!("{}: {refusal}", refusal.kind());
+            let denial = TurnedAway::new(caller.actor.clone(), "cluster", &why);
+            self.propose(Actor::Node(self.log().node()), None, Command::TurnedAway(denial)).await?;
+        }
+        Ok(verdict?)
+    }
+
+    /// Resolves the region of a change for which a user requests approval, and checks the change against the Raft
+    /// members.
+    pub(super) fn resolve_member_change(
+        &self,
+        mut change: MemberChange,
+    ) -> ApiResult<MemberChange> {
+        check_size("a change of the members", &change, NAMES_BYTES_MAX)?;
+        let (region, node, member) = match &mut change {
+            MemberChange::Set(NodeAddress { region, node, .. }) => {
+                (region, *node, self.find_member(*node).ok())
             }
-            Command::RemoveNode(_) => machine.may_remove_node(who).map_err(RequestFailure::from),
-            _ => Err(denied()),
-        })
+            MemberChange::Remove { region, node } => {
+                (region, *node, Some(self.find_member(*node)?))
+            }
+        };
+        *region = self.read_machine(|machine, _| resolve_region(machine, region.as_str()))?;
+        match member.map(|it| it.member.region).filter(|actual| actual != region) {
+            Some(actual) => Err(RequestFailure::bad_request(format!(
+                "node {node} is in {actual}, not in {region}"
+            ))),
+            None => Ok(change),
+        }
+    }
+
+    fn find_member(&self, node: u64) -> ApiResult<MemberView> {
+        let member = self.log().members().into_iter().find(|member| member.node == node);
+        member.ok_or_else(|| RequestFailure::not_found(format!("node {node} is not a member")))
     }
 
     /// Rejects a second node in a region, unless it replaces the existing one.
@@ -192,10 +238,7 @@ impl Service {
     /// Handles `DELETE /v1/cluster/members/{node}`. Leader only.
     pub async fn remove_member(&self, caller: &Caller, node: u64) -> ApiResult<Accepted> {
         self.require_leader()?;
-        let members = self.log().members();
-        let Some(member) = members.iter().find(|member| member.node == node) else {
-            return Err(RequestFailure::not_found(format!("node {node} is not a member")));
-        };
+        let member = self.find_member(node)?;
         let leave = async {
             if member.voter {
                 self.check_quorum_without(node)?;

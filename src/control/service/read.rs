@@ -221,7 +221,7 @@ impl Service {
             rules: machine
                 .rules()
                 .values()
-                .filter(|rule| super::can_approve_rule(machine, rule, caller))
+                .filter(|rule| views::can_approve_rule(machine, rule, caller))
                 .map(|rule| rule.id)
                 .collect(),
         })

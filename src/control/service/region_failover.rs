@@ -29,6 +29,7 @@ impl Service {
     }
 
     /// Handles `POST /v1/regions/{region}/failover`. Repeating the request is harmless: an approval counts once.
+    /// With signed approvals it only opens the missing promotions, each of which the client then signs.
     pub async fn fail_region_over(
         &self,
         caller: &Caller,
@@ -61,7 +62,7 @@ fn failover_commands(
     request: &RegionFailoverRequest,
 ) -> ApiResult<Vec<Command>> {
     let (user, reason) = (user_id_or_empty(caller), Some(request.reason.clone()));
-    let (mut commands, mut forbidden) = (Vec::new(), None);
+    let (mut commands, mut forbidden, mut unsigned) = (Vec::new(), None, None);
     for current in plan(machine, region, &user) {
         let seen =
             request.scopes.iter().find(|it| it.scope == current.scope && it.blockers.is_empty());
@@ -96,10 +97,13 @@ fn failover_commands(
             Ok(_) => commands.push(command),
             // Skip a scope that the caller's role does not cover, because a role may be limited to a tier or a region.
             Err(refusal @ Refusal::NotAllowed { .. }) => forbidden = Some(refusal),
+            Err(refusal @ Refusal::SignatureRequired { .. }) => {
+                unsigned = unsigned.or(Some(refusal))
+            }
             Err(refusal) => return Err(refusal.into()),
         }
     }
-    match forbidden {
+    match unsigned.or(forbidden) {
         Some(refusal) if commands.is_empty() => Err(refusal.into()),
         _ => Ok(commands),
     }

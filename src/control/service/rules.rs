@@ -1,10 +1,13 @@
 //! Operations that read the configuration and that request, approve, deny and cancel rule changes.
 
 use super::promotions::check_reason_length;
+use super::roster::check_roster_change_size;
 use super::{ReadQuery, Service, resolve_region};
+use crate::authz::check_global_role;
 use crate::caller::Caller;
 use crate::problem::{ApiResult, RequestFailure};
 use crate::settings::check_cluster;
+use crate::views::can_approve_rule;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
     ApproveRules, CancelRules, Command, DenyRules, PreferLeader, ProposeRules,
@@ -71,6 +74,11 @@ impl Service {
         request: RuleRequest,
     ) -> ApiResult<Accepted> {
         self.require_leader()?;
+        // The route also admits approvers, for changes of the roster. The checks below must tell them nothing, such as
+        // whether a secret in an edit is right.
+        if !matches!(request.change, RuleAsked::Roster(_)) {
+            self.read_machine(|machine, _| check_global_role(machine, &caller.actor, Role::Admin))?;
+        }
         check_reason_length(request.reason.as_deref())?;
         let change = match request.change {
             RuleAsked::ClusterVersion { to } => {
@@ -90,6 +98,11 @@ impl Service {
                 self.check_removed_regions(&edits)?;
                 RuleDiff::Configuration { edits }
             }
+            RuleAsked::Roster(change) => {
+                check_roster_change_size(&change)?;
+                RuleDiff::Roster(change)
+            }
+            RuleAsked::Members(change) => RuleDiff::Members(self.resolve_member_change(change)?),
             RuleAsked::Adopt => RuleDiff::Adopt,
             RuleAsked::Restore => self.read_machine(|machine, _| {
                 let refused =
@@ -114,15 +127,7 @@ impl Service {
     ) -> ApiResult<Accepted> {
         self.require_leader()?;
         check_reason_length(request.reason.as_deref())?;
-        let change =
-            self.read_machine(|machine, _| machine.rules().get(&rule).map(|r| r.change.clone()));
-        // Repeat the checks against the Raft members, because the members may have changed since the rule change was
-        // requested.
-        match change {
-            Some(RuleDiff::ClusterVersion { to, .. }) => self.check_all_nodes_support(to).await?,
-            Some(RuleDiff::Configuration { edits }) => self.check_removed_regions(&edits)?,
-            _ => {}
-        }
+        self.check_rule_against_members(rule).await?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let approve = ApproveRules { rule, reason: request.reason, certificate };
         self.submit(caller, key, Command::ApproveRules(approve)).await
@@ -165,6 +170,17 @@ impl Service {
         self.submit(caller, key, command).await
     }
 
+    /// Repeats a waiting rule change's checks against the Raft members, which may have changed since its request.
+    pub(super) async fn check_rule_against_members(&self, id: RuleId) -> ApiResult<()> {
+        let change =
+            self.read_machine(|machine, _| machine.rules().get(&id).map(|r| r.change.clone()));
+        match change {
+            Some(RuleDiff::ClusterVersion { to, .. }) => self.check_all_nodes_support(to).await,
+            Some(RuleDiff::Configuration { edits }) => self.check_removed_regions(&edits),
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses to remove a region whose node is still a Raft member.
     fn check_removed_regions(&self, edits: &[Edit]) -> ApiResult<()> {
         for member in self.log().members() {
@@ -189,16 +205,7 @@ fn rule_status(machine: &Machine, rule: &RuleChange, caller: &Caller) -> RuleSta
     RuleStatus {
         what: change.to_string(),
         people_missing: rule.approvals_missing(),
-        can_approve: can_approve(machine, rule, caller),
+        can_approve: can_approve_rule(machine, rule, caller),
         rule: RuleChange { change, ..rule.clone() },
     }
-}
-
-/// Returns whether the caller's approval would count for this rule change now.
-pub(crate) fn can_approve(machine: &Machine, rule: &RuleChange, caller: &Caller) -> bool {
-    let Some(operator) = caller.operator() else { return false };
-    let person = machine.cluster().and_then(|c| c.config.people.get(operator));
-    rule.is_open()
-        && !rule.approvals.contains_key(operator)
-        && person.is_some_and(|person| person.has_global_role(Role::Approver))
 }

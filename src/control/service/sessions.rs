@@ -11,7 +11,6 @@ use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, OpenSession, Outcome, Release,
     Renew, Renewed,
 };
-use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::market::Assignment;
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::refusal::Refusal;
@@ -254,9 +253,8 @@ impl Service {
 
 /// Returns the user table for a worker, if it is newer than version `known`.
 fn users_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<PeopleTable> {
-    let ClusterConfig { version, people, .. } = &machine.cluster()?.config;
-    let is_newer = is_worker(caller) && known.is_none_or(|known| *version > known);
-    is_newer.then(|| PeopleTable { version: *version, people: people.clone() })
+    let is_newer = is_worker(caller) && known < Some(machine.cluster()?.config.version);
+    is_newer.then(|| machine.people_table())?
 }
 
 /// Returns the part of the configuration that tells the workers in the caller's region what to store. Returns `None`

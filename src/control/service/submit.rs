@@ -15,6 +15,7 @@ use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::feature::{COMMAND_ENCODING_SINCE, SEVERAL_WORKERS_SINCE};
 use cryptorun_core::wire::Accepted;
 use cryptorun_platform::boxed;
+use serde::Serialize;
 use std::time::Duration;
 
 /// How long a proposal waits for a leader. Long enough for an election in the `wan` profile.
@@ -93,6 +94,15 @@ impl Service {
             other => other,
         }
     }
+}
+
+/// Rejects a part of a request whose JSON has more than `max` bytes, so that it reaches neither the log nor the audit
+/// log.
+pub(super) fn check_size(what: &str, value: &impl Serialize, max: usize) -> ApiResult<()> {
+    if serde_json::to_vec(value).map_err(RequestFailure::internal)?.len() > max {
+        return Err(RequestFailure::bad_request(format!("{what} may have at most {max} bytes")));
+    }
+    Ok(())
 }
 
 /// Returns the caller's actor, qualifying a worker with its region: worker ids are unique only per region.

@@ -5,12 +5,13 @@
 
 pub mod examples;
 
-use crate::caller::Permission;
+use crate::caller::{Exception, Permission};
 use crate::http::{ROUTES, Route};
 use cryptorun_core::model::audit::{Proof, Signed};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::data_act::DataAct;
+use cryptorun_core::model::enrollment::{Invitation, Invite, Join};
 use cryptorun_core::model::reconcile::Reconciliation;
 use cryptorun_core::model::record::{Request, Review};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
@@ -83,6 +84,11 @@ const EXPLAIN_PARAMETERS: &[QueryParameter] = &[
     ("target", true, "a region, by name or alias"),
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
     ("wait_index", false, "wait until this node has applied this log index"),
+];
+const STATEMENT_PARAMETERS: &[QueryParameter] = &[
+    ("purpose", false, "`approve` (default), `break_glass` or `review`"),
+    READ_PARAMETERS[0],
+    READ_PARAMETERS[1],
 ];
 const REFUSALS_PARAMETERS: &[QueryParameter] = &[
     ("tier", true, "`hot`, `warm` or `cold`"),
@@ -223,6 +229,20 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ("get", "/v1/rules") => read(list::<wire::RuleStatus>),
         ("get", "/v1/rules/{id}") => read(add_schema::<wire::RuleStatus>),
         ("post", "/v1/rules") => change(add_schema::<wire::RuleRequest>),
+        ("get", "/v1/roster") => read(add_schema::<wire::RosterStatus>),
+        ("post", "/v1/roster/keys") => change(add_schema::<wire::OfferKeyRequest>),
+        ("post", "/v1/roster/entries") => change(add_schema::<wire::OfferRosterRequest>),
+        ("get", "/v1/statements") => read(list::<wire::StatementStatus>),
+        ("get", "/v1/statements/{id}") => {
+            read(add_schema::<wire::StatementStatus>).with_query(STATEMENT_PARAMETERS)
+        }
+        ("post", "/v1/statements/{id}/signatures") => change(add_schema::<wire::SignRequest>),
+        ("post", "/v1/invitations") => change(add_schema::<Invite>),
+        ("get", "/v1/invitations/{guest}") => read(add_schema::<Invitation>),
+        ("post", "/v1/invitations/{guest}/join") => change(add_schema::<Join>),
+        ("post", "/v1/invitations/{guest}/certificate") => {
+            change(add_schema::<wire::CertificateDelivery>)
+        }
         ("get", "/v1/whoami") => read(add_schema::<wire::WhoAmI>).with_query(&[]),
         ("get", "/v1/openapi.json") => read(any_object).with_query(&[]),
         _ => return None,
@@ -272,7 +292,20 @@ fn operation(
             format!("role {role}, a worker, or a service with an application scope")
         }
         Permission::SessionOwner => "a worker or a service, for its own session".to_owned(),
-        Permission::Worker => "a worker, for its own session".to_owned(),
+        Permission::Worker if route.path.starts_with("/v1/sessions/") => {
+            "a worker, for its own session".to_owned()
+        }
+        Permission::Worker => "a worker".to_owned(),
+        Permission::Guest => "the invitation's certificate".to_owned(),
+        Permission::RoleOr(role, Exception::Guest) => {
+            format!("role {role}, or the invitation's certificate")
+        }
+        Permission::RoleOr(role, Exception::SuspendedUser) => {
+            format!("role {role}, or a suspended user for the end of that suspension")
+        }
+        Permission::RoleOr(role, Exception::Approver) => {
+            format!("role {role}, or role approver for the caller's own keys and for a recovery")
+        }
     };
     let mut parameters: Vec<Value> = route
         .path

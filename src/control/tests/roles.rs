@@ -2,7 +2,7 @@
 
 use super::openapi::examples;
 use super::world::{EAST, World, caller, config, person, worker};
-use crate::caller::{Caller, Permission};
+use crate::caller::{Caller, Exception, Permission};
 use crate::http::{ROUTES, route};
 use crate::problem::ApiResult;
 use cryptorun_core::model::report::WorkerReport;
@@ -47,18 +47,24 @@ fn example_path(path: &str) -> String {
 
 fn is_permitted(who: &Caller, role: Option<Role>, need: Permission) -> bool {
     let worker = matches!(who.actor, Actor::Worker(_));
+    let is_guest = who.spiffe.id == examples::parameter("", "guest");
     match need {
+        Permission::Guest => is_guest,
+        Permission::RoleOr(_, Exception::Guest) if is_guest => true,
         Permission::Any => true,
         // These requests are about a worker's session.
         Permission::Worker | Permission::SessionOwner => worker,
         Permission::RoleOrWorker(least) => worker || role.is_some_and(|role| role.includes(least)),
-        Permission::Role(least) => role.is_some_and(|role| role.includes(least)),
+        // No user is suspended, and the example of a rule change needs an admin.
+        Permission::Role(least) | Permission::RoleOr(least, _) => {
+            role.is_some_and(|role| role.includes(least))
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_route_admits_exactly_its_required_role() {
-    let callers: [(Caller, Option<Role>); 8] = [
+    let callers: [(Caller, Option<Role>); 10] = [
         (person("stranger"), None),
         (person("oncall"), Some(Role::Reader)),
         (person("ana"), Some(Role::Approver)),
@@ -67,6 +73,8 @@ async fn every_route_admits_exactly_its_required_role() {
         (caller("service", EAST, "grafana"), Some(Role::Reader)),
         // A service does not get the roles of a user with the same name.
         (caller("service", EAST, "eve"), None),
+        (caller("service", EAST, examples::parameter("", "guest")), None),
+        (caller("service", EAST, "invitation-other"), None),
         (caller("node", EAST, "n2"), None),
     ];
     for (who, role) in callers {
@@ -78,11 +86,17 @@ async fn every_route_admits_exactly_its_required_role() {
                 continue;
             }
             let world = World::initialized().await;
+            if route.path.starts_with("/v1/invitations") {
+                world.raise_version().await;
+            }
             let path = example_path(route.path);
             let response =
                 world.send(&who, &route.method.to_uppercase(), &path, &body(route.path)).await;
             let (status, usual) = (response.status(), is_permitted(&who, role, route.permission));
-            let permitted = bootstrap_route_access(&who, route.path).unwrap_or(usual);
+            // The state machine refuses an approver's invitation, unless it is for a recovery.
+            let is_left_to_admins = route.path == "/v1/invitations" && role != Some(Role::Admin);
+            let permitted =
+                bootstrap_route_access(&who, route.path).unwrap_or(usual && !is_left_to_admins);
             let request = format!("{} {path} as {}", route.method, who.spiffe);
             assert_eq!(status != 403, permitted, "{request} gave {status}");
             assert_ne!(status, 405, "{} {path} is not routed", route.method);

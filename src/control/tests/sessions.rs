@@ -57,7 +57,7 @@ async fn worker_opens_a_session_renews_and_receives_directives() {
 async fn user_table_is_sent_on_open_and_when_newer() {
     let world = World::initialized().await;
     let opened = world.service.open_session(&worker(EAST), open_request()).await.unwrap();
-    let PeopleTable { version, people } = opened.people.unwrap();
+    let PeopleTable { version, people, .. } = opened.people.unwrap();
     assert_eq!(people, super::world::config().people);
 
     let cluster = opened.renewed.cluster;

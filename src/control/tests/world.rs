@@ -211,7 +211,7 @@ impl World {
     }
 
     pub fn init_request() -> InitRequest {
-        InitRequest { expect: 3, config: config() }
+        InitRequest { expect: 3, config: config(), signing_key: None }
     }
 
     /// Sends an HTTP request with the caller's identity.

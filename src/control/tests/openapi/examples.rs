@@ -1,5 +1,7 @@
 //! Example requests for the OpenAPI document. The role tests send all of them.
 
+use cryptorun_core::model::statement::{Statement, action};
+use cryptorun_core::types::ssh::PrivateKey;
 use serde_json::{Value, json};
 
 /// Returns an example value for a path parameter.
@@ -11,6 +13,7 @@ pub fn parameter(path: &str, name: &str) -> &'static str {
         "node" => "4",
         "key" => "3f6f1c0a",
         "seq" => "1",
+        "guest" => "invitation-3f6f1c0a",
         _ if path.contains("/sessions/") => "w-us-east-1.00000000000000ab",
         _ if path.contains("/rules/") => "R-3",
         _ if path.contains("/reviews/") => "1",
@@ -22,7 +25,24 @@ pub fn parameter(path: &str, name: &str) -> &'static str {
 pub fn body(path: &str) -> Option<Value> {
     let end = json!({ "seq": 812, "hash": "0".repeat(64) });
     let reason_body = |reason: &str| json!({ "reason": reason });
+    let key = PrivateKey::from_seed([1; 32]);
+    let statement = Statement::new(action::CHANGE_ROSTER);
+    let pem = |label: &str| format!("-----BEGIN {label}-----\n…\n-----END {label}-----\n");
     Some(match path {
+        "/v1/roster/keys" => json!({ "key": key.public_key() }),
+        "/v1/roster/entries" => json!({
+            "entries": [{ "statement": statement, "signatures": { "ana": key.sign(&statement.0) } }],
+        }),
+        "/v1/statements/{id}/signatures" => {
+            json!({ "purpose": "approve", "signature": key.sign(&statement.0), "reason": "agreed" })
+        }
+        "/v1/invitations" => {
+            json!({ "guest": parameter(path, "guest"), "user": "ben", "recovers": null, "unsigned": false })
+        }
+        "/v1/invitations/{guest}/join" => {
+            json!({ "key": key.public_key(), "certificate_request": pem("CERTIFICATE REQUEST") })
+        }
+        "/v1/invitations/{guest}/certificate" => json!({ "certificate": pem("CERTIFICATE") }),
         "/v1/sessions" => {
             json!({ "boot": "00000000000000ab", "addresses": { "api": "w1:7410", "data": "w1:7411" } })
         }

@@ -1,0 +1,91 @@
+//! Operations that read the roster, and that offer keys and entries for it.
+
+use super::submit::check_size;
+use super::{ReadQuery, Service};
+use crate::caller::Caller;
+use crate::problem::{ApiResult, RequestFailure};
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::command::signing::{OfferKey, OfferRoster};
+use cryptorun_core::model::roster::change::RosterChange;
+use cryptorun_core::types::ssh::{PublicKey, TEXT_BYTES_MAX};
+use cryptorun_core::wire::{
+    Accepted, OfferKeyRequest, OfferRosterRequest, PendingRecovery, RosterStatus,
+};
+
+/// The size limit of the names and settings in a request.
+pub(super) const NAMES_BYTES_MAX: usize = 1024;
+/// The maximum number of users in a first roster.
+const FIRST_USERS_MAX: usize = 64;
+
+impl Service {
+    /// Handles `GET /v1/roster`.
+    pub async fn roster(&self, query: ReadQuery) -> ApiResult<RosterStatus> {
+        self.prepare_read(query).await?;
+        Ok(self.read_machine(|machine, _| {
+            let (chain, enrollment) = (machine.roster_chain(), machine.enrollment());
+            let invitations = enrollment.invitations.values();
+            let recoveries = machine.pending_recoveries().map(|(rule, due)| PendingRecovery {
+                rule: rule.id,
+                what: rule.change.to_string(),
+                due: due.wall,
+            });
+            RosterStatus {
+                current: chain.current().cloned(),
+                first_hash: chain.first_hash(),
+                entries: chain.statements(),
+                offered_keys: enrollment.offered_keys.clone(),
+                invitations: invitations
+                    .filter(|it| !it.has_expired(machine.now()))
+                    .cloned()
+                    .collect(),
+                recoveries: recoveries.collect(),
+            }
+        }))
+    }
+
+    /// Handles `POST /v1/roster/keys`.
+    pub async fn offer_key(
+        &self,
+        caller: &Caller,
+        key: Option<&str>,
+        request: OfferKeyRequest,
+    ) -> ApiResult<Accepted> {
+        check_signing_key(&request.key)?;
+        self.submit(caller, key, Command::OfferKey(OfferKey { key: request.key })).await
+    }
+
+    /// Handles `POST /v1/roster/entries`. Repeating the request is harmless: known entries are skipped.
+    pub async fn offer_roster(
+        &self,
+        caller: &Caller,
+        OfferRosterRequest { entries }: OfferRosterRequest,
+    ) -> ApiResult<Accepted> {
+        if entries.is_empty() {
+            return Err(RequestFailure::bad_request("an offer needs at least one roster entry"));
+        }
+        self.submit(caller, None, Command::OfferRoster(OfferRoster { entries })).await
+    }
+}
+
+/// Rejects a key that could not sign, which includes an oversized one.
+pub(super) fn check_signing_key(key: &PublicKey) -> ApiResult<()> {
+    let refusal =
+        |error| RequestFailure::bad_request(format!("the signing key is refused: {error}"));
+    key.validate().map_err(refusal)
+}
+
+/// Limits the size of a change to the roster. The state machine checks its content.
+pub(super) fn check_roster_change_size(change: &RosterChange) -> ApiResult<()> {
+    match change {
+        RosterChange::Start { keys } if keys.len() > FIRST_USERS_MAX => {
+            Err(RequestFailure::bad_request(format!(
+                "a first roster may have at most {FIRST_USERS_MAX} users; add the others afterwards"
+            )))
+        }
+        RosterChange::Start { keys } => keys.iter().try_for_each(|(user, key)| {
+            check_size("a user's name", user, NAMES_BYTES_MAX)?;
+            check_signing_key(key)
+        }),
+        _ => check_size("a change of the roster", change, TEXT_BYTES_MAX + NAMES_BYTES_MAX),
+    }
+}
