@@ -59,6 +59,7 @@ pub mod lease;
 )]
 pub mod session;
 pub mod watch;
+pub mod worker_roster;
 
 pub use cryptorun_core::model::scope::{ScopeId, Tier};
 pub use cryptorun_core::types::parse::ParseError;

@@ -28,6 +28,7 @@ use axum::response::Response;
 use axum::serve::Listener;
 use axum::{Json, Router};
 use cryptorun_client::session::lease_history::LeaseSpan;
+use cryptorun_client::worker_roster::WorkerRoster;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{Credentials, PartitionState};
 use cryptorun_platform::listener::{HttpVersion, serve_http_with_drain_timeout};
@@ -122,6 +123,10 @@ async fn lease_history(State(api): State<WorkerApi>) -> Json<Vec<LeaseSpan>> {
 
 async fn openapi() -> ([(&'static str, &'static str); 1], &'static str) {
     ([("content-type", "application/json")], OPENAPI)
+}
+
+async fn roster(State(api): State<WorkerApi>) -> Json<WorkerRoster> {
+    Json(api.roster.status())
 }
 
 async fn certs(State(api): State<WorkerApi>) -> Json<Credentials> {

@@ -36,8 +36,3 @@ async fn run_blocking<T: Send + 'static>(
     spawn.blocking(Box::new(move || drop(reply.send(work())))).await;
     result.await.ok()
 }
-
-/// Locks a mutex, ignoring poisoning.
-fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}

@@ -12,6 +12,7 @@ pub mod conflict;
 pub mod job;
 pub mod primary_writer;
 pub mod refill;
+pub mod roster;
 pub mod scrubber;
 pub mod tier;
 pub mod validation;
@@ -142,13 +143,22 @@ pub struct ScopeWorker<T> {
     /// The error from applying the cluster's committed epochs to the sink, if that failed. The sink is marked as
     /// degraded with this error.
     acknowledge_error: Option<String>,
+    /// Whether the status shows a lease that the roster does not let this worker use.
+    reports_refusal: bool,
 }
 
 impl<T: TierWriter> ScopeWorker<T> {
     pub fn new(context: ScopeContext, tier: T) -> Self {
         let ScopeContext { sink, regions, blob_copier, .. } = &context;
         let follower = Follower::new(sink.clone(), Arc::clone(regions), blob_copier.clone());
-        Self { context, tier, follower, rejoining: false, acknowledge_error: None }
+        Self {
+            context,
+            tier,
+            follower,
+            rejoining: false,
+            acknowledge_error: None,
+            reports_refusal: false,
+        }
     }
 
     #[boxed]
@@ -156,6 +166,10 @@ impl<T: TierWriter> ScopeWorker<T> {
         // If the previous process stopped while it was cut off from the cluster and writing without a lease, continue
         // in that mode.
         if self.context.sink.is_isolated().await {
+            // A region that is not the verified holder only closes its fork, once the cluster responds.
+            if !self.context.session.is_permitted(self.context.sink.scope()) {
+                stop.run_until_cancelled(self.context.session.heard()).await;
+            }
             self.tier.run_isolated(&self.context, &stop).await;
         }
         while !stop.is_cancelled() {
@@ -186,9 +200,7 @@ impl<T: TierWriter> ScopeWorker<T> {
     ) {
         self.context.regions.register_peers(&directive);
         self.context.set_rev(directive.rev);
-        if !matches!(directive.want, Want::Primary { .. } | Want::Drain { .. }) {
-            self.context.status.send_if_modified(|status| status.write_failure.take().is_some());
-        }
+        self.update_write_failure(&directive);
         if directive.cluster_version >= LOG_SHORTENING_SINCE {
             self.context.sink.enable_log_shortening();
         }
@@ -215,9 +227,13 @@ impl<T: TierWriter> ScopeWorker<T> {
             }
         }
         let held = self.context.session.holds(&directive.scope);
+        let granted = self.context.session.granted_token(&directive.scope);
         match &directive.want {
             Want::Idle => {
-                self.set_role(SinkRole::CatchingUp, Token::NONE);
+                // The cluster learns a holder's position, and so the loss of a failover, only from a report under the
+                // lease's token.
+                let token = granted.filter(|_| self.reports_refusal);
+                self.set_role(SinkRole::CatchingUp, token.unwrap_or(Token::NONE));
                 wait_for_change(changed).await;
             }
             Want::Primary { token, start } => match held {
@@ -243,10 +259,10 @@ impl<T: TierWriter> ScopeWorker<T> {
                 wait_for_change(changed).await;
             }
             Want::Replica { upstream, token } => {
-                if let Some(held) = held.filter(|held| held.token <= *token) {
+                if let Some(granted) = granted.filter(|granted| granted <= token) {
                     // Writing has stopped, so release the lease: the next holder need not wait for it to expire.
                     let end = self.context.sink.view().end;
-                    self.context.client.release(&directive.scope, held.token, end, None).await;
+                    self.context.client.release(&directive.scope, granted, end, None).await;
                 }
                 self.follow(&directive, upstream.as_ref(), *token, changed).await;
             }
@@ -258,6 +274,26 @@ impl<T: TierWriter> ScopeWorker<T> {
                 self.fetch_tail(*token, *to, from, changed).await;
             }
         }
+    }
+
+    /// Reports a lease that this worker refuses to use as a write failure, which lets users fail the scope over. Clears
+    /// a failure that no longer applies.
+    fn update_write_failure(&mut self, Directive { scope, want, .. }: &Directive) {
+        let ScopeContext { session, status, platform, .. } = &self.context;
+        let refusal = session.granted_token(scope).and(session.directive_refusal(scope));
+        let was_refused = std::mem::replace(&mut self.reports_refusal, refusal.is_some());
+        if refusal.is_none()
+            && !was_refused
+            && matches!(want, Want::Primary { .. } | Want::Drain { .. })
+        {
+            return;
+        }
+        status.send_if_modified(|status| {
+            let before = status.write_failure.take();
+            let since = before.as_ref().map_or_else(|| platform.clock.boot(), |(since, _)| *since);
+            status.write_failure = refusal.map(|why| (since, why));
+            status.write_failure != before
+        });
     }
 
     /// Returns whether to keep writing without a lease. That requires that the scope's policy allows forks, that the

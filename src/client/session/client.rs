@@ -25,6 +25,7 @@ use cryptorun_core::model::refusal::{DUPLICATE_WORKER, NOT_GRANTED};
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::model::users::PeopleTable;
 use cryptorun_core::types::feature::LIVENESS_SINCE;
@@ -32,8 +33,8 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Millis, Profile, Timing};
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{
-    Accepted, HandoverRequest, OpenSessionRequest, Problem, ReleaseRequest, RenewAnswer,
-    RenewRequest, SessionOpened,
+    Accepted, HandoverRequest, OfferRosterRequest, OpenSessionRequest, Problem, ReleaseRequest,
+    RenewAnswer, RenewRequest, SessionOpened,
 };
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
@@ -60,6 +61,8 @@ const PREFER_LOCAL_EVERY_RENEWALS: u64 = 15;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to send the result of a trade comparison to the cluster.
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The time allowed for sending a batch of roster entries, and for the nodes to verify its signatures.
+const ROSTER_OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The error names with which the cluster permanently refuses an application's session, until its configuration
 /// changes.
 const PERMANENT_APPLICATION_REFUSALS: [&str; 3] = ["no_scope", "not_a_member", NOT_GRANTED];
@@ -221,10 +224,9 @@ impl SessionClient {
             match self.caller.ask::<SessionOpened>(post("/v1/sessions", &request), timeout).await {
                 Answer::Done(opened) if opened.renewed.session.boot == boot => {
                     self.state.opened(&opened.renewed, opened.timing, opened.limits);
-                    self.state.direct(opened.directives);
                     *lock(&self.directives_index) = None;
                     let Renewed { cluster, session: key, .. } = opened.renewed;
-                    self.set_configuration(cluster, opened.people, opened.assignment);
+                    self.receive(cluster, opened.people, opened.directives, opened.assignment);
                     let session = Session { cluster, key, timing: opened.timing };
                     self.set_session(Some(session.clone()));
                     return session;
@@ -365,10 +367,9 @@ impl SessionClient {
                     // A slower response may have waited for a leader, and is useless for measuring the clock offset.
                     self.state.set_clock_offset(response.wall, round_trip);
                 }
-                self.state.direct(response.directives);
                 *lock(&self.directives_index) = response.directed;
                 let cluster = response.renewed.cluster;
-                self.set_configuration(cluster, response.people, response.assignment);
+                self.receive(cluster, response.people, response.directives, response.assignment);
                 for (scope, why) in &response.renewed.withheld {
                     tracing::warn!(%scope, ?why, "lease not extended");
                 }
@@ -400,15 +401,14 @@ impl SessionClient {
         if known.is_empty() { String::new() } else { format!("?{}", known.join("&")) }
     }
 
-    fn set_configuration(
+    fn receive(
         &self,
         cluster: ClusterId,
         users: Option<PeopleTable>,
+        directives: Vec<Directive>,
         assignment: Option<Assignment>,
     ) {
-        if let Some(table) = users {
-            self.state.set_people(KnownPeople { cluster, table });
-        }
+        self.state.receive(users.map(|table| KnownPeople { cluster, table }), directives);
         if let Some(assignment) = assignment {
             self.state.set_assignment(assignment);
         }
@@ -523,6 +523,13 @@ impl SessionClient {
             Answer::Refused(problem) => Err(problem.detail),
             Answer::NoAnswer(failed) => Err(failed.to_string()),
         }
+    }
+
+    /// Offers consecutive roster entries that the cluster lacks. It is safe to repeat an offer.
+    #[boxed]
+    pub async fn offer_roster(&self, entries: &[SignedStatement]) -> Answer<Accepted> {
+        let call = post("/v1/roster/entries", &OfferRosterRequest { entries: entries.to_vec() });
+        self.caller.ask(call, ROSTER_OFFER_TIMEOUT).await
     }
 
     /// Ends the session. Call it only after all work under its leases has stopped.

@@ -9,7 +9,9 @@
 //!     for the leases that the response lists.
 //!  2. Once a release or handover is sent, its token is never held again, unless the cluster commits a refusal.
 //!  3. An older directive never replaces a newer one.
+//!  4. With a [`DirectiveCheck`], only its results are visible, and only the leases that it permits are held.
 
+use crate::session::check::{CheckedDirectives, DirectiveCheck, WritePermissions};
 use crate::session::lease_history::{LeaseHistory, LeaseSpan};
 use cryptorun_core::controller::directive::{Directive, Want};
 use cryptorun_core::machine::diagnose::{CLOCK_QUARANTINE_MS, CLOCK_WARN_MS};
@@ -65,6 +67,10 @@ pub struct SessionState {
     clock: Arc<dyn Clock>,
     started: BootTime,
     table: Mutex<LeaseTable>,
+    check: Option<Arc<dyn DirectiveCheck>>,
+    /// Locked during a check, and always before `table`.
+    received: Mutex<Received>,
+    /// The checked directives.
     directives: watch::Sender<Arc<BTreeMap<ScopeId, Directive>>>,
     people: watch::Sender<Option<Arc<KnownPeople>>>,
     assignment: watch::Sender<Option<Assignment>>,
@@ -85,12 +91,39 @@ pub struct Renewals {
     pub lost: AtomicU64,
 }
 
+/// The cluster's messages, before any check.
+#[derive(Default)]
+struct Received {
+    directives: BTreeMap<ScopeId, Directive>,
+    /// The number of roster entries in the last user table.
+    roster_entries: u64,
+}
+
+impl Received {
+    /// Stores a directive unless the same or a newer one is known. Returns whether it was stored.
+    fn insert(&mut self, directive: Directive) -> bool {
+        // A new roster entry does not change the revision.
+        let age = |it: &Directive| (it.rev, it.roster);
+        let known = self.directives.get(&directive.scope);
+        let is_new = known.is_none_or(|known| age(known) <= age(&directive) && *known != directive);
+        if is_new {
+            self.directives.insert(directive.scope.clone(), directive);
+        }
+        is_new
+    }
+
+    fn lacks_roster_entry(&self) -> bool {
+        self.directives.values().any(|it| it.roster > Some(self.roster_entries))
+    }
+}
+
 #[derive(Default)]
 struct LeaseTable {
     /// The leases of the current session.
     leases: Option<HeldLeases>,
     /// The reason why the clock is untrusted. While it is set, no lease is held.
     suspension_reason: Option<String>,
+    permissions: WritePermissions,
     timing: Option<Timing>,
     limits: Option<Limits>,
     /// The offset between the nodes' clock and this host's, measured by renewals.
@@ -108,6 +141,25 @@ struct LeaseTable {
 }
 
 impl LeaseTable {
+    /// Returns the lease that the cluster has granted, whether or not it may be used.
+    fn granted(&self, scope: &ScopeId, clock: &dyn Clock) -> Option<HeldLease> {
+        let leases = self.leases.as_ref().filter(|_| self.suspension_reason.is_none())?;
+        let token = leases.may_act(scope, clock.boot().0)?;
+        leases.held(scope).filter(|held| held.token == token)
+    }
+
+    /// Replaces the permissions, and records the leases that thereby begin or cease to be held.
+    fn set_permissions(&mut self, permissions: WritePermissions, now: BootTime) {
+        for (scope, held) in self.leases.iter().flat_map(HeldLeases::all) {
+            match (self.permissions.allows(scope), permissions.allows(scope)) {
+                (false, true) => self.history.holds(now.0, scope, held),
+                (true, false) => self.history.record_release(now.0, Some(scope)),
+                _ => {}
+            }
+        }
+        self.permissions = permissions;
+    }
+
     fn relinquish_all(&mut self, clock: &dyn Clock) {
         if let Some(leases) = &mut self.leases {
             leases.relinquish_all();
@@ -118,10 +170,29 @@ impl LeaseTable {
 
 impl SessionState {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        Self::build(clock, None)
+    }
+
+    /// Creates the state of a worker, whose directives must pass `check`. `people` is the table of an earlier run.
+    pub fn with_check(
+        clock: Arc<dyn Clock>,
+        check: Arc<dyn DirectiveCheck>,
+        people: Option<KnownPeople>,
+    ) -> Arc<Self> {
+        let permissions = check.check(None, &BTreeMap::new()).permissions;
+        let state = Self::build(clock, Some(check));
+        state.table().permissions = permissions;
+        state.people.send_replace(people.map(Arc::new));
+        state
+    }
+
+    fn build(clock: Arc<dyn Clock>, check: Option<Arc<dyn DirectiveCheck>>) -> Arc<Self> {
         Arc::new(Self {
             started: clock.boot(),
             clock,
             table: Mutex::default(),
+            check,
+            received: Mutex::default(),
             directives: watch::Sender::default(),
             people: watch::Sender::default(),
             assignment: watch::Sender::default(),
@@ -131,12 +202,25 @@ impl SessionState {
         })
     }
 
-    /// Returns the lease on `scope`, if it is valid at this instant.
+    /// Returns the lease on `scope`, if it is valid at this instant and this process may use it.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
         let table = self.table();
-        let leases = table.leases.as_ref().filter(|_| table.suspension_reason.is_none())?;
-        let token = leases.may_act(scope, self.clock.boot().0)?;
-        leases.held(scope).filter(|held| held.token == token)
+        table.granted(scope, &*self.clock).filter(|_| table.permissions.allows(scope))
+    }
+
+    /// Returns the token of the scope's valid lease, even if this process may only release that lease.
+    pub fn granted_token(&self, scope: &ScopeId) -> Option<Token> {
+        self.table().granted(scope, &*self.clock).map(|held| held.token)
+    }
+
+    /// Returns whether the [`DirectiveCheck`] lets this process write the scope.
+    pub fn is_permitted(&self, scope: &ScopeId) -> bool {
+        self.table().permissions.allows(scope)
+    }
+
+    /// Returns the reason why the [`DirectiveCheck`] refused the scope's directive, if it did.
+    pub fn directive_refusal(&self, scope: &ScopeId) -> Option<String> {
+        self.table().permissions.refusals.get(scope).cloned()
     }
 
     /// Returns a closure that a write can call to test whether the scope's lease is still valid under exactly this
@@ -215,7 +299,10 @@ impl SessionState {
         table.last_response_at = Some(self.clock.boot());
         drop(table);
         if before.is_some_and(|cluster| cluster != renewed.cluster) {
-            self.directives.send_replace(Arc::default()); // Another cluster's directives do not apply.
+            // Another cluster's directives do not apply.
+            let mut received = lock(&self.received);
+            *received = Received::default();
+            self.publish_checked(&received, None);
         }
         self.notify_change();
     }
@@ -239,8 +326,9 @@ impl SessionState {
         if counts {
             let now = self.clock.boot();
             table.last_response_at = Some(now);
-            let LeaseTable { leases, history, .. } = &mut *table;
-            for (scope, held) in leases.iter().flat_map(HeldLeases::all) {
+            let LeaseTable { leases, history, permissions, .. } = &mut *table;
+            let all = leases.iter().flat_map(HeldLeases::all);
+            for (scope, held) in all.filter(|(scope, _)| permissions.allows(scope)) {
                 history.holds(now.0, scope, held);
             }
         }
@@ -377,14 +465,25 @@ impl SessionState {
 
     /// Stores a user table, unless the same or a newer version from the same cluster is known.
     pub fn set_people(&self, received: KnownPeople) {
+        self.receive(Some(received), Vec::new());
+    }
+
+    /// Stores a user table without its roster, which the check keeps. The revoked certificates only grow.
+    fn store_people(&self, mut received: KnownPeople) {
+        received.table.roster.clear();
         self.people.send_if_modified(|known| {
-            let is_old = known.as_ref().is_some_and(|known| {
-                known.cluster == received.cluster && known.table.version >= received.table.version
-            });
-            if !is_old {
-                *known = Some(Arc::new(received));
+            if let Some(known) = known {
+                let revoked = &known.table.revoked | &received.table.revoked;
+                let is_old = known.cluster == received.cluster
+                    && known.table.version >= received.table.version;
+                if is_old {
+                    received = KnownPeople::clone(known);
+                }
+                received.table.revoked = revoked;
             }
-            !is_old
+            let is_changed = known.as_deref() != Some(&received);
+            *known = Some(Arc::new(received));
+            is_changed
         });
     }
 
@@ -419,24 +518,55 @@ impl SessionState {
     /// Stores the controller's directives, ignoring older revisions. A `Primary` directive only triggers a renewal,
     /// because only a renewal's response can grant the lease.
     pub fn direct(&self, directives: Vec<Directive>) {
-        let mut renew = false;
-        self.directives.send_if_modified(|current| {
-            let mut next = BTreeMap::clone(current);
-            for directive in directives {
-                let known = next.get(&directive.scope);
-                let old = known.is_some_and(|known| known.rev > directive.rev);
-                if old || known.is_some_and(|known| *known == directive) {
-                    continue;
-                }
-                renew |= matches!(directive.want, Want::Primary { token, .. }
-                    if self.holds(&directive.scope).is_none_or(|held| held.token != token));
-                next.insert(directive.scope.clone(), directive);
-            }
-            let changed = next != **current;
-            *current = Arc::new(next);
-            changed
+        self.receive(None, directives);
+    }
+
+    /// Stores a response's user table and directives in one step, so that neither is checked against an older version
+    /// of the other.
+    pub(crate) fn receive(&self, people: Option<KnownPeople>, directives: Vec<Directive>) {
+        let mut received = lock(&self.received);
+        let (lacked_entry, mut is_changed) = (received.lacks_roster_entry(), people.is_some());
+        if let Some(people) = &people {
+            received.roster_entries = people.table.roster.len() as u64;
+        }
+        for directive in directives {
+            is_changed |= received.insert(directive);
+        }
+        if is_changed {
+            self.publish_checked(&received, people.as_ref().map(|it| &it.table));
+        }
+        // Only a renewal's response carries the roster.
+        if self.check.is_some() && !lacked_entry && received.lacks_roster_entry() {
+            self.renew_now();
+        }
+        if let Some(people) = people {
+            self.store_people(people);
+        }
+    }
+
+    /// Checks the received directives, and publishes the permissions and then the directives that result.
+    fn publish_checked(&self, received: &Received, users: Option<&PeopleTable>) {
+        let CheckedDirectives { directives, permissions } = match &self.check {
+            Some(check) => check.check(users, &received.directives),
+            None => CheckedDirectives {
+                directives: received.directives.clone(),
+                permissions: WritePermissions::default(),
+            },
+        };
+        if self.table().permissions != permissions {
+            self.table().set_permissions(permissions, self.clock.boot());
+            self.notify_change();
+        }
+        let before = Arc::clone(&self.directives.borrow());
+        let needs_lease = directives.iter().any(|(scope, directive)| {
+            before.get(scope) != Some(directive)
+                && matches!(directive.want, Want::Primary { token, .. }
+                    if self.holds(scope).is_none_or(|held| held.token != token))
         });
-        if renew {
+        if *before != directives {
+            self.directives.send_replace(Arc::new(directives));
+        }
+        if needs_lease {
             self.renew_now();
         }
     }

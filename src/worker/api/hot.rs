@@ -6,6 +6,7 @@ use super::{
 };
 use crate::ingest::decimal::render;
 use crate::ingest::model::{BookLevel, IdRange, Source, Symbol};
+use crate::tiers::coverage::to_id_span;
 use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
     UNCERTAIN_CLOCK_ERROR_US,
@@ -97,7 +98,7 @@ fn describe_stream(api: &WorkerApi, view: StreamView) -> HotStream {
 }
 
 fn to_id_spans(ranges: &[IdRange]) -> Vec<IdSpan> {
-    ranges.iter().map(|ids| IdSpan { first: ids.first, last: ids.last }).collect()
+    ranges.iter().copied().map(to_id_span).collect()
 }
 
 pub(super) fn trade_row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {

@@ -70,6 +70,7 @@ pub(super) fn route_table() -> Vec<Route> {
         GET get "/v1/slo" Reader None => data::service_levels;
         GET get "/v1/journal" Reader None => forks::journal;
         GET get "/v1/beliefs" Reader None => super::lease_history;
+        GET get "/v1/roster" Reader None => super::roster;
         GET get "/v1/certs" Reader None => super::certs;
         GET get "/v1/openapi.json" Reader None => super::openapi;
     }

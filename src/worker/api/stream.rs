@@ -6,13 +6,14 @@
 use super::hot::{TradesQuery, quote, readable_stream, trade_row};
 use super::{ApiCall, ApiResult, Params, WorkerApi, parse_source};
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{IdRange, Source};
+use crate::ingest::model::Source;
+use crate::tiers::coverage::to_id_span;
 use crate::tiers::hot::{HotChanges, ReceivedTrade};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::wire::{HotQuote, IdSpan};
+use cryptorun_core::wire::HotQuote;
 use cryptorun_platform::net::Peer;
 use futures_util::{StreamExt, stream};
 use std::convert::Infallible;
@@ -118,9 +119,7 @@ impl Subscription {
         let Some(first) = first else { return Vec::new() };
         let missing =
             IdSet::span(first, id - 1).without(&self.api.hot.ledger().not_issued(&self.source));
-        let gap = |IdRange { first, last }| {
-            Event::default().event("gap").json_data(IdSpan { first, last }).ok()
-        };
+        let gap = |ids| Event::default().event("gap").json_data(to_id_span(ids)).ok();
         missing.ranges().filter_map(gap).collect()
     }
 

@@ -7,7 +7,9 @@ use super::*;
 use crate::app::assembly::testkit::{EAST, TestWorkers, cold};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::test_util::trade;
+use crate::replication::access::enforce_revocations;
 use crate::replication::access::tests::{directive, id, user_table};
+use crate::scope::roster::tests::chain;
 use crate::tiers::warm::batch::tests::row;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
@@ -15,6 +17,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use cryptorun_archive::import::batch::Group;
 use cryptorun_core::controller::directive::Directive;
+use cryptorun_core::model::revocation::RevokedCertificate;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
@@ -91,9 +94,46 @@ async fn get_text(api: &WorkerApi, who: SpiffeId, path: &str) -> (u16, String) {
 }
 
 #[tokio::test]
+async fn roster_route_shows_the_pinned_chain() {
+    let (api, _folder) = worker().await;
+    let (mut users, entries) = (user_table(2, &[("ana", None)]), chain(2));
+    users.table.roster.clone_from(&entries);
+    api.session.set_people(users);
+    let (_, text) = get_text(&api, user("ana"), "/v1/roster").await;
+    let expected = serde_json::json!({
+        "first_hash": entries[0].statement.hash(),
+        "entry": 2,
+        "last_hash": entries[1].statement.hash(),
+        "anchor": null,
+        "roster_refused": null,
+        "refused_moves": {},
+    });
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&text).unwrap(), expected);
+}
+
+#[tokio::test]
+async fn revocations_reach_the_tls_store_and_outlast_a_restore() {
+    let (api, _folder) = worker().await;
+    let revoked = |serial: &str| RevokedCertificate { issuer: "ca".into(), serial: serial.into() };
+    let send = |version, serial| {
+        let mut users = user_table(version, &[]);
+        users.table.revoked.insert(revoked(serial));
+        api.session.set_people(users);
+    };
+    send(5, "01");
+    let mut task = enforce_revocations(&api.session, api.tls.clone());
+    assert_eq!(api.tls.revoked(), [revoked("01")].into());
+    send(3, "02");
+    send(6, "03");
+    assert!(futures_util::FutureExt::now_or_never(&mut task).is_none());
+    assert_eq!(api.tls.revoked(), ["01", "02", "03"].map(revoked).into());
+    assert_eq!(api.session.people().unwrap().table.revoked, api.tls.revoked());
+}
+
+#[tokio::test]
 async fn data_routes_reject_unknown_users() {
     let (api, _folder) = worker().await;
-    let others = ["/v1/warm/forks", "/v1/beliefs", "/v1/certs"];
+    let others = ["/v1/warm/forks", "/v1/beliefs", "/v1/certs", "/v1/roster"];
     for path in DATA_ROUTES.into_iter().chain(others) {
         let (status, text) = get_text(&api, user("ana"), path).await;
         assert_eq!(status, 200, "{path}: {text}");

@@ -21,6 +21,8 @@ use crate::replication::peers::{Regions, SetAddress};
 use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, TRADES, VENUE_FACTS};
 use crate::replication::server::DataService;
 use crate::scope::job::{Job, job};
+use crate::scope::roster::file::ROSTER_FILE;
+use crate::scope::roster::{self, RosterGuard};
 use crate::scope::scrubber::Scrubber;
 use crate::scope::validation::{CheckResults, RowComparisons, ValidationSchedule};
 use crate::storage::event_log::{self, EventLog, EventLogSettings};
@@ -41,6 +43,7 @@ use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::config::CLUSTER_VERSION_MIN;
+use cryptorun_core::model::roster::pinned::PinnedRoster;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_platform::Platform;
@@ -119,7 +122,8 @@ impl Worker {
         for scope in settings.scopes.keys() {
             opened.insert(scope.clone(), store::open_with(platform, &stores, scope, region)?);
         }
-        let session = restore_session(platform);
+        let roster = restore_roster(settings, platform)?;
+        let session = restore_session(platform, &roster);
         let overrides = settings.peers.iter().map(|(name, at)| (name.clone(), at.data.clone()));
         let regions = Regions::new(peers, Arc::clone(clock), overrides.collect(), set_peer_address);
         let residencies =
@@ -208,6 +212,7 @@ impl Worker {
             platform: platform.clone(),
             session,
             client,
+            roster,
             access,
             regions,
             log,
@@ -386,16 +391,32 @@ impl Scopes {
     }
 }
 
-/// Creates the session state, with the user table that an earlier run saved.
-fn restore_session(platform: &Platform) -> Arc<SessionState> {
-    let session = SessionState::new(Arc::clone(&platform.clock));
-    match access::load_user_table(&*platform.disk) {
-        Ok(users) => users.into_iter().for_each(|users| session.set_people(users)),
-        Err(error) => {
-            tracing::warn!(%error, "cannot read the saved user table; the cluster sends it again")
+/// Creates the check of directives, with the roster that an earlier run pinned.
+fn restore_roster(
+    settings: &WorkerSettings,
+    platform: &Platform,
+) -> Result<Arc<RosterGuard>, WorkerError> {
+    let (region, anchor) = (settings.region.clone(), settings.roster_anchor);
+    let pinned = match roster::file::load(&*platform.disk) {
+        Ok(pinned) => pinned,
+        Err(error) if anchor.is_some() => {
+            tracing::warn!(%error, file = ROSTER_FILE, "cannot read the pinned roster; using the one in worker.yaml");
+            PinnedRoster::default()
         }
-    }
-    session
+        Err(cause) => {
+            return Err(WorkerError::Roster { path: settings.data.join(ROSTER_FILE), cause });
+        }
+    };
+    Ok(RosterGuard::new(region, anchor, pinned, Arc::clone(&platform.clock)))
+}
+
+/// Creates the session state, with the user table that an earlier run saved.
+fn restore_session(platform: &Platform, roster: &Arc<RosterGuard>) -> Arc<SessionState> {
+    let users = access::load_user_table(&*platform.disk).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the saved user table; the cluster sends it again");
+        None
+    });
+    SessionState::with_check(Arc::clone(&platform.clock), roster.clone(), users)
 }
 
 fn tier_settings(settings: &WorkerSettings, scope: &ScopeSettings) -> TierSettings {

@@ -75,6 +75,7 @@ pub fn export(worker: &WorkerState) {
         for ((tier, source), age) in ages {
             page.replication_lag_seconds.set([tier, own, &source], seconds(age));
         }
+        export_roster(&state, page);
         export_feeds(&state, page);
         export_event_log(&state, page);
         export_service_levels(&state, page);
@@ -111,6 +112,16 @@ pub fn export(worker: &WorkerState) {
         let cut_off = if state.session.is_cut_off() { 1.0 } else { 0.0 };
         page.partition_mode.set([own], cut_off);
     });
+}
+
+fn export_roster(worker: &WorkerState, page: &Metrics) {
+    let roster = worker.roster.status();
+    page.roster_entry.set([], ratio(roster.entry, 1));
+    page.roster_refused.set([], f64::from(u8::from(roster.roster_refused.is_some())));
+    for scope in worker.handles.keys() {
+        let is_refused = roster.refused_moves.contains_key(scope);
+        page.move_refused.set([&scope.to_string()], f64::from(u8::from(is_refused)));
+    }
 }
 
 fn export_event_log(worker: &WorkerState, page: &Metrics) {

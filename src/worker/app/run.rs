@@ -7,6 +7,7 @@ use crate::app::assembly::{Environment, Worker};
 use crate::app::assignment::{KnownAssignment, wait_for_reload};
 use crate::app::backup;
 use crate::app::settings::{WorkerSettings, read_worker};
+use crate::replication::access;
 use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::fence;
 use crate::tiers::store::StoreOptions;
@@ -54,6 +55,11 @@ pub enum WorkerError {
         "the data folder {path} is in use by another process: stop that one, or choose another `data`"
     )]
     InUse { path: PathBuf },
+    #[error(
+        "cannot read the pinned roster {path}: {cause}; check `cryptorun roster show` with the other users, and \
+         set `roster:` in worker.yaml to the hash of the last entry"
+    )]
+    Roster { path: PathBuf, cause: io::Error },
     #[error(transparent)]
     Listen(#[from] ListenError),
     #[error(transparent)]
@@ -107,6 +113,7 @@ pub async fn run(
     let known = KnownAssignment::load(&*platform.disk);
     let settings = settings.assigned(known.as_ref());
     let mut worker = Worker::open(&settings, &platform, environment(&settings, &platform, &tls)?)?;
+    let revocations = access::enforce_revocations(&worker.shared.session, Arc::clone(&tls));
 
     let limits = ListenerLimits::default();
     let anyone = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
@@ -118,6 +125,8 @@ pub async fn run(
     let (spawn, ports) = (&platform.spawn, CancellationToken::new());
     let routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
+    let revocations = ports.clone().run_until_cancelled_owned(revocations);
+    spawn.spawn("revocations", Box::pin(async { _ = revocations.await }));
     let service = Arc::new(worker.data_service().with_shutdown(ports.clone()));
     let listeners = [
         spawn.spawn("data", Box::pin(serve_framed(data_port, service, ports.clone()))),

@@ -22,6 +22,7 @@ use crate::tiers::symbol_map::SymbolMap;
 use cryptorun_core::model::config::market::SymbolMaps;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::WorkerAddresses;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems, read_symbol_maps};
@@ -71,6 +72,8 @@ pub struct WorkerSettings {
     pub advertise: Advertise,
     /// Addresses of the control nodes' admin APIs, starting with this region's.
     pub control_addresses: Vec<String>,
+    /// The hash of a roster entry. The worker writes only under a roster that contains this entry.
+    pub roster_anchor: Option<Hash>,
     /// Overrides for peers' advertised addresses, keyed by region or by region and worker, such as `us-west-2/w2`.
     pub peers: BTreeMap<String, PeerAddresses>,
     /// The `scopes` section of `worker.yaml`. If absent, the worker serves every scope of its region.
@@ -192,6 +195,8 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     if control_addresses.is_empty() {
         r.problem("control", "names no control node", "[127.0.0.1:7400]");
     }
+    r.reject_empty("roster", "the first roster that arrives would be trusted");
+    let roster_anchor = r.parsed::<Hash>("roster").optional();
     let peers = r.entries("peers").into_iter().filter_map(|(name, peer)| {
         let data = peer.address("data").example("127.0.0.1:7511").required();
         let api = peer.address("api").example("127.0.0.1:7510").optional();
@@ -269,6 +274,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         listen: listen_at,
         advertise: advertised,
         control_addresses,
+        roster_anchor,
         peers,
         declared_scopes,
         declared_symbol_maps,
@@ -395,6 +401,16 @@ seal_every: 500ms
         );
         assert_eq!(read.seal_every, Duration::from_millis(500));
         assert_eq!(read.scopes.len(), 2);
+    }
+
+    #[test]
+    fn roster_is_absent_or_a_whole_hash() {
+        let with = |line: &str| read_worker_text("worker.yaml", &format!("{VALID_YAML}{line}"));
+        let hash = Hash::of(b"entry");
+        assert_eq!(with("").unwrap().roster_anchor, None);
+        assert_eq!(with(&format!("roster: {hash}")).unwrap().roster_anchor, Some(hash));
+        assert!(with("roster: 3f9a1c").unwrap_err().to_string().contains("64 hex digits"));
+        assert!(with("roster:").unwrap_err().to_string().contains("would be trusted"));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! A read snapshot of a cold scope's tables at fixed versions.
 
 use super::QueryError;
-use crate::lock;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore};
@@ -17,6 +16,7 @@ use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 

@@ -1,7 +1,6 @@
 //! The service levels as this worker measures them, with the duration of each breach.
 
 use crate::ingest::model::IdRange;
-use crate::lock;
 use crate::query::worker_state::WorkerState;
 use crate::tiers::handle::ScopeData;
 use crate::tiers::hot::StreamView;
@@ -9,6 +8,7 @@ use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::slo::{Objective, RecoveryTimer, parts_per_million};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::SloSample;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;

@@ -4,6 +4,7 @@ use crate::query::reads::ReadPool;
 use crate::query::service_levels::ServiceLevels;
 use crate::replication::access::Access;
 use crate::replication::peers::Regions;
+use crate::scope::roster::RosterGuard;
 use crate::storage::event_log::EventLog;
 use crate::tiers::coverage::CoverageTracker;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
@@ -25,6 +26,7 @@ pub struct WorkerState {
     pub platform: Platform,
     pub session: Arc<SessionState>,
     pub client: Arc<SessionClient>,
+    pub roster: Arc<RosterGuard>,
     pub access: Arc<Access>,
     pub regions: Arc<Regions>,
     pub log: EventLog,

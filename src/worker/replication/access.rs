@@ -18,6 +18,8 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_platform::tls::TlsStore;
+use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -189,6 +191,22 @@ pub async fn persist_user_table(
             stop.run_until_cancelled(tokio::time::sleep(SAVE_RETRY_INTERVAL)).await;
         }
     }
+}
+
+/// Makes `tls` reject the certificates that the known user table lists as revoked, and returns the task that does the
+/// same for every later table.
+pub fn enforce_revocations(session: &SessionState, tls: Arc<TlsStore>) -> BoxFuture<'static, ()> {
+    let revoke = move |known: Option<Arc<KnownPeople>>| {
+        tls.revoke(known.iter().flat_map(|it| &it.table.revoked).cloned());
+    };
+    let mut updates = session.watch_people();
+    revoke(session.people());
+    Box::pin(async move {
+        while updates.changed().await.is_ok() {
+            let known = updates.borrow_and_update().clone();
+            revoke(known);
+        }
+    })
 }
 
 #[cfg(test)]

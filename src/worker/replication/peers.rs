@@ -7,7 +7,6 @@
 //! Cold-tier files use a separate connection, so that they never delay trades or leases.
 
 use super::protocol::{ProtocolError, SinkHead, decode_response, encode_request};
-use crate::lock;
 use crate::storage::fenced_log::fence::SinkError;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer};
@@ -19,6 +18,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::framed::PeerTarget;
+use cryptorun_platform::lock;
 use cryptorun_platform::net::{CallError, Duplex, Peers};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};

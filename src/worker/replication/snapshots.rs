@@ -1,10 +1,10 @@
 //! Row snapshots that other regions are copying. Each pins the store's state at one position, so it expires soon after
 //! its last request.
 
-use crate::lock;
 use crate::replication::protocol::RowsHead;
 use crate::storage::fenced_log::fence::{RowsCopy, Sink};
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::lock;
 use cryptorun_platform::net::ServiceError;
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -7,7 +7,6 @@ mod enhanced_alerting;
 #[cfg(test)]
 mod tests;
 
-use crate::lock;
 use crate::replication::peers::Regions;
 use crate::replication::protocol::COMPARE_ROWS;
 use crate::replication::server::{CallHandler, DataService};
@@ -25,6 +24,7 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::boxed;
+use cryptorun_platform::lock;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::{Peer, ServiceError};
 use enhanced_alerting::EnhancedAlerting;

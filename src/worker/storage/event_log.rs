@@ -30,6 +30,7 @@ mod tests;
 mod unconfirmed;
 
 use cryptorun_platform::boxed;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -57,7 +58,6 @@ pub use self::tail::{LoggedTrade, TradeTail};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::{Source, Trade, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints};
-use crate::lock;
 use crate::storage::findings::{Findings, StoredPart};
 
 /// Default size limit: holds hours of data for all supported markets, and fits on any realistic disk.

@@ -1,7 +1,7 @@
 //! Tracks damage to stored data from detection to repair. Every repair is logged and counted here.
 
-use crate::lock;
 use cryptorun_core::model::checks::CheckResult;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex};

@@ -22,7 +22,6 @@ use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source};
-use crate::lock;
 use crate::replication::peers::Regions;
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
@@ -42,6 +41,7 @@ use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage}
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -381,6 +381,7 @@ impl CoverageTracker {
     }
 }
 
-fn to_id_span(ids: IdRange) -> IdSpan {
+/// Converts a range of ids to its form in the API and in table versions.
+pub(crate) fn to_id_span(ids: IdRange) -> IdSpan {
     IdSpan { first: ids.first, last: ids.last }
 }

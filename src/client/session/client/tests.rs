@@ -1,7 +1,9 @@
 use super::*;
+use crate::session::check::{CheckedDirectives, DirectiveCheck};
 use crate::session::control::{CallFailed, Control};
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::command::Extended;
 use cryptorun_core::model::config::Limits;
 use cryptorun_core::model::scope::Tier;
@@ -11,7 +13,9 @@ use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::https::SseStream;
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
 
 const TOKEN: Token = Token { incarnation: 0, epoch: 4 };
 
@@ -159,7 +163,15 @@ fn start_client(
     clock: Arc<ManualClock>,
     control: Arc<dyn Control>,
 ) -> (Arc<SessionState>, Arc<SessionClient>, CancellationToken) {
-    let (state, stop) = (SessionState::new(clock.clone()), CancellationToken::new());
+    start_client_with(SessionState::new(clock.clone()), clock, control)
+}
+
+fn start_client_with(
+    state: Arc<SessionState>,
+    clock: Arc<ManualClock>,
+    control: Arc<dyn Control>,
+) -> (Arc<SessionState>, Arc<SessionClient>, CancellationToken) {
+    let stop = CancellationToken::new();
     let (random, disk) = (Arc::new(SeededRandom::new(3)), Arc::new(SimDisk::new()));
     let platform = Platform { clock, random, spawn: Arc::new(TokioSpawn), disk };
     let worker = Participant::Worker { addresses: WorkerAddresses::default(), instance: 0 };
@@ -333,4 +345,52 @@ async fn failure_to_open_a_session_reports_its_cause() {
     let why = "node-0:7400 was not asked; node-1:7400 was not asked";
     assert_eq!(state.trouble().as_deref(), Some(why));
     stop.cancel();
+}
+
+/// Permits the warm scope only while its directive names no roster entry, and counts its calls.
+#[derive(Default)]
+struct CountingCheck(AtomicU64);
+
+impl DirectiveCheck for CountingCheck {
+    fn check(
+        &self,
+        _: Option<&PeopleTable>,
+        all: &BTreeMap<ScopeId, Directive>,
+    ) -> CheckedDirectives {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        let mut checked = CheckedDirectives { directives: all.clone(), ..Default::default() };
+        checked.permissions.only = all.values().any(|it| it.roster.is_some()).then(BTreeSet::new);
+        checked
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn checked_session_holds_only_permitted_leases_and_asks_for_missing_entries() {
+    let (clock, check) = (Arc::new(ManualClock::new(WallTime(0))), Arc::<CountingCheck>::default());
+    let reactions = Mutex::new([Reaction::Grant(0)].into());
+    let script =
+        Arc::new(ScriptedCluster { clock: clock.clone(), reactions, calls: Mutex::default() });
+    let state = SessionState::with_check(clock.clone(), check.clone(), None);
+    let (state, client, stop) = start_client_with(state, clock, script.clone());
+    let fixture = Fixture { script, state, client, stop };
+    fixture.finish_script().await;
+    let Fixture { script, state, .. } = &fixture;
+    assert!(state.holds(&warm_scope()).is_some());
+    assert_eq!(script.calls("/renew"), 1);
+
+    let at = |roster| Directive { roster, ..Directive::new(warm_scope(), 7, Want::Idle) };
+    state.direct(vec![at(Some(2))]);
+    assert_eq!(
+        (state.holds(&warm_scope()), state.granted_token(&warm_scope())),
+        (None, Some(TOKEN))
+    );
+    assert!(state.lease_history().iter().all(|span| span.let_go));
+    fixture.finish_script().await;
+    assert_eq!(script.calls("/renew"), 2, "only a renewal brings the entry");
+
+    let checks = check.0.load(Ordering::Relaxed);
+    state.direct(vec![at(Some(2)), at(Some(1)), at(None)]);
+    assert_eq!(check.0.load(Ordering::Relaxed), checks, "equal and older directives are ignored");
+    state.direct(vec![at(Some(3))]);
+    assert_eq!(state.directive(&warm_scope()), Some(at(Some(3))));
 }

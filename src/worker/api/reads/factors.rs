@@ -6,7 +6,6 @@ use super::{
     ApiCall, ApiResult, ErrorResponse, Params, ReadableScopes, WorkerApi, encoder, parameters,
     problem, with_origin,
 };
-use crate::lock;
 use crate::query::QueryError;
 use crate::query::candles::CandleReader;
 use crate::query::factors::{self, Factors};
@@ -22,6 +21,7 @@ use cryptorun_archive::scan::Selection;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_platform::lock;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -81,6 +81,7 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("get", "/v1/slo", "", json_array_content::<SloSample>, "This region's service levels"),
     ("get", "/v1/journal", "scope group", json_content::<Journal>, "The tokens that this copy accepted and rejected"),
     ("get", "/v1/beliefs", "", OBJECTS, "The periods in which this process held each lease"),
+    ("get", "/v1/roster", "", OBJECT, "The pinned roster's hashes and last entry, and the refused moves"),
     ("get", "/v1/certs", "", json_content::<Credentials>, "The certificates in use"),
     ("get", "/v1/openapi.json", "", OBJECT, "This document"),
     ("get", "/live", "", TEXT, "200 while the process runs"),

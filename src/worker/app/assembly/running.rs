@@ -7,6 +7,7 @@ use crate::query::service_levels;
 use crate::query::worker_state::WorkerState;
 use crate::replication::{access, probe};
 use crate::scope::job::job;
+use crate::scope::roster;
 use crate::storage::{event_log, removed_scopes, watchdog};
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::clock_rate::watch_clocks;
@@ -29,6 +30,8 @@ pub struct RunningWorker {
     /// The tasks that run the scopes and track missing trades. They must finish before the session ends.
     work_tasks: Vec<Task>,
     renewal_task: Task,
+    /// The task that saves the pinned roster, which must finish before the data folder is unlocked.
+    roster_task: Task,
     failures: mpsc::Receiver<WorkerError>,
 }
 
@@ -65,6 +68,11 @@ impl Worker {
         }
         spawn.spawn("peers", Box::pin(track_peer_addresses(self.shared.clone(), stop())));
         spawn.spawn("people", access::persist_user_table(platform.clone(), state.clone(), stop()));
+        let guard = &self.shared.roster;
+        let roster_task =
+            spawn.spawn("roster", roster::file::persist(guard, platform.clone(), stop()));
+        spawn.spawn("roster", roster::offer::run(guard, state.clone(), client.clone(), stop()));
+        spawn.spawn("roster", guard.clone().log_refusals(stop()));
         spawn.spawn("residency", self.shared.access.clone().log_residency_conflicts(stop()));
         spawn.spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, stop())));
         spawn.spawn("probe", probe::run(platform.clone(), regions, region, metrics, stop()));
@@ -85,7 +93,15 @@ impl Worker {
             .collect();
         work_tasks
             .push(spawn.spawn("coverage", self.shared.coverage.clone().run(work_stop.clone())));
-        RunningWorker { client, work_stop, session_stop, work_tasks, renewal_task, failures }
+        RunningWorker {
+            client,
+            work_stop,
+            session_stop,
+            work_tasks,
+            renewal_task,
+            roster_task,
+            failures,
+        }
     }
 }
 
@@ -107,6 +123,7 @@ impl RunningWorker {
         self.client.end().await;
         self.session_stop.cancel();
         self.renewal_task.join().await;
+        self.roster_task.join().await;
     }
 }
 

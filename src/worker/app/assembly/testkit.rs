@@ -1,6 +1,7 @@
 //! Test harness that runs three workers in one process on paused time, with a fake control plane and a fake venue.
 
 use super::{Environment, RunningWorker, Worker};
+use crate::app::run::WorkerError;
 use crate::app::settings::read_worker_text;
 use crate::ingest::feed::{Fact, FeedEvent, FeedReport, Latest, Via};
 use crate::ingest::history::{HistoryError, ListedTrades, TradeHistory};
@@ -24,16 +25,22 @@ use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_client::session::client::Reporter;
 use cryptorun_client::session::control::{Call, CallFailed, Caller, Control};
 use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::model::checks::{Check, CheckResult};
-use cryptorun_core::model::command::{Extended, Renewed};
+use cryptorun_core::model::command::{Extended, Outcome, Renewed};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId, Limits};
 use cryptorun_core::model::reconcile::Order;
+use cryptorun_core::model::report::WorkerReport;
+use cryptorun_core::model::roster::moves::MoveProof;
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
+use cryptorun_core::types::token::Token;
+use cryptorun_core::wire::{Accepted, OfferRosterRequest};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
@@ -44,7 +51,7 @@ use cryptorun_platform::net::{CallError, Duplex, Peer, PeerHandler, Peers};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -115,6 +122,14 @@ pub struct TestWorkersState {
     pub merge_order: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
     pub retention: BTreeMap<ScopeId, cryptorun_core::types::time::Millis>,
+    /// A scope with a reserved token. Its lease is not extended, and its sinks are told to seal.
+    pub reserved: Option<(ScopeId, Token)>,
+    /// The proof of the latest move.
+    pub proof: Option<MoveProof>,
+    /// The roster entries of each offer that the control plane has received.
+    pub offers: Vec<Vec<SignedStatement>>,
+    /// The HTTP statuses with which the next offers fail.
+    pub offer_failures: VecDeque<u16>,
     /// Each scope's epochs. The region of the last epoch is the holder.
     epochs: BTreeMap<ScopeId, Vec<Epoch>>,
     services: BTreeMap<&'static str, Arc<DataService>>,
@@ -135,6 +150,10 @@ pub struct TestRegion {
 impl TestRegion {
     pub fn handle(&self, scope: &ScopeId) -> &ScopeHandle {
         &self.shared.handles[scope]
+    }
+
+    pub async fn report(&self) -> WorkerReport {
+        self.reporter.report().await
     }
 
     pub fn candles(&self) -> &CandleStoreHandle {
@@ -190,6 +209,15 @@ impl TestWorkers {
     }
 
     fn open_on(&self, region: &'static str, symbols: &str, disk: SimDisk) -> Worker {
+        self.try_open_on(region, symbols, disk).unwrap()
+    }
+
+    pub fn try_open_on(
+        &self,
+        region: &'static str,
+        symbols: &str,
+        disk: SimDisk,
+    ) -> Result<Worker, WorkerError> {
         let seal_every = self.state().seal_every.unwrap_or("2s");
         let scrub_every = self.state().scrub_every.unwrap_or("10s");
         let data_dir = self.state().data_dir.as_ref().map(|data_dir| data_dir.path().join(region));
@@ -235,10 +263,10 @@ impl TestWorkers {
             venues: edge,
             metrics: Metrics::new(),
         };
-        let worker = Worker::open(&settings, &platform, environment).unwrap();
+        let worker = Worker::open(&settings, &platform, environment)?;
         let (shared, reporter) = (worker.shared.clone(), worker.reporter.clone());
         self.state().sites.insert(region, TestRegion { shared, reporter, disk, clock_offset_ms });
-        worker
+        Ok(worker)
     }
 
     /// Starts a worker on an empty disk, replacing the region's previous worker.
@@ -324,7 +352,8 @@ impl TestWorkers {
                 let is_vacant = sink.is_some_and(|it| it.sink.view().end.seq < last.start.seq);
                 let epochs = &epochs[..epochs.len() - usize::from(is_vacant)];
                 let Epoch { token, start, region: holder, .. } = epochs[epochs.len() - 1].clone();
-                let holds = holder.as_str() == *region && !is_vacant;
+                let reserved = state.reserved.as_ref().filter(|it| it.0 == *scope);
+                let holds = holder.as_str() == *region && !is_vacant && reserved.is_none();
                 extended.extend(holds.then(|| Extended { scope: scope.clone(), token, start }));
                 let want = match holds {
                     true => Want::Primary { token, start },
@@ -334,6 +363,7 @@ impl TestWorkers {
                     }
                     false => Want::Replica { upstream: Some(holder), token },
                 };
+                let want = reserved.map_or(want, |it| Want::Seal { token: it.1 });
                 let peer = |other: &&str| DirectivePeer {
                     region: (*other).into(),
                     worker: "w".into(),
@@ -346,6 +376,7 @@ impl TestWorkers {
                     peers: state.sites.keys().filter(|other| *other != region).map(peer).collect(),
                     members: members.iter().map(|it| (*it).into()).collect(),
                     reconcile: order.map(|it| it.1),
+                    proof: state.proof.clone().filter(|it| it.scope == *scope),
                     merged_at: state.merged_at,
                     retention: state.retention.get(scope).copied(),
                     cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
@@ -480,8 +511,16 @@ impl Control for FakeConnections {
         1
     }
 
-    async fn send(&self, _: usize, _: Call, _: Duration) -> Result<(u16, Bytes), CallFailed> {
-        std::future::pending().await
+    async fn send(&self, _: usize, call: Call, _: Duration) -> Result<(u16, Bytes), CallFailed> {
+        if call.path != "/v1/roster/entries" {
+            return std::future::pending().await;
+        }
+        let mut state = self.workers.state();
+        state
+            .offers
+            .push(serde_json::from_slice::<OfferRosterRequest>(&call.body).unwrap().entries);
+        let accepted = serde_json::to_vec(&Accepted { index: 1, outcome: Outcome::Done }).unwrap();
+        Ok((state.offer_failures.pop_front().unwrap_or(200), accepted.into()))
     }
 
     async fn directives(&self, _: usize, _: &str) -> Option<cryptorun_platform::https::SseStream> {

@@ -2,6 +2,7 @@
 
 use super::repository::{Manifest, StoredFile};
 use super::{Backups, WORK_FOLDER, lock_file, with_path};
+use crate::scope::roster::file::{self as roster_file, ROSTER_FILE};
 use crate::tiers::cold::storage::none_if_not_found;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::private;
@@ -39,6 +40,7 @@ impl Backups {
             progress(&file.path);
             self.fetch(file, &fetched)?;
         }
+        self.keep_newer_roster(&fetched)?;
         let aside =
             (!present.is_empty()).then(|| self.data_folder.join(format!(".replaced-{}", now.0)));
         if let Some(aside) = &aside {
@@ -46,10 +48,24 @@ impl Backups {
             move_all(&present, aside)?;
         }
         move_all(&contents(&fetched)?, &self.data_folder)?;
-        let restored: Vec<PathBuf> =
+        let mut restored: Vec<PathBuf> =
             manifest.files.iter().map(|it| self.data_folder.join(&it.path)).collect();
+        restored.extend(Some(self.data_folder.join(ROSTER_FILE)).filter(|it| it.exists()));
         private::sync(restored.iter().map(PathBuf::as_path))?;
         Ok(aside)
+    }
+
+    /// Copies the worker's pinned roster over the backup's unless that has more entries, so that a restore does not
+    /// make the worker trust a removed key again.
+    fn keep_newer_roster(&self, fetched: &Path) -> io::Result<()> {
+        let (present, restored) = (self.data_folder.join(ROSTER_FILE), fetched.join(ROSTER_FILE));
+        let entries = |path: &Path| {
+            Some(roster_file::decode(&fs::read(path).ok()?).ok()?.chain.last_number())
+        };
+        if entries(&present).is_some_and(|count| Some(count) >= entries(&restored)) {
+            fs::copy(&present, &restored).map_err(with_path(&restored))?;
+        }
+        Ok(())
     }
 
     fn fetch(&self, file: &StoredFile, folder: &Path) -> io::Result<()> {

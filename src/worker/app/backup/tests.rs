@@ -1,4 +1,5 @@
 use super::*;
+use crate::scope::roster::tests::saved_chain;
 use crate::storage::fenced_log::record::{BatchKind, position_after};
 use crate::storage::fenced_log::store::Store;
 use crate::tiers::warm::batch::tests::{batch, row};
@@ -90,6 +91,19 @@ fn backup_is_consistent_despite_concurrent_writes_and_checkpoints() {
         host.restore(&manifest, "new", false).unwrap();
         let restored = CandleStore::open(&host.root.path().join("new").join(STORE)).unwrap();
         assert_eq!(restored.digest().unwrap(), before);
+    }
+}
+
+#[test]
+fn restore_brings_the_pinned_roster_back_but_never_shortens_it() {
+    let host = Host::new();
+    host.write("roster.json", &saved_chain(2));
+    let (manifest, _) = host.back_up(1, 1).unwrap();
+    for (present, entries) in [(saved_chain(1), 2), (b"damaged".to_vec(), 2), (saved_chain(3), 3)] {
+        host.write("roster.json", &present);
+        let second = WallTime(present.len() as u64);
+        host.backups("data").restore(&manifest, true, second, &mut |_| {}).unwrap();
+        assert_eq!(fs::read(host.path("roster.json")).unwrap(), saved_chain(entries));
     }
 }
 

@@ -26,7 +26,10 @@ pub(crate) fn user_table(version: u64, readers: &[(&str, Option<Tier>)]) -> Know
         (OperatorId::from(*name), Person { grants })
     };
     let people = readers.iter().map(line).collect();
-    KnownPeople { cluster: ClusterId(1), table: PeopleTable { version, people } }
+    KnownPeople {
+        cluster: ClusterId(1),
+        table: PeopleTable { version, people, ..PeopleTable::default() },
+    }
 }
 
 pub(crate) fn directive(residency: Option<&str>) -> Directive {
@@ -105,6 +108,15 @@ async fn user_table_is_saved_for_the_next_start() {
     stop.cancel();
     keeping.await.unwrap();
     assert_eq!(load_user_table(&disk).unwrap(), Some(user_table(4, &[("ana", None)])));
+}
+
+#[test]
+fn user_table_of_release_0_3_loads() {
+    let disk = Host::new(EAST).disk;
+    let saved =
+        r#"{"cluster":"00000000000000000000000000000001","table":{"version":4,"people":{}}}"#;
+    cryptorun_platform::disk::replace(&disk, USER_TABLE_FILE.as_ref(), saved.as_bytes()).unwrap();
+    assert_eq!(load_user_table(&disk).unwrap(), Some(user_table(4, &[])));
 }
 
 #[test]

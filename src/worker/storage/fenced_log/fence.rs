@@ -24,7 +24,6 @@ pub use open::{SinkConfig, SinkOpenError};
 pub use recovery::Replacement;
 pub use snapshots::RowsCopy;
 
-use crate::lock;
 use crate::storage::fenced_log::fork::{self, ForkStore, RowCounter};
 use crate::storage::fenced_log::journal::{JournalEntry, Timestamp};
 use crate::storage::fenced_log::log::{
@@ -47,6 +46,7 @@ use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
+use cryptorun_platform::lock;
 use cryptorun_platform::segments::NoSpace;
 use std::collections::BTreeMap;
 use std::io;

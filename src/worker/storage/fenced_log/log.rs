@@ -18,7 +18,6 @@ mod recovery;
 
 pub use recovery::StoredRecords;
 
-use crate::lock;
 use crate::storage::fenced_log::journal::{JournalEntry, SinkJournal, Timestamp};
 use crate::storage::fenced_log::record::{self, BatchHeader, BatchKind, FieldReader, RecordError};
 use crate::storage::fenced_log::start::LogStart;
@@ -27,6 +26,7 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Fate;
+use cryptorun_platform::lock;
 use cryptorun_platform::segments::{
     self, LogOffset, SegmentOpenError, SegmentRecord, SegmentedLog,
 };

@@ -14,7 +14,6 @@ mod recovery;
 
 pub use checksums::Checksummed;
 
-use crate::lock;
 use crate::storage::fenced_log::record::{BatchHeader, RecordError, decode_header, position_after};
 use crate::storage::fenced_log::store::{
     ApplyResult, Recovery, RowPage, RowSnapshot, Store, StoreError,
@@ -25,6 +24,7 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::private;
+use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Transaction, params};

@@ -2,8 +2,8 @@
 //!
 //! A file is staged under its hash, so concurrent transfers would corrupt each other and both fail.
 
-use crate::lock;
 use cryptorun_core::types::position::Hash;
+use cryptorun_platform::lock;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use tokio::sync::Notify;

@@ -4,7 +4,6 @@
 //!
 //! All calls block. An unresponsive store causes an error, and is never taken to mean that a file is missing.
 
-use crate::lock;
 use crate::tiers::cold::storage::{
     ChunkReader, DiskStorage, Storage, host_disk, none_if_not_found, parallel_map,
 };
@@ -19,6 +18,7 @@ use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{self, Disk, FileStream, OpenMode};
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

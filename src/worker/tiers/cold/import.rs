@@ -1,6 +1,5 @@
 //! Passes import and revert jobs from the API to the table writer, and waits until two regions have the result.
 
-use crate::lock;
 use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::last_replicated_seq;
@@ -10,6 +9,7 @@ use cryptorun_archive::version::ImportNote;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::DirectivePeer;
 use cryptorun_core::wire::ImportedRows;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -2,13 +2,13 @@
 //!
 //! The next version omits those files, so that the rest of the table stays readable and writable.
 
-use crate::lock;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::replica::TableReplica;
 use crate::tiers::cold::transfer::FilePart;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::lock;
 use cryptorun_platform::net::CallError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -1,6 +1,6 @@
 //! Tracks the files and bytes still to be copied for each table, so that users can see a long copy's progress.
 
-use crate::lock;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 

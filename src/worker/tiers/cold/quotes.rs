@@ -6,11 +6,11 @@
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{BookLevel, IdRange, Quote, Source};
-use crate::lock;
 use crate::tiers::cold::to_table_scale;
 use crate::tiers::hot::HotTier;
 use cryptorun_archive::quotes;
 use cryptorun_platform::clock::Clock;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -15,7 +15,6 @@ mod publish;
 
 pub use log_scrub::LogScrubDepth;
 
-use crate::lock;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::findings::StoredPart;
@@ -29,6 +28,7 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::Clock;
+use cryptorun_platform::lock;
 use damage::DamageLog;
 use publish::WrittenCheckpoint;
 use std::collections::{BTreeMap, BTreeSet};

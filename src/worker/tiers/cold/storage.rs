@@ -5,9 +5,9 @@
 //! then moved into place, so readers never see a partial file, even after a power loss. All calls block.
 
 use super::sharing::GroupReadAccess;
-use crate::lock;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{Disk, OpenMode, RealDisk};
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! Rate limiter for files copied from other regions (`cold.copy_rate`).
 
-use crate::lock;
+use cryptorun_platform::lock;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;

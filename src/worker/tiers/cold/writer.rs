@@ -35,6 +35,7 @@ use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
 use crate::tiers::cold::{TABLES, TRADES, TRADES_CSV, partition_date, to_table_scale};
 use crate::tiers::coverage::StoredIds;
+use crate::tiers::coverage::to_id_span;
 use crate::tiers::quality::Prover;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -52,7 +53,6 @@ use cryptorun_core::machine::diagnose::CLOCK_WARN_MS;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
-use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::LogOffset;
 use forks::ForkedVersion;
@@ -480,10 +480,9 @@ fn contains(sets: &IdsBySource, source: &str, id: u64) -> bool {
 }
 
 fn to_id_spans(ids: IdsBySource) -> Ids {
-    let span = |ids: IdRange| IdSpan { first: ids.first, last: ids.last };
     ids.into_iter()
         .filter(|(_, ids)| !ids.is_empty())
-        .map(|(source, ids)| (source, ids.ranges().map(span).collect()))
+        .map(|(source, ids)| (source, ids.ranges().map(to_id_span).collect()))
         .collect()
 }
 

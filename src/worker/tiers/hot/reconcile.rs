@@ -11,11 +11,11 @@ mod tests;
 
 use super::{HotTier, POLL_INTERVAL};
 use crate::ingest::model::{IdRange, Source, Trade};
-use crate::lock;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::lock;
 use cryptorun_platform::net::Duplex;
 use session::{CompareError, CompareSession};
 use std::collections::{BTreeMap, BTreeSet};

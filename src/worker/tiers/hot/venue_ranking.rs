@@ -6,7 +6,7 @@
 use super::HotTier;
 use super::quotes::SourcedQuote;
 use crate::ingest::model::{Source, Symbol, VenueId};
-use crate::lock;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -4,11 +4,11 @@
 //! result therefore equals the store's content at the returned position, and stale rows cannot overwrite newer ones.
 
 use crate::ingest::model::Source;
-use crate::lock;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::tiers::warm::candle::Candle;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};

@@ -2,7 +2,6 @@
 
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source};
-use crate::lock;
 use crate::scope::conflict::Conflict;
 use crate::storage::fenced_log::sqlite::SharedStore;
 use crate::storage::fenced_log::store::{Store, StoreError};
@@ -16,6 +15,7 @@ use crate::tiers::warm::store::{CandleDigest, CandleStore, CandleTable};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::boxed;
+use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
 use std::ops::Range;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Tracks stored candles that were found damaged. Reads omit them until they are repaired.
 
 use crate::ingest::model::Source;
-use crate::lock;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};

@@ -7,12 +7,12 @@
 
 use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
-use crate::lock;
 use crate::tiers::symbol_map::SymbolMap;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::report::COVERS_PREFIX;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -10,7 +10,6 @@
 //! 3. The first response from the cluster ends the isolation; a restart does not.
 
 use crate::ingest::model::Source;
-use crate::lock;
 use crate::scope::ScopeContext;
 use crate::scope::tier::{EventReader, TierError, TierWriter};
 use crate::storage::fenced_log::proofs::Proofs;
@@ -21,6 +20,7 @@ use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::feeder::{DrainedCandles, Feeder};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -7,7 +7,6 @@ mod samples;
 #[cfg(test)]
 mod tests;
 
-use crate::lock;
 use crate::scope::validation::{CheckResults, PeerRegions, Validator};
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::store::StoreError;
@@ -22,6 +21,7 @@ use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_platform::Platform;
+use cryptorun_platform::lock;
 use cryptorun_platform::net::ServiceError;
 use futures_util::future::join_all;
 use rows::BucketResult;

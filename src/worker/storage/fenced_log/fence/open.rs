@@ -2,7 +2,6 @@
 
 use super::catch_up::catch_up;
 use super::{GateState, Inner, RecordValidator, Sink, SinkView, stored_proofs};
-use crate::lock;
 use crate::storage::fenced_log::fork::ForkStore;
 use crate::storage::fenced_log::journal::{JournalEntry, Timestamp};
 use crate::storage::fenced_log::log::{FILLER, LogError, RecordLog};
@@ -15,6 +14,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::Fate;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::Disk;
+use cryptorun_platform::lock;
 use cryptorun_platform::segments::{self, Owner, SegmentedLog, Settings, WriterMode};
 use std::io;
 use std::path::Path;

@@ -3,7 +3,6 @@
 
 use super::catch_up::catch_up;
 use super::{Inner, Sink, SinkError, stored_proofs};
-use crate::lock;
 use crate::storage::fenced_log::log::LogError;
 use crate::storage::fenced_log::start::LogStart;
 use crate::storage::fenced_log::store::{Store, StoreError, StoreFault};
@@ -11,6 +10,7 @@ use crate::storage::findings::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::boxed;
+use cryptorun_platform::lock;
 use std::sync::{Arc, Mutex};
 
 /// A new store that is being filled while the old one stays in use.

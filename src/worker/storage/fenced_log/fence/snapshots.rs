@@ -1,7 +1,6 @@
 //! Exports and installs row snapshots, for a region that lags by more records than are retained.
 
 use super::{Inner, Sink, SinkError};
-use crate::lock;
 use crate::storage::fenced_log::fork;
 use crate::storage::fenced_log::log::{ChainError, LogError};
 use crate::storage::fenced_log::record::BatchHeader;
@@ -11,6 +10,7 @@ use cryptorun_core::model::scope::Epoch;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::boxed;
+use cryptorun_platform::lock;
 use std::sync::{Arc, Mutex};
 
 /// A snapshot of a sink's rows at one position, for another region to copy.

@@ -4,12 +4,12 @@ use super::{
     Snapshot, SqliteStore, TierTables, at, connect, corrupt, is_environmental, position,
     verified_record,
 };
-use crate::lock;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::storage::fenced_log::store::{Examination, Recovery, Store, StoreError, StoreFault};
 use crate::storage::findings::{Findings, StoredPart};
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::disk::private;
+use cryptorun_platform::lock;
 use rusqlite::{Connection, Transaction};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};

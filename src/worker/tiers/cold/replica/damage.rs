@@ -1,9 +1,9 @@
 //! Tracks damaged or missing history files and their repair, for logs, metrics and the integrity SLO.
 
-use crate::lock;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -4,7 +4,6 @@
 //! version is newer than this worker's state, and is left unchanged.
 
 use super::{ReplicaError, TableReplica};
-use crate::lock;
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::rest_after;
 use crate::tiers::cold::checkpoints::{self, LogListing};
@@ -13,6 +12,7 @@ use crate::tiers::cold::versions::{VersionEntry, VersionStore};
 use cryptorun_archive::version::Version;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::lock;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;

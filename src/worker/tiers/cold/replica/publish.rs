@@ -2,7 +2,6 @@
 //! is.
 
 use super::{FETCH_BATCH_BYTES, Inventory, ReplicaError, TableReplica};
-use crate::lock;
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::findings::StoredPart;
 use crate::tiers::cold::checkpoints::{self, checkpoint_name, pointer_name};
@@ -15,6 +14,7 @@ use cryptorun_archive::checkpoint;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

@@ -5,7 +5,6 @@ use super::{
 };
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::IdRange;
-use crate::lock;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::{TRADES, parse_source};
@@ -14,6 +13,7 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::IdSpan;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
