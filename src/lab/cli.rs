@@ -43,6 +43,9 @@ pub struct DemoArgs {
     /// With --hold: do not import nine days of simulated history
     #[arg(long)]
     pub no_history: bool,
+    /// Approve with certificates alone, without signing keys and a roster
+    #[arg(long)]
+    pub unsigned_approvals: bool,
     /// Folder for data, logs and the report; an earlier demo's content is deleted
     #[arg(long, default_value = "demo-data", value_name = "DIR")]
     pub data: PathBuf,
@@ -243,6 +246,7 @@ impl DemoArgs {
             all_venues: !self.live,
             feed_failover: true,
             application: self.app,
+            signed_approvals: !self.unsigned_approvals,
             history: !self.no_history && !self.live,
             // Only the first two pairs exist at the real venue.
             pairs: if self.live { 2 } else { self.pairs },

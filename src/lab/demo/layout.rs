@@ -6,6 +6,8 @@ mod options;
 pub use options::{DemoOptions, REQUESTS_PER_SECOND, RegionLinks};
 
 use super::DemoError;
+use super::operator::Operator;
+use super::signing::generate_key;
 use crate::netns::Namespaces;
 use crate::ports::PortBlock;
 use crate::protocol::Addresses;
@@ -184,6 +186,9 @@ impl Lab {
             folder,
         };
         lab.write_files(options, venue)?;
+        for user in USERS.iter().filter(|_| options.signed_approvals) {
+            lab.write_signing_key(user, &generate_key())?;
+        }
         lab.plan(options, venue);
         Ok(lab)
     }
@@ -210,6 +215,22 @@ impl Lab {
     /// Returns the folder with an identity's certificate, key and CA certificate.
     pub fn identity_folder(&self, name: &str) -> PathBuf {
         self.folder.join("pki").join(name)
+    }
+
+    /// Issues a certificate for the user or service `id` into the identity folder `name`, unless that exists. Returns a
+    /// client that presents the certificate.
+    pub fn issue_client(
+        &self,
+        class: IdentityClass,
+        id: &str,
+        name: &'static str,
+    ) -> Result<Operator, DemoError> {
+        if !self.identity_folder(name).exists() {
+            let authority = Authority::load(&self.identity_folder("authority"))
+                .map_err(|e| DemoError::cannot_start("cannot read the demo's CA", e))?;
+            issue_certificate(&authority, class, REGIONS[0], id, &self.identity_folder(name))?;
+        }
+        Operator::new(self, name)
     }
 
     /// Returns the path of the pager's log, with one notification per line. The first notification creates the file.
@@ -340,21 +361,9 @@ fn issue_certificates(
     let authority = Authority::new(TRUST_DOMAIN, CLUSTER).map_err(broken)?;
     authority.write(&pki.join("authority")).map_err(broken)?;
     let mut issued = 0;
-    let mut issue = |class, region: &str, id: &str, name: &str| -> Result<(), DemoError> {
-        let id = SpiffeId::new(TRUST_DOMAIN, CLUSTER, class, region, id)
-            .map_err(|e| DemoError::cannot_start("a name in the demo is not allowed", e))?;
-        // Servers need host names because curl and Python verify them.
-        let is_server = matches!(class, IdentityClass::Node | IdentityClass::Worker);
-        let hosts: &[&str] = if is_server { &["127.0.0.1", "localhost"] } else { &[] };
-        let leaf = authority
-            .issue_with_hosts(&id, hosts, Validity::from_now(CERTIFICATE_LIFETIME))
-            .map_err(broken)?;
+    let mut issue = |class, region: &str, id: &str, name: &str| {
         issued += 1;
-        leaf.write(&authority, &pki.join(name)).map_err(broken)?;
-        let list = pki.join(name).join("crl.pem");
-        std::fs::copy(pki.join("authority").join("crl.pem"), &list)
-            .map_err(|e| DemoError::cannot_start(format!("cannot write {}", list.display()), e))?;
-        Ok(())
+        issue_certificate(&authority, class, region, id, &pki.join(name))
     };
     for site in sites {
         issue(IdentityClass::Node, site.name, &site.node.to_string(), &site.node_process_name())?;
@@ -372,6 +381,28 @@ fn issue_certificates(
         issue(IdentityClass::Person, "us-east-1", user, user)?;
     }
     Ok(issued)
+}
+
+/// Writes a new certificate, its key and the revocation list to `folder`, which is beside the CA's folder.
+fn issue_certificate(
+    authority: &Authority,
+    class: IdentityClass,
+    region: &str,
+    id: &str,
+    folder: &Path,
+) -> Result<(), DemoError> {
+    let broken = |e| DemoError::cannot_start(format!("cannot create a certificate for {id}"), e);
+    let id = SpiffeId::new(TRUST_DOMAIN, CLUSTER, class, region, id)
+        .map_err(|e| DemoError::cannot_start("a name in the demo is not allowed", e))?;
+    // Servers need host names because curl and Python verify them.
+    let is_server = matches!(class, IdentityClass::Node | IdentityClass::Worker);
+    let hosts: &[&str] = if is_server { &["127.0.0.1", "localhost"] } else { &[] };
+    let leaf = authority.issue_with_hosts(&id, hosts, Validity::from_now(CERTIFICATE_LIFETIME));
+    leaf.and_then(|leaf| leaf.write(authority, folder)).map_err(broken)?;
+    let list = folder.join("crl.pem");
+    std::fs::copy(folder.with_file_name("authority").join("crl.pem"), &list)
+        .map_err(|e| DemoError::cannot_start(format!("cannot write {}", list.display()), e))?;
+    Ok(())
 }
 
 async fn start_wan(

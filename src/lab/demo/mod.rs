@@ -14,6 +14,7 @@ pub mod layout;
 pub mod operator;
 pub mod proof;
 pub mod report;
+pub mod signing;
 pub mod stages;
 pub mod tiers;
 

@@ -2,17 +2,20 @@
 
 use super::layout::{CLUSTER, Lab};
 use super::{DemoError, PathBuf};
+use crate::probe::{POLL_INTERVAL, now};
 use bytes::Bytes;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::wire::{
-    AuditPage, ClusterStatus, Consistency, Explanation, Journal, PromotionStatus, RegionStatus,
-    Status,
+    Accepted, AuditPage, ClusterStatus, Consistency, Explanation, Journal, Problem,
+    PromotionStatus, RegionStatus, Status,
 };
 use cryptorun_platform::boxed;
 use cryptorun_platform::https::{HttpError, HttpsClient, HttpsRequest};
 use cryptorun_platform::identity::IdentityClass;
+use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
 use hyper::Method;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::process::Stdio;
@@ -21,6 +24,8 @@ use std::time::Duration;
 
 /// The timeout of one API request. A request may time out during an election; the caller then retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a write looks for the leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client that acts as one user, with that user's certificate.
@@ -42,6 +47,10 @@ pub enum OperatorError {
     /// The server responded with an error status, or with a body that cannot be parsed.
     #[error("{path} at {endpoint}: {problem}")]
     BadResponse { path: String, endpoint: String, problem: String },
+    #[error("{}", .0.detail)]
+    Refused(Box<Problem>),
+    #[error("cannot encode a request")]
+    Encode(#[from] serde_json::Error),
     #[error("there is no such node")]
     NoSuchNode,
 }
@@ -70,6 +79,7 @@ impl Operator {
             .env("CRYPTORUN_CERT", file("cert.pem"))
             .env("CRYPTORUN_KEY", file("key.pem"))
             .env("CRYPTORUN_CA", file("ca.pem"))
+            .env_remove("CRYPTORUN_SIGNING_KEY")
             .env("NO_COLOR", "1")
             .stdin(Stdio::null())
             .kill_on_drop(true);
@@ -128,7 +138,10 @@ impl Operator {
     }
 
     /// Sends a GET request to each node in turn until one succeeds.
-    async fn get_from_any_node<A: DeserializeOwned>(&self, path: &str) -> Result<A, OperatorError> {
+    pub(super) async fn get_from_any_node<A: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<A, OperatorError> {
         let mut last = OperatorError::NoSuchNode;
         for endpoint in &self.endpoints {
             match self.get(&self.nodes, endpoint, path).await {
@@ -163,6 +176,41 @@ impl Operator {
         self.reload_credentials();
         let response = self.nodes.send(endpoint, request, REQUEST_TIMEOUT).await?;
         Ok((response.status.as_u16(), response.body))
+    }
+
+    /// Sends a write to each node in turn, under one idempotency key, until the leader accepts or refuses it.
+    pub(super) async fn post_to_leader(
+        &self,
+        path: &str,
+        body: &(impl Serialize + Sync),
+    ) -> Result<Accepted, OperatorError> {
+        let (body, key) = (serde_json::to_vec(body)?, OsRandom.next_u64().to_string());
+        let begun = now();
+        loop {
+            let mut last = OperatorError::NoSuchNode;
+            for (index, endpoint) in self.endpoints.iter().enumerate() {
+                let bad = |body: &[u8]| OperatorError::BadResponse {
+                    path: path.to_owned(),
+                    endpoint: endpoint.clone(),
+                    problem: String::from_utf8_lossy(body).into_owned(),
+                };
+                last = match self.post(index, path, &key, body.clone()).await {
+                    Ok((200..300, body)) => {
+                        return serde_json::from_slice(&body).map_err(|_| bad(&body));
+                    }
+                    Ok((400..500, body)) => {
+                        let problem = serde_json::from_slice(&body);
+                        return Err(problem.map_or_else(|_| bad(&body), OperatorError::Refused));
+                    }
+                    Ok((_, body)) => bad(&body),
+                    Err(error) => error,
+                };
+            }
+            if now() - begun > LEADER_TIMEOUT {
+                return Err(last);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     #[boxed]

@@ -4,7 +4,7 @@ use super::layout::{DemoOptions, Lab, REGIONS};
 use super::operator::{CommandOutput, Operator};
 use super::proof::{self, TokensAroundCut};
 use super::report::{Invariant, StagePrinter};
-use super::{DemoError, tiers};
+use super::{DemoError, signing, tiers};
 use crate::probe::{OrFail, ProbeError, Result, ensure, fail, now, poll, sleep_until_elapsed};
 use crate::protocol::{Direction, LinkCommand};
 use cryptorun_core::machine::diagnose::Class;
@@ -13,6 +13,8 @@ use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, PromotionOu
 use cryptorun_core::model::report::FeedState;
 use cryptorun_core::model::scope::{Phase, ScopeId, SinkRole, Tier};
 use cryptorun_core::model::slo::Level;
+use cryptorun_core::model::statement::ProposalId;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, PromotionStatus, ScopeStatus, Status};
@@ -75,7 +77,7 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
         lab.folder.display()
     ));
     let started = now();
-    let mut scenario = Scenario { lab, options, users: DemoUsers::of(lab)?, printer: &mut printer };
+    let mut scenario = Scenario::new(lab, options, &mut printer)?;
     scenario.set_up().await?;
     if !options.setup_only {
         scenario.feed_cut().await?;
@@ -102,7 +104,7 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
 /// clients.
 pub async fn bring_up(lab: &Lab, options: &DemoOptions) -> Result<DemoUsers, DemoError> {
     let printer = &mut StagePrinter::new(true, String::new(), Vec::new());
-    let mut scenario = Scenario { lab, options, users: DemoUsers::of(lab)?, printer };
+    let mut scenario = Scenario::new(lab, options, printer)?;
     scenario.set_up().await?;
     Ok(scenario.users)
 }
@@ -139,6 +141,8 @@ pub(super) struct Scenario<'a> {
     pub(super) options: &'a DemoOptions,
     pub(super) users: DemoUsers,
     pub(super) printer: &'a mut StagePrinter,
+    /// The hash of the roster's first entry, as noted during setup.
+    roster: Option<Hash>,
 }
 
 /// Returns `warm/global`, the scope that the scenario moves between regions.
@@ -172,7 +176,15 @@ pub fn is_in_sync(status: &Status) -> bool {
         && scope_of(status, &warm_scope()).is_some_and(|scope| scope.regions.len() == REGIONS.len())
 }
 
-impl Scenario<'_> {
+impl<'a> Scenario<'a> {
+    fn new(
+        lab: &'a Lab,
+        options: &'a DemoOptions,
+        printer: &'a mut StagePrinter,
+    ) -> Result<Self, DemoError> {
+        Ok(Self { lab, options, users: DemoUsers::of(lab)?, printer, roster: None })
+    }
+
     async fn set_up(&mut self) -> Result<(), DemoError> {
         self.report_certificates();
         self.start_control_plane().await?;
@@ -235,9 +247,16 @@ impl Scenario<'_> {
             status.at.voters,
             init_duration.as_millis()
         );
+        let mut lines = vec![line];
+        if self.options.signed_approvals {
+            let enrolled = signing::enroll_users(self.lab, &self.users).await;
+            let hash = enrolled.map_err(|what| stage_error(STAGE, what))?;
+            lines.push(format!("roster {} has the keys of ana, ben and eve", hash.short()));
+            self.roster = Some(hash);
+        }
         let measured =
             [("founded_ms", json!(init_duration.as_millis())), ("leader", json!(leader))];
-        self.printer.stage(STAGE, vec![line], &measured);
+        self.printer.stage(STAGE, lines, &measured);
         Ok(())
     }
 
@@ -351,22 +370,26 @@ impl Scenario<'_> {
 
     async fn switchover(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "switchover";
-        let (done, took) = self.switch_to_west(STAGE, "warm").await?;
-        let (cold, _) = self.switch_to_west(STAGE, "cold").await?;
-        let name = done.promotion.id;
+        let name = self.request_switchover(STAGE, "warm").await?;
+        let mut lines =
+            vec![format!("{name} warm us-east-1 → us-west-2, asked by ana, approved by ben")];
+        if self.roster.is_some() {
+            lines.extend(self.show_signing(name).await.map_err(|what| stage_error(STAGE, what))?);
+        }
+        let (done, took) = self.approve_as_ben(STAGE, name).await?;
+        let cold = self.request_switchover(STAGE, "cold").await?;
+        self.approve_as_ben(STAGE, cold).await?;
         let pause = done.promotion.measured.write_pause_ms;
         let epochs = self.epoch_transition().await?;
+        lines.push(format!(
+            "write pause {} · lost {} · epoch {epochs}",
+            pause.map_or("unknown".to_owned(), |ms| Millis(ms).to_string()),
+            done.promotion.loss.rows
+        ));
+        lines.push(format!("{cold} cold follows in the same way"));
         self.printer.stage(
             STAGE,
-            vec![
-                format!("{name} warm us-east-1 → us-west-2, asked by ana, approved by ben"),
-                format!(
-                    "write pause {} · lost {} · epoch {epochs}",
-                    pause.map_or("unknown".to_owned(), |ms| Millis(ms).to_string()),
-                    done.promotion.loss.rows
-                ),
-                format!("{} cold follows in the same way", cold.promotion.id),
-            ],
+            lines,
             &[
                 ("write_pause_ms", json!(pause)),
                 ("move_ms", json!(done.promotion.measured.move_ms)),
@@ -378,22 +401,40 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Runs a switchover to us-west-2 that ana requests and ben approves. Returns the finished promotion and the time
-    /// since the approval.
-    async fn switch_to_west(
+    /// Tries to forge the approval of a waiting promotion. Returns lines that show its statement and the refusal.
+    async fn show_signing(&self, id: PromotionId) -> Result<[String; 2]> {
+        let request = ProposalId::Promotion(id);
+        let statement = self.users.ben.statement(request).await?;
+        let refusal = signing::forge_approval(self.lab, request).await?;
+        Ok([
+            format!("both sign \"{}\"", signing::summarize_statement(&statement)),
+            format!("a new certificate in ben's name is refused: {refusal}"),
+        ])
+    }
+
+    /// Requests a switchover to us-west-2 as ana.
+    async fn request_switchover(
         &self,
         stage: &'static str,
         tier: &str,
-    ) -> Result<(PromotionStatus, Duration), DemoError> {
-        let (ana, ben) = (&self.users.ana, &self.users.ben);
+    ) -> Result<PromotionId, DemoError> {
+        let ana = &self.users.ana;
         let verb = ["replication", "switchover", "--tier", tier, "--to", "us-west-2"];
         expect_code(stage, &ana.run_cli(&verb).await?, 0)?;
         let execute = [&verb[..], &["--execute", "--reason", "kernel update"]].concat();
         expect_code(stage, &ana.run_cli(&execute).await?, 6)?;
-        let id = self.wait_for_request(stage).await?.promotion.id;
+        Ok(self.wait_for_request(stage).await?.promotion.id)
+    }
+
+    /// Approves a promotion as ben. Returns the finished promotion and the time since the approval.
+    async fn approve_as_ben(
+        &self,
+        stage: &'static str,
+        id: PromotionId,
+    ) -> Result<(PromotionStatus, Duration), DemoError> {
         let (name, approved_at) = (id.to_string(), now());
         let approve = ["replication", "approve", &name, "--yes", "--reason", "looked at the plan"];
-        expect_approved(stage, &ben.run_cli(&approve).await?)?;
+        expect_approved(stage, &self.users.ben.run_cli(&approve).await?)?;
         let done = self.wait_until_done(stage, id, Millis::secs(60)).await?;
         Ok((done, now() - approved_at))
     }
@@ -590,7 +631,10 @@ impl Scenario<'_> {
         const STAGE: &str = "proof";
         let status = self.wait_until_in_sync(STAGE, Millis::secs(60)).await?;
         let evidence = proof::gather_invariant_inputs(self.lab, &self.users.ana, cut).await?;
-        let invariants = proof::check_invariants(self.lab, &self.users.ana, &evidence).await;
+        let mut invariants = proof::check_invariants(self.lab, &self.users.ana, &evidence).await;
+        if let Some(hash) = self.roster {
+            invariants.push(signing::signatures_verify(self.lab, &self.users.ana, hash).await);
+        }
         let held = invariants.iter().filter(|i| i.holds).count();
         let end = scope_of(&status, &warm_scope()).map_or(String::new(), |scope| {
             let ends: Vec<u64> = scope.regions.values().map(|sink| sink.end.seq).collect();

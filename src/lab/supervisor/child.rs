@@ -6,12 +6,13 @@ use super::{ChildSettings, SupervisorError, SupervisorSettings};
 use crate::protocol::{ProcessState, ProcessStatus};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::lock;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child as Process, Command};
@@ -271,8 +272,4 @@ async fn copy_to_log(mut from: impl AsyncRead + Unpin, to: Arc<Mutex<LogFile>>) 
         }
         lock(&to).write(&buffer[..read]);
     }
-}
-
-fn lock(log: &Mutex<LogFile>) -> MutexGuard<'_, LogFile> {
-    log.lock().unwrap_or_else(PoisonError::into_inner)
 }

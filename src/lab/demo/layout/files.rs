@@ -81,8 +81,10 @@ impl Lab {
                 "  app/{SERVICE}: {{ primary: us-east-1, services: [{SERVICE}] }}\n"
             ));
         }
+        // Earlier releases do not know the key.
+        let signed = if options.signed_approvals { "signed_approvals: true\n" } else { "" };
         format!(
-            "cluster: {CLUSTER}\nprofile: {profile}\nrtt: {rtt}ms\nregions:\n{regions}people:\n  \
+            "cluster: {CLUSTER}\n{signed}profile: {profile}\nrtt: {rtt}ms\nregions:\n{regions}people:\n  \
              ana: {{ roles: [admin] }}\n  ben: {{ roles: [approver] }}\n  eve: {{ roles: [approver] }}\n\
              scopes:\n  warm/global:\n    primary: us-east-1\n    mode: {warm_mode}\n    people: 2\n  \
              warm/eu:\n    primary: eu-west-1\n    members: [eu-west-1]\n    residency: eu-west-1\n    \

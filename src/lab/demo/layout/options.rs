@@ -68,6 +68,8 @@ pub struct DemoOptions {
     pub feed_failover: bool,
     /// Add an application scope, with a service certificate for each region.
     pub application: bool,
+    /// Give each user a signing key, and enroll the keys in a roster during setup.
+    pub signed_approvals: bool,
     /// Import simulated history when `hold` is set.
     pub history: bool,
     /// The multiplier of the simulated trade rate.
@@ -107,6 +109,7 @@ impl DemoOptions {
             all_venues: false,
             feed_failover: false,
             application: false,
+            signed_approvals: false,
             history: false,
             trade_rate_factor: 1,
             // Enough pairs to include an idle order book, a pair that trades once a day, and a pair that never trades.
