@@ -14,9 +14,12 @@ mod rotate_certificates;
 
 use crate::Arguments;
 use crate::judge::run_case;
-use crate::verdict::{check, note};
+use crate::verdict::{check, check_invariant, note};
 use crate::world::{Baseline, LabConfig, World};
 use crate::writes::{WritePace, check_writes_durable, under_load};
+use cryptorun_core::types::position::Hash;
+use cryptorun_lab::demo::REGIONS;
+use cryptorun_lab::demo::signing::signatures_verify;
 use cryptorun_lab::demo::stages::warm_scope;
 use cryptorun_lab::probe::Result;
 use std::time::Duration;
@@ -28,16 +31,20 @@ pub async fn run(arguments: &Arguments) -> Result {
     let default = LabConfig::default();
     let feeds = LabConfig { feed_failover: true, ..LabConfig::default() };
     let tables = LabConfig { cold_tables: true, ..LabConfig::default() };
+    let unsigned = LabConfig { unsigned_approvals: true, ..LabConfig::default() };
     run_case(&default, "day-two configuration", arguments, configuration::run).await?;
+    run_case(&unsigned, "day-two unsigned configuration", arguments, configuration::run).await?;
     run_case(&default, "day-two incidents", arguments, incidents::run).await?;
     run_case(&feeds, "day-two playbooks", arguments, playbooks::run).await?;
     clock_drift::run(arguments).await?;
     run_case(&default, "day-two replace-node", arguments, replace_node::run).await?;
+    run_case(&unsigned, "day-two unsigned replace-node", arguments, replace_node::run).await?;
     run_case(&default, "day-two rotate-certificates", arguments, rotate_certificates::run).await?;
     run_case(&default, "day-two restore-backup", arguments, restore_backup::run).await?;
     run_case(&tables, "day-two lost-hosts", arguments, lost_hosts::run).await?;
     run_case(&default, "day-two lost-quorum", arguments, lost_quorum::run).await?;
     run_case(&default, "day-two adopt-data", arguments, adopt::run).await?;
+    run_case(&unsigned, "day-two unsigned adopt-data", arguments, adopt::run).await?;
     rolling_upgrade::run(arguments).await
 }
 
@@ -51,6 +58,13 @@ async fn check_no_write_lost(
     let ((), acknowledged) = under_load(world, name, WRITE_PACE, act).await?;
     note(format!("recovered after {}", world.wait_until_healthy(before).await?));
     check_writes_durable(world, &acknowledged).await;
+    Ok(())
+}
+
+/// Checks that the workers accept a signed switchover, and that all signatures verify from the roster's `first_hash`.
+async fn check_signed_switchover(world: &World, first_hash: Hash) -> Result {
+    world.check_switchover("the workers accept a signed switchover", REGIONS[2]).await?;
+    check_invariant(signatures_verify(&world.lab, world.ana(), first_hash).await);
     Ok(())
 }
 

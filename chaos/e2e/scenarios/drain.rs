@@ -30,7 +30,6 @@ async fn run_in_lab(world: &World, rounds: usize) -> Result {
     for round in 1..=rounds {
         let name = format!("{NAME} {round}");
         let book = Runbook::new(world, &name, RUNBOOK).with("REGION", REGION);
-        let book = book.with("RULE", format!("R-{round}"));
         book.follow(&["Procedure"]).await?;
         sleep(downtime.to_duration()).await;
         book.follow(&["When the machines are back", "Verification"]).await?;

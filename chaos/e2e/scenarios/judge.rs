@@ -8,7 +8,7 @@ use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{Fate, Journal, JournalRange};
 use cryptorun_lab::demo::stages::warm_scope;
-use cryptorun_lab::demo::{proof, tiers};
+use cryptorun_lab::demo::{proof, signing, tiers};
 use cryptorun_lab::probe::Result;
 use std::collections::BTreeMap;
 
@@ -46,6 +46,10 @@ pub async fn check_invariants(world: &World) -> Result {
         check_forks_recorded(&scope, &journals);
     }
     check_invariant(proof::audit_verifies(world.ana()).await);
+    if world.options.signed_approvals {
+        let hash = world.first_roster_hash().await?;
+        check_invariant(signing::signatures_verify(&world.lab, world.ana(), hash).await);
+    }
     check_invariant(proof::nodes_agree(&world.lab, world.ana()).await);
     Ok(())
 }

@@ -26,6 +26,7 @@ mod region_lost;
 mod residency;
 mod runbook;
 mod shares;
+mod signatures;
 mod soak;
 mod stopped_primary;
 mod stored;
@@ -142,6 +143,8 @@ enum Scenario {
     Indicators,
     /// Check that unauthenticated and unauthorized clients are rejected
     Unauthenticated,
+    /// Check that forged, replayed and single-handed approvals are refused and audited
+    Signatures,
     /// Follow the runbooks for upgrades, certificates, node replacement, restores and a lost quorum
     DayTwo,
     /// Inject random faults for a given time, with each region in its own network namespace
@@ -161,9 +164,10 @@ enum Scenario {
 }
 
 impl Scenario {
-    const INCLUDED_IN_ALL: [Self; 17] = [
+    const INCLUDED_IN_ALL: [Self; 18] = [
         Self::Operators,
         Self::Unauthenticated,
+        Self::Signatures,
         Self::BackAndForth,
         Self::Drain,
         Self::Feeds,
@@ -203,6 +207,7 @@ impl Scenario {
             Self::Diagnosis => diagnosis::run(arguments, &self.faults()).await,
             Self::Indicators => indicators::run(arguments, &self.faults()).await,
             Self::Unauthenticated => unauthenticated::run(arguments).await,
+            Self::Signatures => signatures::run(arguments).await,
             Self::BackAndForth => switchovers::run(arguments).await,
             Self::Drain => drain::run(arguments).await,
             Self::Feeds => feeds::run(arguments).await,

@@ -5,15 +5,16 @@
 //!
 //! Lines that start with `$ ` run in `sh`, except for `systemctl`, which goes to the lab's supervisor. A trailing ` #
 //! exit 6` sets the expected exit code (default 0). The lines below a command must appear in its output, in order; `…`
-//! matches any text.
+//! matches any text. The variable `RULE` is the last rule change that an earlier block printed as waiting.
 
 use crate::verdict::check;
 use crate::world::World;
+use cryptorun_core::model::rules::RuleId;
 use cryptorun_lab::demo::layout::{TRUST_DOMAIN, USERS};
 use cryptorun_lab::demo::{CLUSTER, REGIONS, Site};
 use cryptorun_lab::probe::{OrFail, Result, ensure, fail, now, since};
 use cryptorun_lab::protocol::{KillSignal, ProcessState};
-use rustix::process::{Pid, Signal, kill_process};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
@@ -32,6 +33,7 @@ pub struct Runbook<'a> {
     name: &'a str,
     text: &'a str,
     variables: BTreeMap<&'a str, String>,
+    rule: Cell<Option<RuleId>>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -60,7 +62,7 @@ struct Command {
 
 impl<'a> Runbook<'a> {
     pub fn new(world: &'a World, name: &'a str, text: &'a str) -> Self {
-        Self { world, name, text, variables: BTreeMap::new() }
+        Self { world, name, text, variables: BTreeMap::new(), rule: Cell::new(None) }
     }
 
     pub fn with(mut self, variable: &'a str, value: impl ToString) -> Self {
@@ -80,11 +82,14 @@ impl<'a> Runbook<'a> {
             let (name, begun, mut executed) = (format!("{}, {heading}", self.name), now(), 0);
             let blocks = parse_section(self.text, heading);
             for block in blocks.or_else(|failure| fail(format!("{name}: {failure}")))? {
-                for shell in shells_for(self.world, &block, &self.variables)? {
+                let mut variables = self.variables.clone();
+                variables.extend(self.rule.get().map(|rule| ("RULE", rule.to_string())));
+                for shell in shells_for(self.world, &block, &variables)? {
                     for command in &block.commands {
-                        shell.run(command).await.inspect_err(|error| {
+                        let printed = shell.run(command).await.inspect_err(|error| {
                             check(&name, false, format!("$ {}: {error}", command.text));
                         })?;
+                        self.rule.set(requested_rule(&printed).or(self.rule.get()));
                         executed += 1;
                     }
                 }
@@ -94,6 +99,15 @@ impl<'a> Runbook<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the last rule change that a command's output names as `R-7 waits` or `approve R-7`.
+pub fn requested_rule(printed: &str) -> Option<RuleId> {
+    let words: Vec<&str> = printed.split_whitespace().collect();
+    words.windows(2).rev().find_map(|pair| match pair {
+        [id, "waits"] | ["approve", id] if id.starts_with("R-") => id.parse().ok(),
+        _ => None,
+    })
 }
 
 /// Parses the commands between the `##` heading and the next `##` heading.
@@ -252,9 +266,10 @@ impl<'a> Shell<'a> {
         self.env.insert(variable.to_owned(), value.to_string());
     }
 
-    async fn run(&self, command: &Command) -> Result {
+    /// Runs a command, checks its exit code and output, and returns the output.
+    async fn run(&self, command: &Command) -> Result<String> {
         if let Some(words) = command.text.strip_prefix("systemctl ") {
-            return self.systemctl(words).await;
+            return self.systemctl(words).await.map(|()| String::new());
         }
         let mut shell = tokio::process::Command::new("sh");
         shell.args(["-c", &command.text]).env_clear().envs(&self.env);
@@ -266,7 +281,7 @@ impl<'a> Shell<'a> {
         let (code, expected) = (output.status.code().unwrap_or(-1), command.exit_code);
         ensure(code == expected, format!("exit {code}, expected {expected}\n{printed}"))?;
         match first_missing_line(&printed, &command.expected_output) {
-            None => Ok(()),
+            None => Ok(printed.into_owned()),
             Some(line) => fail(format!("the output lacks '{line}':\n{printed}")),
         }
     }
@@ -286,7 +301,7 @@ impl<'a> Shell<'a> {
                 self.stop(process).await?;
                 self.start(process).await
             }
-            "reload" => self.reload(process),
+            "reload" => self.world.reload(process),
             _ => fail(unsupported),
         }
     }
@@ -307,11 +322,6 @@ impl<'a> Shell<'a> {
             .await
             .ok()
             .or_fail(format!("{process} is not running within {SYSTEMCTL_TIMEOUT:?}"))?
-    }
-
-    fn reload(&self, process: &str) -> Result {
-        let pid = self.world.process(process).and_then(|it| Pid::from_raw(it.pid?));
-        Ok(kill_process(pid.or_fail(format!("{process} is not running"))?, Signal::HUP)?)
     }
 }
 
@@ -356,6 +366,13 @@ mod tests {
         assert!(parse_section(text, "Nothing").is_err());
         assert!(parse_blocks("```console in bed\n$ a\n```").is_err());
         assert!(parse_blocks("```console\nfirst\n```").is_err());
+    }
+
+    #[test]
+    fn finds_the_rule_change_that_waits() {
+        assert_eq!(requested_rule("R-1 applied\nR-12 waits for 1 more person"), Some(RuleId(12)));
+        assert_eq!(requested_rule("run: cryptorun replication approve R-4\n"), Some(RuleId(4)));
+        assert_eq!(requested_rule("R-1 applied\nP-2 waits\napprove P-2"), None);
     }
 
     #[test]

@@ -51,8 +51,7 @@ async fn run_in_lab(world: &World) -> Result {
         .with_path("SOCKET", external.folder.join("haproxy.sock"))
         .with_path("HOLD", external.folder.join("hold"))
         .with_path("KEY", external.folder.join("update.key"))
-        .with("DNS", external.dns)
-        .with("RULE", "R-1");
+        .with("DNS", external.dns);
     book.follow(&["Procedure", "Verification"]).await?;
     external.check_routes_to(REGIONS[0], REDIRECT_TIMEOUT).await?;
     book.follow(&["Block moves"]).await?;

@@ -6,6 +6,7 @@ mod inject;
 mod launch;
 mod outages;
 mod promotions;
+mod roster;
 mod time_shim;
 
 pub use disks::Disk;

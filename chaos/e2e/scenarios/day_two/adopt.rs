@@ -1,6 +1,7 @@
 //! All nodes are lost without a backup, and a new cluster adopts the workers' data.
 
-use super::restore_backup::check_token_increased;
+use super::check_signed_switchover;
+use super::restore_backup::{check_roster_continues, check_token_increased};
 use crate::runbook::Runbook;
 use crate::world::World;
 use cryptorun_lab::probe::Result;
@@ -9,6 +10,18 @@ const NAME: &str = "adopt-data";
 const RUNBOOK: &str = include_str!("../../../../docs/runbooks/adopt-data.md");
 
 pub async fn run(world: &World) -> Result {
+    if !world.options.signed_approvals {
+        return adopt(world).await;
+    }
+    // The configuration file of the new cluster still lists eve.
+    world.remove_eve().await?;
+    let (first_hash, roster) = (world.first_roster_hash().await?, world.roster().await?);
+    adopt(world).await?;
+    check_roster_continues(world, &roster).await?;
+    check_signed_switchover(world, first_hash).await
+}
+
+async fn adopt(world: &World) -> Result {
     // Move the scope first, so that the new cluster's configuration file names an outdated primary.
     world.switch_over("us-west-2").await?;
     let before = world.baseline().await?;

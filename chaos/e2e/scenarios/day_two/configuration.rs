@@ -9,5 +9,5 @@ const RUNBOOK: &str = include_str!("../../../../docs/runbooks/configuration.md")
 
 pub async fn run(world: &World) -> Result {
     let book = Runbook::new(world, NAME, RUNBOOK).with_path("FILE", "edited.yaml");
-    book.with("RULE", "R-1").follow(&["Procedure", "Verification", "Rollback"]).await
+    book.follow(&["Procedure", "Verification", "Rollback"]).await
 }

@@ -33,7 +33,11 @@ async fn wipe_and_replace_node(world: &World) -> Result {
         .with("RAFT", site.node_raft)
         .with("API", site.node_api)
         .with("NEW_ID", spiffe_id(&format!("node/{WIPED_REGION}/4")));
-    book.follow(&["Procedure", "Verification"]).await
+    let replace = match world.options.signed_approvals {
+        true => "Replace the member",
+        false => "Without signed approvals",
+    };
+    book.follow(&["Procedure", replace, "Verification"]).await
 }
 
 /// Checks that a wiped node is rejected as a voter. Its vote could undo entries that it acknowledged before the wipe.

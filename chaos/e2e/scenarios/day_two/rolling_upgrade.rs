@@ -1,6 +1,6 @@
 //! Upgrades a cluster from an earlier release to the current binary, one host at a time and under load.
 
-use super::check_no_write_lost;
+use super::{check_no_write_lost, check_signed_switchover};
 use crate::Arguments;
 use crate::judge::run_case;
 use crate::runbook::Runbook;
@@ -40,7 +40,9 @@ pub async fn run(arguments: &Arguments) -> Result {
     let result = run_case(&LabConfig::default(), &name, &with_older, async |world| {
         let before = world.baseline().await?;
         check_no_write_lost(world, NAME, &before, upgrade(world, &new)).await?;
-        check_older_binary_refused(world, older, &new).await
+        check_older_binary_refused(world, older, &new).await?;
+        Runbook::new(world, NAME, RUNBOOK).follow(&["Turn on signed approvals"]).await?;
+        check_signed_switchover(world, world.first_roster_hash().await?).await
     })
     .await;
     fs::remove_dir_all(&bin)?;
@@ -56,8 +58,7 @@ async fn upgrade(world: &World, new: &Path) -> Result {
     let between = cluster_version(world).await?;
     let text = format!("cluster version {between} before finalizing, initially {before}");
     check("upgraded nodes keep the old cluster version", between == before, text);
-    for rule in 1..=CLUSTER_VERSION - before {
-        let book = Runbook::new(world, NAME, RUNBOOK).with("RULE", format!("R-{rule}"));
+    for _ in before..CLUSTER_VERSION {
         book.follow(&["Finalise"]).await?;
     }
     let after = cluster_version(world).await?;

@@ -84,13 +84,14 @@ impl World {
                 let is_fresh = sink.reported.is_some_and(|age| age <= fresh);
                 ensure(is_fresh, format!("no fresh report of {id} in {region}"))?;
             }
-            let seqs: Vec<u64> = sink_positions(&status, id).iter().map(|end| end.seq).collect();
+            let ends = sink_positions(&status, id);
+            let seqs: Vec<u64> = ends.iter().map(|end| end.seq).collect();
             let (least, most) = (seqs.iter().min(), seqs.iter().max());
             let lag = most.zip(least).map_or(0, |(most, least)| most - least);
             ensure(lag <= MAX_RECORD_LAG, format!("{id} sinks {lag} records apart"))?;
             let was = sink_positions(&before.status, id).iter().map(|it| it.seq).max().unwrap_or(0);
             ensure(least > Some(&was), format!("{id} at {seqs:?}, was at {was}"))?;
-            if let Some(seq) = find_divergence(sink_positions(&status, id)) {
+            if let Some(seq) = find_divergence(ends) {
                 return fail(format!("{id} DIVERGED at record {seq}"));
             }
         }

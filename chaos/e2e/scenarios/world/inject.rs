@@ -11,6 +11,7 @@ use cryptorun_lab::probe::{OrFail, Result, now};
 use cryptorun_lab::protocol::{
     Direction, KillSignal, LinkCommand, LinkStatus, ProcessState, ProcessStatus,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 
 pub(super) type Undo = Box<dyn FnOnce(&World) -> Result>;
@@ -53,6 +54,12 @@ impl World {
         self.lab.supervisor.start_again(process)?;
         self.lab.supervisor.wait_until(process, |it| it.state == ProcessState::Running).await?;
         Ok(())
+    }
+
+    /// Makes a process read its certificates and revocation list again.
+    pub fn reload(&self, process: &str) -> Result {
+        let pid = self.process(process).and_then(|it| Pid::from_raw(it.pid?));
+        Ok(kill_process(pid.or_fail(format!("{process} is not running"))?, Signal::HUP)?)
     }
 
     /// Kills a process, keeps it down, and deletes its data folder.

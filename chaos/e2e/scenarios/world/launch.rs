@@ -33,6 +33,8 @@ pub struct LabConfig<'a> {
     pub feed_failover: bool,
     /// Whether to simulate all four venues instead of only Kraken.
     pub all_venues: bool,
+    /// Whether users approve with their certificates alone, as they must with an earlier release.
+    pub unsigned_approvals: bool,
     /// Adjusts the lab's options before the lab is prepared.
     pub adjust_options: Option<fn(&mut DemoOptions)>,
     pub setup: Option<SetupHook<'a>>,
@@ -86,6 +88,7 @@ fn lab_options(
         cold_tables: config.cold_tables,
         feed_failover: config.feed_failover,
         all_venues: config.all_venues,
+        signed_approvals: !config.unsigned_approvals && !arguments.is_released,
         namespaces: config.namespaces.clone(),
         ..DemoOptions::lab(arguments.program.canonicalize().or_else(missing)?, data, base_port)
     };

@@ -1,9 +1,11 @@
 //! Requests, approves and awaits promotions, as the lab's users.
 
 use super::{READ_TIMEOUT, World, run_cli_as};
+use crate::verdict::check;
 use cryptorun_core::model::promotion::{Promotion, PromotionId, PromotionOutcome, State};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::operator::{CommandOutput, Operator};
+use cryptorun_lab::demo::stages::holder_of;
 use cryptorun_lab::probe::{OrFail, Result, ensure, wait_for};
 
 const SWITCHOVER_TIMEOUT: Millis = Millis::secs(60);
@@ -39,6 +41,29 @@ impl World {
         let id = self.request_switchover(to).await?;
         self.approve(&self.users.ben, id).await?;
         self.wait_for_promotion_end(id, SWITCHOVER_TIMEOUT).await
+    }
+
+    /// Checks that a switchover which ana requests and ben approves succeeds, as in [`Self::check_moved`].
+    pub async fn check_switchover(&self, name: &str, to: &str) -> Result {
+        let id = self.request_switchover(to).await?;
+        self.approve(&self.users.ben, id).await?;
+        self.check_moved(name, id).await
+    }
+
+    /// Checks that an approved promotion succeeds, and that every region then stores records of the new epoch.
+    pub async fn check_moved(&self, name: &str, id: PromotionId) -> Result {
+        let Promotion { scope, to, state, .. } =
+            self.wait_for_promotion_end(id, SWITCHOVER_TIMEOUT).await?;
+        ensure(state == State::Ended(PromotionOutcome::Done), format!("{name}: {id} {state:?}"))?;
+        let moved = self.baseline().await?;
+        self.wait_until_healthy(&moved).await?;
+        let (token, journals) = (moved.token(&scope), self.journals(&scope).await?);
+        let following = journals.values().filter(|it| it.ranges.iter().any(|it| it.token == token));
+        let following = following.count();
+        let is_held = holder_of(&self.status().await?, &scope) == Some(to.as_str());
+        let evidence = format!("{id} to {to}; {following} regions have records of {token}");
+        check(name, is_held && following == journals.len(), evidence);
+        Ok(())
     }
 
     /// Approves a promotion as `user`. A refused, pending or rolled-back promotion is not an error.
