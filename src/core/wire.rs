@@ -180,6 +180,7 @@ impl Problem {
     }
 }
 
-fn default_group() -> String {
+/// Returns the group of a scope that a request does not name.
+pub fn default_group() -> String {
     "global".to_owned()
 }

@@ -319,10 +319,14 @@ impl Machine {
         if !found.is_idle() {
             return Err(wrong_phase(found, "a job between two runs"));
         }
+        if let Some(difference) = self.insufficient_signatures(promotion) {
+            return Err(Refusal::Void { promotion: *id, differences: vec![difference] });
+        }
         self.change_scope(context, scope, |scope| {
             scope.assigned = to.clone();
             scope.assignment_version += 1;
         });
+        self.record_proof(context, ProposalId::Promotion(*id), scope);
         self.update_drains_after_move(context, scope, from, *id);
         self.supersede_waiting_promotions(context, scope, *id);
         Ok(())

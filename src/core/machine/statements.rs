@@ -130,6 +130,8 @@ impl Machine {
         match change {
             RuleDiff::Roster(RosterChange::Suspend { .. }) => 1,
             RuleDiff::Members(_) => quorum,
+            // Their switchovers inherit the approvals, so a new cluster's lower quorum would not suffice.
+            RuleDiff::Drain { .. } | RuleDiff::Switchover { .. } => configured.max(1),
             _ if statement.get("entry").is_some() => quorum,
             _ => configured.clamp(1, quorum),
         }

@@ -16,6 +16,7 @@ mod schedule;
 mod scripts;
 mod sentences;
 mod several_workers;
+mod signing;
 mod topology;
 mod validation;
 pub(crate) mod world;

@@ -103,7 +103,7 @@ fn node_address_needs_an_admin_and_a_unique_region() {
 }
 
 /// Returns a backup of a world's state machine, including its audit entries.
-fn take_backup(world: &World) -> (Begin, Vec<Record>) {
+pub(super) fn take_backup(world: &World) -> (Begin, Vec<Record>) {
     let (begin, mut records) = backup(&world.machine).unwrap();
     let audit: Vec<AuditEntry> = world.machine.audit().values().cloned().collect();
     records.splice(0..0, audit.into_iter().map(Record::Audit));
@@ -120,7 +120,7 @@ fn finish_restore_command(parts: u32) -> Command {
 }
 
 /// Discards the world's cluster, and restores the backup into a new one.
-fn restore(world: &mut World, (begin, records): &(Begin, Vec<Record>)) -> CommandResult {
+pub(super) fn restore(world: &mut World, (begin, records): &(Begin, Vec<Record>)) -> CommandResult {
     world.lose_the_cluster();
     world.propose_as("root", restore_command(Act::Begin(Box::new(begin.clone())))).unwrap();
     for (part, records) in records.chunks(7).enumerate() {

@@ -6,6 +6,7 @@
 //! up as a new line beside the old one: that is a format change, and needs a new cluster version.
 
 use crate::model::audit::AuditEntry;
+use crate::model::statement::{AUDIT_SIGNED, split_audit_detail};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::{LazyLock, Mutex};
@@ -18,7 +19,17 @@ static KNOWN: LazyLock<Mutex<BTreeSet<String>>> = LazyLock::new(|| {
 });
 
 pub fn check(entry: &AuditEntry) {
-    let line = format!("{}\t{}", entry.action, masked(&entry.detail));
+    match split_audit_detail(&entry.detail).filter(|_| entry.action == AUDIT_SIGNED) {
+        // Statements combine their lines in many ways, so each line is pinned alone.
+        Some((statement, _)) => {
+            statement.0.lines().for_each(|line| check_line(&entry.action, line))
+        }
+        None => check_line(&entry.action, &entry.detail),
+    }
+}
+
+fn check_line(action: &str, detail: &str) {
+    let line = format!("{action}\t{}", masked(detail));
     let is_new = KNOWN.lock().unwrap().insert(line.clone());
     if is_new {
         let writes = std::env::var("CRYPTORUN_GOLDEN").is_ok_and(|value| value == "write");
@@ -28,8 +39,11 @@ pub fn check(entry: &AuditEntry) {
     }
 }
 
-/// Replaces each word that has a digit or is a hash with `#`.
+/// Replaces each word that has a digit, is a hash, or is a key or its fingerprint, with `#`.
 fn masked(text: &str) -> String {
+    let is_key = |word: &str| word.starts_with("SHA256:") || word.starts_with("AAAA");
+    let words = text.split(' ').map(|word| if is_key(word) { "#" } else { word });
+    let text = words.collect::<Vec<_>>().join(" ");
     let mask = |piece: &str| {
         let word = piece.trim_end_matches(|c: char| !c.is_alphanumeric());
         let is_hash = word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit());

@@ -21,6 +21,7 @@ use crate::model::promotion::{Kind, Promotion, PromotionId};
 use crate::model::reconcile::{End, Fates, ReconcileResult};
 use crate::model::record::RecordKey;
 use crate::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
+use crate::model::roster::pinned::PinnedRoster;
 use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::scope::{
     Epoch, Mode, PartitionWrites, Scope, ScopeId, ScopePolicy, SinkRole, Tier,
@@ -101,6 +102,7 @@ pub(crate) struct Worker {
     /// The worker's batches by sequence number, which other workers can fetch.
     chain: BTreeMap<u64, (Position, u64, WallTime)>,
     pub up: bool,
+    pub pinned: PinnedRoster,
 }
 
 #[derive(Clone)]
@@ -525,6 +527,7 @@ impl World {
         }
         for directive in directive::directives_for_session(&self.machine, &session) {
             if !hung && directive.scope == self.scope_id {
+                worker.verify(&self.machine, &directive);
                 if let Some(order) = directive.reconcile {
                     worker.merge_result =
                         Some(ReconcileResult { order: order.id, end: self.merge_outcome.clone() });
@@ -728,7 +731,20 @@ impl Worker {
             merge_result: None,
             chain: BTreeMap::new(),
             up: true,
+            pinned: PinnedRoster::default(),
         }
+    }
+
+    /// Checks that a worker with a pinned roster accepts an honest directive.
+    fn verify(&mut self, machine: &Machine, directive: &Directive) {
+        let Directive { scope, epochs, roster, proof, want, .. } = directive;
+        if machine.roster_chain().last_number() > self.pinned.chain.last_number() {
+            self.pinned.update(&machine.roster_chain().statements(), None).unwrap();
+        }
+        self.pinned.check_epoch(scope, epochs.last(), roster.unwrap_or(0), proof.as_ref()).unwrap();
+        assert!(
+            !matches!(want, Want::Primary { .. }) || self.pinned.may_write(scope, &self.region)
+        );
     }
 
     fn seal(&mut self, token: Token) {

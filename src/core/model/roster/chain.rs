@@ -4,7 +4,7 @@
 //! need less; each is recognized by its difference from the entry before it, never by its description.
 
 use super::{Roster, count};
-use crate::model::statement::SignedStatement;
+use crate::model::statement::{SignedStatement, action};
 use crate::model::users::{OperatorId, Role};
 use crate::types::position::Hash;
 use crate::types::ssh::SshError;
@@ -152,7 +152,11 @@ impl RosterChain {
 
     fn next_entry(&self, signed: SignedStatement) -> Result<RosterEntry, ChainError> {
         let number = self.last_number() + 1;
-        let roster = Roster::read(&signed.statement).ok_or(ChainError::Malformed(number))?;
+        // Roster lines that a node has added to another kind of statement, such as a promotion's, do not count.
+        let is_entry =
+            matches!(signed.statement.action(), action::CHANGE_ROSTER | action::CONFIGURE);
+        let roster = Roster::read(&signed.statement).filter(|_| is_entry);
+        let roster = roster.ok_or(ChainError::Malformed(number))?;
         if (roster.number, roster.previous) != (number, self.last_hash()) {
             return Err(ChainError::Unlinked(number));
         }
@@ -190,8 +194,11 @@ impl Roster {
                 self.may_sign_own_reinstatement(user, signed) && self.is_signed_by(signed, user)
             })
         };
+        let too_few = ChainError::TooFewSigners { number: next.number, has, needs: self.quorum };
         if has >= self.quorum {
             Ok(EntryBasis::Quorum)
+        } else if signed.statement.action() != action::CHANGE_ROSTER {
+            Err(too_few)
         } else if only_suspensions_differ && is_suspension() {
             Ok(EntryBasis::Suspension)
         } else if only_suspensions_differ && has + 1 == self.quorum && is_reinstatement() {
@@ -199,7 +206,7 @@ impl Roster {
         } else if has > 0 && self.is_recovered_as(next) {
             Ok(EntryBasis::Recovery)
         } else {
-            Err(ChainError::TooFewSigners { number: next.number, has, needs: self.quorum })
+            Err(too_few)
         }
     }
 

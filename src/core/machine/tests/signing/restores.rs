@@ -1,0 +1,82 @@
+//! The roster across a restore and an adoption.
+
+use super::*;
+use crate::machine::tests::administration::{restore, take_backup};
+use crate::machine::tests::world::{EAST, EU, WEST, assert_refused};
+use crate::model::command::signing::OfferRoster;
+use crate::model::roster::chain::RosterChain;
+use crate::model::users::Actor;
+
+/// Restarts the workers, and lets one offer the roster that it has pinned.
+fn reconnect(world: &mut World) {
+    world.workers.values_mut().for_each(|worker| worker.restart());
+    let offer = OfferRoster { entries: world.workers[EU].pinned.chain.statements() };
+    world.propose(Actor::Worker("w".to_owned()), Command::OfferRoster(offer)).answer.unwrap();
+    world.advance(Millis::secs(2));
+}
+
+#[track_caller]
+fn assert_continues(world: &World, earlier: &RosterChain) {
+    let entries = world.machine.roster_chain().statements();
+    assert_eq!(RosterChain::verify(&entries, earlier.first_hash().unwrap()).as_ref(), Ok(earlier));
+}
+
+#[test]
+fn backup_brings_back_neither_a_removed_user_nor_an_unsigned_holder() {
+    let mut world = World::signed(&["root", "ben", "eve"]);
+    let backup = take_backup(&world);
+    world.agree(world.departure("eve"), &["root", "ben"]);
+    world.move_to(WEST, ["root", "ben"]);
+    let chain = world.machine.roster_chain().clone();
+    let request = id_of(restore(&mut world, &backup));
+    reconnect(&mut world);
+    assert_continues(&world, &chain);
+    assert_eq!(world.machine.user(&"eve".into()), None);
+    assert_refused(world.sign("eve", request), "is not in the roster");
+    world.sign("root", request).unwrap();
+    world.sign("ben", request).unwrap();
+    world.catch_up(&EAST.into());
+    world.advance(Millis::secs(30));
+    assert_eq!(world.holder(), Some(EAST.into()));
+    world.move_to(EU, ["root", "ben"]);
+}
+
+#[test]
+fn backup_from_before_the_roster_is_approved_under_it() {
+    let mut world = World::at_latest_version(Mode::Approve);
+    let backup = take_backup(&world);
+    world.enable_signing(&["root", "ben"]);
+    let chain = world.machine.roster_chain().clone();
+    let request = id_of(restore(&mut world, &backup));
+    reconnect(&mut world);
+    assert_continues(&world, &chain);
+    world.sign("ben", request).unwrap();
+    assert_eq!(world.outcome(request), "waiting", "the unsigned request no longer counts");
+    world.sign("root", request).unwrap();
+    world.advance(Millis::secs(30));
+    world.move_to(EU, ["root", "ben"]);
+}
+
+#[test]
+fn adoption_continues_the_roster_of_the_lost_cluster() {
+    let mut world = World::signed(&["root", "ben"]);
+    world.move_to(WEST, ["root", "ben"]);
+    let chain = world.machine.roster_chain().clone();
+    world.workers.values_mut().for_each(|worker| worker.restart());
+    world.found_signed();
+    reconnect(&mut world);
+    assert_ne!(world.machine.roster_chain(), &chain, "a worker alone replaces nothing");
+    world.agree(RuleDiff::Adopt, &["root", "ben"]);
+    assert_continues(&world, &chain);
+    world.advance(Millis::secs(30));
+    world.move_to(EU, ["root", "ben"]);
+}
+
+#[test]
+fn worker_cannot_replace_a_roster_of_two_users() {
+    let entries = World::signed(&["root", "eve"]).machine.roster_chain().statements();
+    let mut world = World::signed(&["root", "ben"]);
+    let response =
+        world.propose(Actor::Worker("w".to_owned()), Command::OfferRoster(OfferRoster { entries }));
+    assert_refused(response.answer, "does not follow");
+}
