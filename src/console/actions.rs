@@ -1,4 +1,5 @@
-//! The changes that a user can make. The cluster authorizes each one by the user's certificate.
+//! The changes that a user can make. The cluster authorizes each one by the user's certificate, and with a roster
+//! an approval is a signature by the user's key.
 
 use crate::facts::Facts;
 use crate::page::{PageAddress, ViewKind};
@@ -6,13 +7,15 @@ use crate::sources::promotions::move_request;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::decision::Decision;
-use cryptorun_core::model::promotion::{PromotionId, State};
+use cryptorun_core::model::promotion::{Promotion, PromotionId, State};
+use cryptorun_core::model::statement::{ProposalId, Purpose};
 use cryptorun_core::wire::{
-    Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, Status,
+    Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, RuleStatus, Status,
 };
-use cryptorun_view::args::ProposalId;
+use cryptorun_view::args::parse_proposal;
 use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
+use cryptorun_view::signing::{self, CheckedStatement, KeyFile, Terms};
 use serde::Deserialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -39,6 +42,9 @@ pub struct Submission {
     pub reason: String,
     #[serde(default)]
     facts: String,
+    /// The hashes of the statements that the page showed, separated by spaces.
+    #[serde(default)]
+    statements: String,
 }
 
 impl Submission {
@@ -47,11 +53,12 @@ impl Submission {
         &self,
         page: &PageAddress,
         client: &CliClient,
+        key: &KeyFile,
     ) -> Result<(u64, PageAddress), Failure> {
         let (accepted, id) = match self.action {
-            FormAction::Request => (self.request(page, client).await?, None),
-            FormAction::Approve => self.decide("approve", client).await?,
-            FormAction::ApproveAll => self.approve_all(client).await?,
+            FormAction::Request => (self.request(page, client, key).await?, None),
+            FormAction::Approve => approve(std::slice::from_ref(self), client, key).await?,
+            FormAction::ApproveAll => approve(&self.split()?, client, key).await?,
             FormAction::Deny => self.decide("deny", client).await?,
             FormAction::Cancel => self.decide("cancel", client).await?,
         };
@@ -64,64 +71,93 @@ impl Submission {
         Ok((accepted.index, result))
     }
 
+    /// Sends a decision that needs no signature.
     async fn decide(
         &self,
         verb: &str,
         client: &CliClient,
     ) -> Result<(Accepted, Option<ProposalId>), Failure> {
-        let proposal: ProposalId = self.id.parse()?;
+        let proposal = parse_proposal(&self.id)?;
         let path = match proposal {
             ProposalId::Promotion(id) => format!("/v1/promotions/{id}"),
             ProposalId::Rule(id) => format!("/v1/rules/{id}"),
         };
-        if let (FormAction::Approve, ProposalId::Promotion(id)) = (self.action, &proposal) {
-            self.check_promotion(*id, client).await?;
-        }
         let body = ReasonRequest { reason: self.reason() };
         Ok((client.change(Method::Post, &format!("{path}/{verb}"), &body).await?, Some(proposal)))
     }
 
-    async fn check_promotion(&self, id: PromotionId, client: &CliClient) -> Result<(), Failure> {
-        let now: PromotionStatus = client.get(&format!("/v1/promotions/{id}")).await?;
-        // Only a promotion that waits for approval needs this check. For any other promotion, the cluster itself
-        // rejects the approval and gives the reason.
-        if let (State::Waiting, Some(decision)) = (&now.promotion.state, &now.decision) {
-            self.ensure_unchanged(decision, client).await?;
+    /// Checks that a request is still as the page showed it. Returns its statement, if it needs a signature.
+    async fn check(&self, client: &CliClient) -> Result<Option<CheckedStatement>, Failure> {
+        let terms = match parse_proposal(&self.id)? {
+            ProposalId::Promotion(id) => {
+                let now: PromotionStatus = client.get(&format!("/v1/promotions/{id}")).await?;
+                // Only a promotion that waits for approval needs this check. For any other promotion, the cluster
+                // itself rejects the approval and gives the reason.
+                if let (State::Waiting, Some(decision)) = (&now.promotion.state, &now.decision) {
+                    self.ensure_unchanged(decision, client).await?;
+                }
+                Terms::promotion(&now.promotion)
+            }
+            ProposalId::Rule(id) => {
+                let now: RuleStatus = client.get(&format!("/v1/rules/{id}")).await?;
+                Terms::Rule(id, now.rule.change)
+            }
+        };
+        let Some(checked) = signing::prepare(client, &terms, Purpose::Approve).await? else {
+            return Ok(None);
+        };
+        let hash = checked.status.statement.hash().to_string();
+        match self.statements.split_whitespace().any(|shown| shown == hash) {
+            true => Ok(Some(checked)),
+            false => Err(Failure::Refused(Box::new(Problem {
+                status: 409,
+                detail: format!(
+                    "the statement of {} is not the one that this page first showed",
+                    terms.request()
+                ),
+                hint: Some(
+                    "nothing was signed; read the current statement and decide again".to_owned(),
+                ),
+                ..Problem::default()
+            }))),
         }
-        Ok(())
     }
 
-    /// Approves several promotions, after checking that the evidence for none of them has worsened since the page
-    /// showed it.
-    async fn approve_all(
-        &self,
-        client: &CliClient,
-    ) -> Result<(Accepted, Option<ProposalId>), Failure> {
+    /// Splits the form of [`FormAction::ApproveAll`] into one for each promotion.
+    fn split(&self) -> Result<Vec<Self>, Failure> {
         let ids: Vec<&str> = self.id.split_whitespace().collect();
         let facts = serde_json::from_str::<Vec<Facts>>(&self.facts).ok();
         let facts =
             facts.filter(|all| all.len() == ids.len()).ok_or_else(missing_evidence_error)?;
-        let mut checked = Vec::new();
-        for (id, facts) in ids.into_iter().zip(facts) {
-            let one = Self { id: id.to_owned(), facts: facts.encode(), ..self.clone() };
-            one.check_promotion(id.parse().map_err(Failure::usage)?, client).await?;
-            checked.push(one);
-        }
-        let mut last = None;
-        for one in checked {
-            last = Some(one.decide("approve", client).await?);
-        }
-        last.ok_or_else(missing_evidence_error)
+        let one = |(id, facts): (&str, Facts)| Self {
+            id: id.to_owned(),
+            facts: facts.encode(),
+            ..self.clone()
+        };
+        Ok(ids.into_iter().zip(facts).map(one).collect())
     }
 
-    /// Requests a promotion. A request counts as its author's approval, so this first repeats the dry run, and fails if
-    /// the plan has changed or the evidence has worsened since the page showed it.
-    async fn request(&self, page: &PageAddress, client: &CliClient) -> Result<Accepted, Failure> {
+    /// Requests a promotion. Its author also approves it, so this first repeats the dry run, and fails if the plan has
+    /// changed or the evidence has worsened since the page showed it.
+    async fn request(
+        &self,
+        page: &PageAddress,
+        client: &CliClient,
+        key: &KeyFile,
+    ) -> Result<Accepted, Failure> {
         let dry_run = move_request(page)?;
+        let needs_signature = signing::fetch_roster(client).await?.current.is_some();
         let now: DryRun = client.ask("/v1/promotions", &dry_run).await?;
         let plan = Some(self.ensure_unchanged(&now.decision, client).await?.plan.to_string());
         let request = PromotionRequest { dry_run: false, plan, reason: self.reason(), ..dry_run };
-        client.change(Method::Post, "/v1/promotions", &request).await
+        let accepted = client.change(Method::Post, "/v1/promotions", &request).await?;
+        let signed = match accepted.outcome {
+            Outcome::Promotion { id, people_missing: 1.. } if needs_signature => {
+                sign_request(id, &now.decision, client, key).await?
+            }
+            _ => None,
+        };
+        Ok(signed.unwrap_or(accepted))
     }
 
     async fn ensure_unchanged(
@@ -150,6 +186,48 @@ impl Submission {
     fn reason(&self) -> Option<String> {
         Some(self.reason.trim().to_owned()).filter(|reason| !reason.is_empty())
     }
+}
+
+/// Approves requests, after checking all of them.
+async fn approve(
+    forms: &[Submission],
+    client: &CliClient,
+    key: &KeyFile,
+) -> Result<(Accepted, Option<ProposalId>), Failure> {
+    let mut statements = Vec::new();
+    for form in forms {
+        statements.push(form.check(client).await?);
+    }
+    let mut last = None;
+    for (form, statement) in forms.iter().zip(statements) {
+        last = Some(match statement {
+            Some(it) => {
+                (it.sign(client, &it.key(key)?, form.reason()).await?, Some(it.status.request))
+            }
+            None => form.decide("approve", client).await?,
+        });
+    }
+    last.ok_or_else(missing_evidence_error)
+}
+
+/// Signs a promotion that the user has just requested, if it is the move of the dry run that the page showed.
+async fn sign_request(
+    id: PromotionId,
+    shown: &Decision,
+    client: &CliClient,
+    key: &KeyFile,
+) -> Result<Option<Accepted>, Failure> {
+    let read = client.get::<PromotionStatus>(&format!("/v1/promotions/{id}")).await;
+    let opened = read.map_err(|failure| {
+        Failure::check_hint(
+            format_args!("{id} was requested, but not signed: {failure}"),
+            "approve it on this page, or cancel it",
+        )
+    })?;
+    let Decision { scope, from, to, kind, .. } = shown.clone();
+    let mut expected = Promotion { scope, from, to, kind, ..opened.promotion };
+    expected.bound.plan = shown.plan.hash();
+    signing::sign_own(client, key, &Terms::promotion(&expected), |_| {}).await
 }
 
 fn missing_evidence_error() -> Failure {

@@ -1,14 +1,17 @@
 //! The web console: server-rendered pages on loopback, over the public APIs and the user's own certificate.
 //!
 //! [`monitor`] polls every node, [`sources`] read everything else on demand, [`views`] render both, and [`actions`]
-//! send changes. [`guard`] admits only the browser that has the start-up token.
+//! send changes. [`guard`] admits only the browser that has the start-up token. [`public`] is the other
+//! mode of the same command: the approval page for phones.
 
 mod actions;
+mod assets;
 mod cache;
 mod facts;
 mod guard;
 mod monitor;
 mod page;
+mod public;
 mod server;
 mod sources;
 mod trends;
@@ -22,8 +25,11 @@ use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::client::{CliClient, credentials};
 use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::signing::KeyFile;
 use guard::AccessToken;
 use monitor::Monitor;
+use public::PublicArgs;
 use server::Console;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -35,31 +41,40 @@ pub struct ConsoleArgs {
     #[arg(long)]
     port: Option<u16>,
     #[command(flatten)]
+    page: PublicArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
 /// Prints the console's address and serves it until SIGINT or SIGTERM.
 pub fn run(args: &ConsoleArgs) -> Exit {
-    let (endpoints, tls) = match credentials(&args.client) {
-        Ok(credentials) => credentials,
-        Err(failure) => {
-            eprint!("{}", failure.text());
-            return failure.exit();
-        }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let Err(failure) = runtime.map_err(cannot_serve).and_then(|it| it.block_on(start(args))) else {
+        return Exit::Done;
     };
+    eprint!("{}", failure.text());
+    match failure.exit() {
+        Exit::CheckFailed => Exit::CannotStart,
+        other => other,
+    }
+}
+
+async fn start(args: &ConsoleArgs) -> Result<(), Failure> {
+    let (endpoints, tls) = credentials(&args.client)?;
+    let key = KeyFile::locate(&args.client)?;
     // Huge pages would multiply the memory of this small process.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let user = tls.id().id;
-    let monitor = Monitor::new(endpoints, move |endpoints| CliClient::over_tls(endpoints, &tls));
-    let console = Arc::new(Console::new(monitor, user));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.and_then(|runtime| runtime.block_on(serve(console, args.port.unwrap_or(0)))) {
-        Ok(()) => Exit::Done,
-        Err(error) => {
-            eprintln!("error: cannot serve the console: {error}");
-            Exit::CannotStart
-        }
+    let store = Arc::clone(&tls);
+    let monitor = Monitor::new(endpoints, move |endpoints| CliClient::over_tls(endpoints, &store));
+    if args.page.public {
+        return args.page.serve(monitor, tls, key.exists().then_some(key.path.as_path())).await;
     }
+    let console = Arc::new(Console::new(monitor, tls.id().id, key.path));
+    serve(console, args.port.unwrap_or(0)).await.map_err(cannot_serve)
+}
+
+fn cannot_serve(error: std::io::Error) -> Failure {
+    Failure::check(format_args!("cannot serve the console: {error}"))
 }
 
 async fn serve(console: Arc<Console>, port: u16) -> std::io::Result<()> {

@@ -2,12 +2,16 @@
 
 use crate::cache::Reading;
 use cryptorun_core::model::promotion::Promotion;
+use cryptorun_core::model::roster::Roster;
+use cryptorun_core::model::statement::{ProposalId, Statement};
 use cryptorun_core::model::users::{Person, Role};
 use cryptorun_core::wire::{
-    Consistency, PromotionStatus, RegionStatus, RuleStatus, SessionStatus, Status, WhoAmI,
+    Consistency, PromotionStatus, RegionStatus, RosterStatus, RuleStatus, SessionStatus,
+    StatementStatus, Status, WhoAmI,
 };
 use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
+use cryptorun_view::signing::differences;
 use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,11 +38,31 @@ pub struct NodeSnapshot {
     pub promotions: Vec<PromotionStatus>,
     /// The rule changes that await this user's approval.
     pub rules: Vec<RuleStatus>,
+    /// The statements of all waiting requests. There are none while signed approvals are off.
+    pub statements: Vec<StatementStatus>,
+    /// The roster in force. It is read only while a waiting statement would replace it.
+    roster: Option<Roster>,
 }
 
 impl NodeSnapshot {
     pub fn is_confirmed(&self) -> bool {
         self.status.at.consistency != Consistency::Stale
+    }
+
+    /// Returns the open promotion with this id.
+    pub fn promotion(&self, request: ProposalId) -> Option<&PromotionStatus> {
+        self.promotions.iter().find(|it| ProposalId::Promotion(it.promotion.id) == request)
+    }
+
+    pub fn statement(&self, request: ProposalId) -> Option<&StatementStatus> {
+        self.statements.iter().find(|it| it.request == request)
+    }
+
+    /// Returns the lines that a statement removes from the roster and adds to it. They are computed here, because the
+    /// statement's own summary of them is only a node's claim.
+    pub fn roster_changes(&self, statement: &Statement) -> Vec<String> {
+        let next = Roster::read(statement);
+        next.map(|next| differences(self.roster.as_ref(), &next)).unwrap_or_default()
     }
 
     /// Returns whether the user has `role` for a promotion. The result only decides which buttons to show; the cluster
@@ -160,7 +184,8 @@ impl Monitor {
     async fn poll(&self, index: usize, endpoint: String) {
         let client = (self.connect)(vec![endpoint]).within(READ_TIMEOUT);
         loop {
-            let result = read_snapshot(&client).await;
+            let last = self.cluster.borrow().nodes[index].reading.value.clone();
+            let result = read_snapshot(&client, last.as_deref()).await;
             self.cluster.send_modify(|it| it.nodes[index].reading.update(result, POLL_INTERVAL));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -169,7 +194,10 @@ impl Monitor {
 
 /// Reads the cluster state from one node. Only the first request, for the status, is confirmed by a quorum. That
 /// request brings the node up to date, so the other requests can use the node's local state.
-async fn read_snapshot(client: &CliClient) -> Result<NodeSnapshot, Failure> {
+async fn read_snapshot(
+    client: &CliClient,
+    last: Option<&NodeSnapshot>,
+) -> Result<NodeSnapshot, Failure> {
     let status: Status = match client.get("/v1/status").await {
         Err(Failure::Unreachable { .. }) => client.get("/v1/status?consistency=stale").await?,
         confirmed => confirmed?,
@@ -187,6 +215,39 @@ async fn read_snapshot(client: &CliClient) -> Result<NodeSnapshot, Failure> {
         .rules
         .iter()
         .map(|id| async move { client.get(&format!("/v1/rules/{id}?consistency=stale")).await });
-    let rules = try_join_all(rules).await?;
-    Ok(NodeSnapshot { client: client.clone(), status, regions, sessions, me, promotions, rules })
+    let (rules, mut statements): (_, Vec<StatementStatus>) =
+        tokio::try_join!(try_join_all(rules), async {
+            unless_missing(client.get("/v1/statements?consistency=stale").await)
+        })?;
+    // A promotion that was opened after the status was read appears with the next poll, together with its evidence.
+    statements.retain(|it| match it.request {
+        ProposalId::Promotion(id) => status.open.contains(&id),
+        ProposalId::Rule(_) => true,
+    });
+    let next_entry = statements.iter().filter_map(|it| it.statement.parse::<u64>("entry")).max();
+    let roster = match (next_entry, last.and_then(|it| it.roster.as_ref())) {
+        (None | Some(1), _) => None,
+        (Some(next), Some(known)) if known.number + 1 == next => Some(known.clone()),
+        _ => client.get::<RosterStatus>("/v1/roster?consistency=stale").await?.current,
+    };
+    let client = client.clone();
+    Ok(NodeSnapshot {
+        client,
+        status,
+        regions,
+        sessions,
+        me,
+        promotions,
+        rules,
+        statements,
+        roster,
+    })
+}
+
+/// Treats the response of a node that is too old to have a route as an empty result.
+fn unless_missing<T: Default>(response: Result<T, Failure>) -> Result<T, Failure> {
+    match response {
+        Err(Failure::Refused(problem)) if problem.status == 404 => Ok(T::default()),
+        other => other,
+    }
 }

@@ -1,6 +1,7 @@
 //! The console's routes. Each view is a page, and the same address streams its updates as server-sent events.
 
 use crate::actions::Submission;
+use crate::assets;
 use crate::guard::{self, AccessToken};
 use crate::monitor::Monitor;
 use crate::page::{PageAddress, ViewKind};
@@ -15,33 +16,39 @@ use axum::routing::{MethodRouter, get};
 use axum::{Router, middleware};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
+use cryptorun_view::signing::KeyFile;
 use futures_util::{Stream, stream};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 const RENDER_INTERVAL: Duration = Duration::from_millis(300);
 const FORM_BYTES_MAX: usize = 64 << 10;
-const ASSETS: [(&str, &str, &str); 3] = [
-    ("console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
-    ("console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
-    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
-];
 
 /// The shared state from which pages are rendered.
 pub struct Console {
     /// The name in the user's certificate.
     pub user: String,
+    pub signing_key: KeyFile,
     pub monitor: Monitor,
     pub trends: watch::Sender<Trends>,
     pub sources: PageSources,
 }
 
 impl Console {
-    pub fn new(monitor: Monitor, user: String) -> Self {
-        Self { user, monitor, trends: watch::Sender::default(), sources: PageSources::default() }
+    pub fn new(monitor: Monitor, user: String, signing_key: PathBuf) -> Self {
+        // A prompt on the console's terminal would leave the browser waiting without a word.
+        let signing_key = KeyFile { path: signing_key, may_prompt: false };
+        Self {
+            user,
+            signing_key,
+            monitor,
+            trends: watch::Sender::default(),
+            sources: PageSources::default(),
+        }
     }
 
     pub async fn poll(&self) {
@@ -58,11 +65,7 @@ pub fn router(console: Arc<Console>, token: AccessToken) -> Router {
     for view in ViewKind::ALL {
         router = router.route(&format!("{home}{}", view.path()), handlers(view));
     }
-    for (name, kind, text) in ASSETS {
-        router =
-            router.route(&format!("{home}{name}"), get(([(header::CONTENT_TYPE, kind)], text)));
-    }
-    router
+    assets::serve(router, &home, &assets::CONSOLE)
         .fallback((StatusCode::NOT_FOUND, "the console has no such page\n"))
         .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
         .layer(middleware::from_fn_with_state(token, guard::admit))
@@ -110,13 +113,14 @@ async fn submit(
     Form(submission): Form<Submission>,
 ) -> Response {
     let page = PageAddress { view: ViewKind::Approvals, query };
-    let failure = match submission.send(&page, &console.monitor.client()).await {
-        Ok((index, result)) => {
-            console.monitor.wait_for(index).await;
-            return Redirect::to(&result.link()).into_response();
-        }
-        Err(failure) => failure,
-    };
+    let failure =
+        match submission.send(&page, &console.monitor.client(), &console.signing_key).await {
+            Ok((index, result)) => {
+                console.monitor.wait_for(index).await;
+                return Redirect::to(&result.link()).into_response();
+            }
+            Err(failure) => failure,
+        };
     let status = match (&failure, failure.exit()) {
         (Failure::Refused(problem), _) => {
             StatusCode::from_u16(problem.status).unwrap_or(StatusCode::CONFLICT)

@@ -14,6 +14,7 @@ mod layout;
 mod move_scope;
 mod nodes;
 mod overview;
+pub mod phone;
 mod promotion;
 mod topology;
 mod widgets;

@@ -91,12 +91,7 @@ async fn region_lost() -> TestConsole {
         it.promotion.promotion.kind = Kind::Failover;
         decision(it).kind = Kind::Failover;
         decision(it).predicates.iter_mut().for_each(|it| it.verdict = Verdict::Yes);
-        let incident = json!({
-            "subject": "us-east-1", "cause": "region_lost", "severity": "page", "confirmed": true,
-            "headline": "us-east-1 is lost", "effect": "no new candles", "action": "approve the failover",
-            "since": it.status.at.wall, "lasting": 0, "scopes": ["warm/global"], "symptoms": [],
-        });
-        it.status.incidents = vec![serde_json::from_value(incident).unwrap()];
+        it.lose_region();
     })
     .await
 }

@@ -11,20 +11,29 @@ use axum::extract::Query;
 use axum::http::{self, HeaderMap};
 use cryptorun_client::api::transport::{Events, Method, Reply, Request, SendError, Transport};
 use cryptorun_core::model::audit::{AuditEntry, AuditHead};
-use cryptorun_core::model::promotion::Kind;
-use cryptorun_core::model::users::{Grant, Role};
+use cryptorun_core::model::promotion::{Kind, Promotion};
+use cryptorun_core::model::roster::{Roster, RosterUser};
+use cryptorun_core::model::statement::{ProposalId, SignedStatement, Statement, action};
+use cryptorun_core::model::users::{Grant, Person, Role};
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::wire::{Consistency, DryRun, PromotionStatus, Status};
+use cryptorun_core::types::ssh::{PrivateKey, PublicKey};
+use cryptorun_core::wire::{
+    Consistency, DryRun, PromotionStatus, RosterStatus, SignRequest, StatementStatus, Status,
+};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_view::client::{CliClient, query};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tempfile::NamedTempFile;
 use tower::ServiceExt;
 
 pub const NODES: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
+/// The nonce in the statement of P-3.
+pub const NONCE: &str = "00112233445566778899aabbccddeeff";
 
 pub struct Script {
     pub status: Status,
@@ -37,11 +46,107 @@ pub struct Script {
     pub audit_head: AuditHead,
     /// The worker's responses by route.
     pub data: BTreeMap<&'static str, Value>,
+    /// Absent on a node that is too old for signed approvals.
+    pub roster: Option<RosterStatus>,
+    pub statements: Vec<StatementStatus>,
+    /// The number of requests received.
+    pub requests: usize,
     /// The path and body of each change request received.
     pub change_requests: Vec<(String, Value)>,
 }
 
+impl Default for Script {
+    /// Returns a cluster in which promotion P-3 awaits an approval.
+    fn default() -> Self {
+        let decision = Some(fixtures::decision(Kind::Switchover));
+        let promotion =
+            PromotionStatus { decision, ..fixtures::promotion_status(fixtures::promotion()) };
+        Self {
+            status: Status { open: vec![promotion.promotion.id], ..fixtures::status() },
+            promotion,
+            role: Role::Approver,
+            has_quorum: true,
+            unresponsive_endpoints: BTreeSet::new(),
+            audit: Vec::new(),
+            audit_head: AuditHead::default(),
+            data: BTreeMap::new(),
+            roster: None,
+            statements: Vec::new(),
+            requests: 0,
+            change_requests: Vec::new(),
+        }
+    }
+}
+
 impl Script {
+    /// Turns signed approvals on, with these keys for ben, and states P-3.
+    pub fn enrol_ben(&mut self, passkeys: &[PublicKey], approval_page: Option<&str>) {
+        let key = bens_key();
+        let roles = Person { grants: vec![Grant { role: Role::Admin, tier: None, region: None }] };
+        let keys = passkeys.iter().cloned().chain([key.public_key()]).collect();
+        let users = [("ben".into(), RosterUser { roles, keys })].into();
+        let mut roster = Roster { number: 1, quorum: 1, users, ..Roster::default() };
+        roster.settings.approval_page = approval_page.map(str::to_owned);
+        let mut entry = Statement::new(action::CHANGE_ROSTER);
+        roster.write(&mut entry);
+        let (first_hash, signatures) = (entry.hash(), [("ben".into(), key.sign(&entry.0))].into());
+        self.roster = Some(RosterStatus {
+            current: Some(roster),
+            first_hash: Some(first_hash),
+            entries: vec![SignedStatement { statement: entry, signatures }],
+            ..RosterStatus::default()
+        });
+        let Promotion { id, kind, scope, from, to, bound, .. } = &self.promotion.promotion;
+        let mut statement = Statement::new(action::PROMOTE);
+        statement.push("request", id);
+        statement.push("roster", first_hash);
+        statement.push("kind", kind);
+        statement.push("scope", scope);
+        statement.push("from", from);
+        statement.push("to", to);
+        statement.push("loss limit", bound.loss_ceiling.audit_text(scope));
+        statement.push("plan", bound.plan);
+        statement.push("nonce", NONCE);
+        self.statements = vec![StatementStatus {
+            request: ProposalId::Promotion(*id),
+            statement,
+            signed_by: vec!["ana".into()],
+            people_missing: 1,
+            your_keys: vec![key.public_key()],
+            link: None,
+        }];
+    }
+
+    /// Adds the incident of a lost us-east-1.
+    pub fn lose_region(&mut self) {
+        let incident = json!({
+            "subject": "us-east-1", "cause": "region_lost", "severity": "page", "confirmed": true,
+            "headline": "us-east-1 is lost", "effect": "no new candles", "action": "approve the failover",
+            "since": self.status.at.wall, "lasting": 0, "scopes": ["warm/global"], "symptoms": [],
+        });
+        self.status.incidents = vec![serde_json::from_value(incident).unwrap()];
+    }
+
+    /// Returns the key and the reason of the only signature received, which must be of the first statement.
+    pub fn received_signature(&self) -> (PublicKey, Option<String>) {
+        let StatementStatus { request, statement, .. } = &self.statements[0];
+        let path = format!("/v1/statements/{request}/signatures");
+        let mut sent = self.change_requests.iter().filter(|(it, _)| *it == path);
+        let body: SignRequest = serde_json::from_value(sent.next().unwrap().1.clone()).unwrap();
+        assert!(sent.next().is_none());
+        (body.signature.verify(&statement.0).unwrap(), body.reason)
+    }
+
+    /// Returns the script, and a monitor of the nodes that follow it.
+    pub fn connect(self) -> (Arc<Mutex<Self>>, Monitor) {
+        let script = Arc::new(Mutex::new(self));
+        let transport = Arc::new(ScriptedTransport(Arc::clone(&script)));
+        let connect = move |endpoints| {
+            CliClient::new(endpoints, transport.clone(), Arc::new(SeededRandom::new(1)))
+        };
+        (script, Monitor::new(NODES.map(String::from).into(), connect))
+    }
+
     pub fn audit(&mut self, action: &str, detail: &str) {
         let (actor, at) = ("ana".parse().unwrap(), fixtures::at(0));
         let (action, subject, detail) =
@@ -67,7 +172,15 @@ impl Script {
             |status, detail| (status, json!(fixtures::problem(status, "problem", detail)));
         let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
         let (id, end) = (self.promotion.promotion.id, self.audit_head.end);
+        self.requests += 1;
+        let people_missing = self.statements.len() as u32;
         let value = match uri.path() {
+            "/v1/roster" | "/v1/statements" if self.roster.is_none() => {
+                return problem(404, "no such route");
+            }
+            "/v1/roster" => json!(self.roster),
+            "/v1/statements" => json!(self.statements),
+            "/v1/statements/P-3" => json!(self.statements[0]),
             "/v1/status" if !self.has_quorum && !parameters.contains_key("consistency") => {
                 return problem(503, "no quorum");
             }
@@ -83,12 +196,15 @@ impl Script {
                 let decision = self.promotion.decision.clone().unwrap();
                 json!(DryRun { decision, ..fixtures::dry_run(Kind::Switchover) })
             }
-            _ if request.method == Method::Post && self.role == Role::Reader => {
+            path if request.method == Method::Post
+                && self.role == Role::Reader
+                && !path.ends_with("/signatures") =>
+            {
                 return problem(403, "ben is not an approver");
             }
             path if request.method == Method::Post => {
                 self.change_requests.push((path.to_owned(), body));
-                json!({ "index": 1, "outcome": cryptorun_core::model::command::Outcome::Promotion { id, people_missing: 0 } })
+                json!({ "index": 1, "outcome": cryptorun_core::model::command::Outcome::Promotion { id, people_missing } })
             }
             "/v1/regions" => json!([]),
             "/v1/sessions" => json!([{
@@ -151,38 +267,23 @@ pub struct TestConsole {
     script: Arc<Mutex<Script>>,
     pub router: Router,
     pub token: AccessToken,
+    pub key_file: NamedTempFile,
 }
 
 impl TestConsole {
     /// Starts a console for the user ben, with promotion P-3 awaiting his approval.
     pub async fn start(edit: impl FnOnce(&mut Script)) -> Self {
-        let decision = Some(fixtures::decision(Kind::Switchover));
-        let promotion =
-            PromotionStatus { decision, ..fixtures::promotion_status(fixtures::promotion()) };
-        let mut script = Script {
-            status: Status { open: vec![promotion.promotion.id], ..fixtures::status() },
-            promotion,
-            role: Role::Approver,
-            has_quorum: true,
-            unresponsive_endpoints: BTreeSet::new(),
-            audit: Vec::new(),
-            audit_head: AuditHead::default(),
-            data: BTreeMap::new(),
-            change_requests: Vec::new(),
-        };
+        let mut script = Script::default();
         edit(&mut script);
-        let script = Arc::new(Mutex::new(script));
-        let transport = Arc::new(ScriptedTransport(Arc::clone(&script)));
-        let connect = move |endpoints| {
-            CliClient::new(endpoints, transport.clone(), Arc::new(SeededRandom::new(1)))
-        };
-        let monitor = Monitor::new(NODES.map(String::from).into(), connect);
-        let console = Arc::new(Console::new(monitor, "ben".to_owned()));
+        let (script, monitor) = script.connect();
+        let mut key_file = NamedTempFile::new().unwrap();
+        key_file.write_all(bens_key().to_openssh().as_bytes()).unwrap();
+        let console = Arc::new(Console::new(monitor, "ben".to_owned(), key_file.path().into()));
         let token = AccessToken::random();
         let router = router(Arc::clone(&console), token.clone());
         tokio::spawn(async move { console.poll().await });
         tokio::time::sleep(Duration::from_millis(10)).await;
-        Self { script, router, token }
+        Self { script, router, token, key_file }
     }
 
     pub fn script<T>(&self, edit: impl FnOnce(&mut Script) -> T) -> T {
@@ -196,11 +297,7 @@ impl TestConsole {
     }
 
     pub async fn send(&self, request: http::request::Builder, body: String) -> TestResponse {
-        let response =
-            self.router.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
-        let (head, body) = response.into_parts();
-        let text = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
-        TestResponse { status: head.status.as_u16(), headers: head.headers, text }
+        send(&self.router, request, body).await
     }
 
     pub async fn page(&self, page: &str) -> String {
@@ -218,6 +315,17 @@ impl TestConsole {
             .header("content-type", "application/x-www-form-urlencoded");
         self.send(request, fields.join("&")).await
     }
+}
+
+pub fn bens_key() -> PrivateKey {
+    PrivateKey::from_seed([7; 32])
+}
+
+pub async fn send(router: &Router, request: http::request::Builder, body: String) -> TestResponse {
+    let response = router.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
+    let (head, body) = response.into_parts();
+    let text = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
+    TestResponse { status: head.status.as_u16(), headers: head.headers, text }
 }
 
 /// Returns every substring between `start` and the next `end`.

@@ -1,7 +1,8 @@
 //! The requests that wait for approval, each with its evidence and its buttons.
 
 use super::widgets::{
-    DisplaySeverity, badge, command, describe_promotion, panel, promotion_link, time,
+    DisplaySeverity, badge, command, describe_promotion, folded_statements, panel, promotion_link,
+    roster_changes, time,
 };
 use super::{Rejection, evidence, move_scope};
 use crate::facts::Facts;
@@ -9,8 +10,9 @@ use crate::monitor::{Connection, NodeSnapshot};
 use crate::page::{PageAddress, ViewKind};
 use crate::server::Console;
 use cryptorun_core::model::promotion::State;
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::{Actor, OperatorId, Role};
-use cryptorun_core::wire::{PromotionStatus, RuleStatus};
+use cryptorun_core::wire::{PromotionStatus, RuleStatus, StatementStatus};
 use cryptorun_view::render::promotion::{approval_progress, reason, short_state};
 use maud::{Markup, html};
 
@@ -25,16 +27,20 @@ impl Forms<'_> {
     /// Enabled forms, for content that is shown only while the cluster has a quorum.
     pub const ENABLED: Self = Self { is_enabled: true, rejection: None };
 
-    /// Renders the form for the request `id`, or for a new request if `id` is empty.
+    /// Renders the form for the request `id`, or for a new request if `id` is empty. It shows `statements`, and
+    /// sends their hashes, so that no other text is signed.
     pub fn form(
         &self,
         page: &PageAddress,
         id: &str,
         facts: Option<String>,
+        statements: &[&StatementStatus],
         buttons: Markup,
     ) -> Markup {
         let typed =
             self.rejection.map(|it| &it.submission).filter(|it| it.id == id).map(|it| &it.reason);
+        let hashes: Vec<String> =
+            statements.iter().map(|it| it.statement.hash().to_string()).collect();
         html! {
             form.decide id={ "form-" (id.replace(' ', "-")) } method="post" action=(page.link()) {
                 // Pressing Enter in a text field clicks the form's first button. This hidden, disabled button comes
@@ -42,6 +48,8 @@ impl Forms<'_> {
                 button disabled hidden { "Submit" }
                 input type="hidden" name="id" value=(id);
                 input type="hidden" name="facts" value=[facts];
+                input type="hidden" name="statements" value=(hashes.join(" "));
+                (folded_statements(statements))
                 label { span { "Reason, for the audit log" } input name="reason" value=[typed] autocomplete="off"; }
                 div.buttons { (buttons) }
             }
@@ -94,7 +102,7 @@ pub async fn render(
             }))
         }
         @for it in waiting { (promotion(it, snapshot, &console.user.as_str().into(), &forms)) }
-        @for it in &snapshot.rules { (rule(it, &forms)) }
+        @for it in &snapshot.rules { (rule(it, snapshot, &forms)) }
         (move_scope::render(snapshot, page, dry_run.as_ref(), &forms))
     }
 }
@@ -114,6 +122,7 @@ fn promotion(
     let allowed = [is_mine && !is_blocked, is_approver && !is_own, is_own];
     let facts =
         status.decision.as_ref().map(|decision| Facts::of(decision, &snapshot.status).encode());
+    let statement = snapshot.statement(ProposalId::Promotion(it.id));
     let loss = it.bound.loss_ceiling.describe(it.scope.tier);
     let loss_now = status.decision.as_ref().map(|decision| decision.loss.describe(it.scope.tier));
     html! {
@@ -147,25 +156,31 @@ fn promotion(
                 p { (badge(DisplaySeverity::Bad, "Blocked")) " It cannot be approved until its conditions pass." }
             }
             @if allowed.contains(&true) {
-                (forms.form(&PageAddress::new(ViewKind::Approvals), &id, facts, forms.decision_buttons(&id, allowed)))
+                (forms.form(&PageAddress::new(ViewKind::Approvals), &id, facts, statement.as_slice(), forms.decision_buttons(&id, allowed)))
             }
         }
     }
 }
 
-fn rule(RuleStatus { rule, what, .. }: &RuleStatus, forms: &Forms<'_>) -> Markup {
+fn rule(
+    RuleStatus { rule, what, .. }: &RuleStatus,
+    snapshot: &NodeSnapshot,
+    forms: &Forms<'_>,
+) -> Markup {
+    let statement = snapshot.statement(ProposalId::Rule(rule.id));
     let id = rule.id.to_string();
     html! {
         section.panel.warn id=(id) tabindex="-1" {
             h2 { (id) " rule change" }
             dl.fields {
                 dt { "Change" } dd { strong { (what) } }
+                @if let Some(it) = statement { (roster_changes(&snapshot.roster_changes(&it.statement))) }
                 dt { "Reason" } dd { (rule.reason.as_deref().unwrap_or("none given")) }
                 dt { "Requested by" } dd { (rule.requester) ", " (time(rule.opened.wall)) }
                 dt { "Approvals" } dd { (rule.approvals.len()) " of " (rule.people_needed) }
                 @if let Some((_, expires)) = rule.expires { dt { "Expires" } dd { (time(expires)) } }
             }
-            (forms.form(&PageAddress::new(ViewKind::Approvals), &id, None, forms.decision_buttons(&id, [true, true, false])))
+            (forms.form(&PageAddress::new(ViewKind::Approvals), &id, None, statement.as_slice(), forms.decision_buttons(&id, [true, true, false])))
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::page::{PageAddress, ViewKind};
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
 use cryptorun_core::model::promotion::{Kind, Promotion};
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_view::render::incident::tone;
 use cryptorun_view::render::table::Tone;
@@ -64,17 +65,22 @@ fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &NodeSnapshot) -> Ma
     let scopes: Vec<_> = ready.iter().map(|(it, _)| &it.scope).collect();
     let facts: Vec<Facts> =
         ready.iter().map(|(_, decision)| Facts::of(decision, &snapshot.status)).collect();
+    let statements: Vec<_> = ready
+        .iter()
+        .filter_map(|(it, _)| snapshot.statement(ProposalId::Promotion(it.id)))
+        .collect();
     let button =
         html! { button.primary name="action" value="approve_all" { "Fail over " (list(&scopes)) } };
     Forms::ENABLED.form(
         &PageAddress::new(ViewKind::Approvals),
         &ids.join(" "),
         serde_json::to_string(&facts).ok(),
+        &statements,
         button,
     )
 }
 
-fn format_as_sentence(text: &str) -> String {
+pub fn format_as_sentence(text: &str) -> String {
     let (first, rest) = text.split_at(text.ceil_char_boundary(1));
     // Do not capitalize a scope name.
     let is_name = text.split(' ').next().is_some_and(|word| word.contains('/'));

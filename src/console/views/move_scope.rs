@@ -67,7 +67,7 @@ fn plan(run: &DryRun, snapshot: &NodeSnapshot, page: &PageAddress, forms: &Forms
         }
         @if run.refusal.is_none() {
             @let button = forms.button("plan", "request", &format!("Request this {verb}"), &execute_line(verb, Some(run.kind), run));
-            (forms.form(page, "", Some(Facts::of(&run.decision, &snapshot.status).encode()), button))
+            (forms.form(page, "", Some(Facts::of(&run.decision, &snapshot.status).encode()), &[], button))
         }
     }
 }

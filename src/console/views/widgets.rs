@@ -4,9 +4,10 @@ use crate::cache::Reading;
 use crate::page::{PageAddress, ViewKind};
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::wire::StatementStatus;
 use cryptorun_view::render::table::{Cell, Tone};
-use cryptorun_view::render::text::format_time;
-use maud::{Markup, html};
+use cryptorun_view::render::text::{format_time, is_hidden};
+use maud::{Markup, PreEscaped, html};
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -170,6 +171,36 @@ pub fn time_of_day(at: WallTime) -> String {
 
 pub fn promotion_link(id: PromotionId) -> Markup {
     html! { a href=(PageAddress::new(ViewKind::Promotion).with("id", id).link()) { (id) } }
+}
+
+/// Renders the texts that an approver signs, if there are any.
+pub fn folded_statements(statements: &[&StatementStatus]) -> Markup {
+    html! {
+        @if let Some(first) = statements.first() {
+            details id={ (first.request) "-statement" } {
+                summary { @if statements.len() == 1 { "Full statement" } @else { "Full statements" } }
+                @for it in statements { pre.statement { (exact_text(&it.statement.0)) } }
+            }
+        }
+    }
+}
+
+/// Renders the row of a `dl` that lists changes to the roster, if there are any.
+pub fn roster_changes(lines: &[String]) -> Markup {
+    html! { @if !lines.is_empty() { dt { "Roster" } dd.roster { @for line in lines { code { (line) } } } } }
+}
+
+/// Renders a text that a script signs, and that therefore must not change. An invisible character is written as a
+/// character reference, and the style sheet shows its code.
+fn exact_text(text: &str) -> Markup {
+    html! {
+        @for part in text.split_inclusive(is_hidden) {
+            (part.trim_end_matches(is_hidden))
+            @if let Some(hidden) = part.chars().last().filter(|c| is_hidden(*c)) {
+                span data-code=(hidden.escape_unicode()) { (PreEscaped(format!("&#{};", u32::from(hidden)))) }
+            }
+        }
+    }
 }
 
 /// Describes a promotion, such as `failover of warm/global, us-east-1 → us-west-2`.

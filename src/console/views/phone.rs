@@ -1,0 +1,128 @@
+//! The pages of the public console, for a phone's screen.
+
+mod outcome;
+mod request;
+
+use crate::monitor::NodeSnapshot;
+use crate::public::site::{ApprovalSite, Linked};
+use cryptorun_view::render::text::{escape_hidden, list};
+use maud::{DOCTYPE, Markup, html};
+
+const REASON_CHARS_MAX: usize = 200;
+
+/// Renders the requests of a link. `has_signed` is true on the page that follows an approval, which has no button.
+pub async fn approval(
+    site: &ApprovalSite,
+    snapshot: &NodeSnapshot,
+    linked: &Linked<'_>,
+    has_signed: bool,
+) -> String {
+    let outcomes = outcome::render(site, snapshot, &linked.receipts).await;
+    let promotions = || linked.waiting.iter().filter_map(|it| snapshot.promotion(it.request));
+    let mut incidents = snapshot.status.incidents.iter();
+    let incident =
+        incidents.find(|it| promotions().any(|p| it.scopes.contains(&p.promotion.scope)));
+    let signable: Vec<_> =
+        linked.waiting.iter().filter(|it| request::obstacle(it, snapshot).is_none()).collect();
+    let is_outcome = linked.waiting.is_empty() || (has_signed && !linked.receipts.is_empty());
+    let title = match incident {
+        _ if is_outcome => "Approval accepted",
+        Some(incident) => &incident.headline,
+        None => "Approval needed",
+    };
+    let content = html! {
+        @if let Some(incident) = incident.filter(|_| !is_outcome) { p { (super::incidents::format_as_sentence(&incident.effect)) } }
+        (outcomes)
+        @if is_outcome {
+            @if !linked.waiting.is_empty() { p { a href="?" { "Show the waiting requests" } } }
+        } @else {
+            @for it in &linked.waiting { (request::render(it, snapshot)) }
+            @if !signable.is_empty() {
+                label { span { "Reason, for the audit log (optional)" } input #reason maxlength=(REASON_CHARS_MAX) placeholder="approved with a passkey" autocomplete="off"; }
+                @if signable.len() > 1 { p.muted { "Your passkey asks once for each request." } }
+                (action(html! { button.primary #approve { "Approve " (list(signable.iter().map(|it| it.request))) } }))
+            }
+        }
+    };
+    document(Some(&snapshot.status.at.cluster), title, &content)
+}
+
+pub fn home() -> String {
+    let content = html! {
+        p { "To approve a request, open the link in its notice." }
+        a.button href="/enroll" { "Enrol a passkey" }
+    };
+    document(None, "Approvals", &content)
+}
+
+pub fn enrolment() -> String {
+    let content = html! {
+        section.panel #create {
+            p { "A passkey on this device lets you approve requests from the link in a notice." }
+            label { span { "Name, as this device will list it" } input #name value="cryptorun approvals" maxlength="60" autocomplete="off"; }
+        }
+        section.panel #created hidden {
+            h2 { "Add the passkey to the roster" }
+            p { "Run this command on your own machine. The passkey can approve once enough users have signed that change." }
+            pre.copy #command {}
+            p { "Its fingerprint, which the approvers should compare:" }
+            pre.copy #fingerprint {}
+            p.muted { "This page stores nothing, so keep the command until you have run it." }
+        }
+        (action(html! {
+            button.primary #enroll { "Create a passkey" }
+            button.primary #copy hidden { "Copy the command" }
+            button #share hidden { "Share" }
+        }))
+    };
+    document(None, "Enrol a passkey", &content)
+}
+
+pub fn unknown_link() -> String {
+    let content = html! {
+        p { "Its request has been approved, denied or replaced, or has expired. Or the link is incomplete." }
+        p { "Open the link in the latest notice, or list the waiting requests with " code { "cryptorun replication approve" } "." }
+    };
+    document(None, "Nothing waits at this link", &content)
+}
+
+pub fn unavailable(cause: &str) -> String {
+    let content = html! {
+        p data-reload { (cause) " It tries again by itself." }
+        p { "You can also approve with " code { "cryptorun replication approve" } "." }
+    };
+    document(None, "Approvals are unavailable", &content)
+}
+
+/// Renders the bar that stays at the bottom of the screen, with the script's messages above its buttons.
+fn action(buttons: Markup) -> Markup {
+    html! {
+        div.action {
+            p.alert #message role="status" {}
+            noscript { p.alert.bad { "Passkeys need JavaScript." } }
+            (buttons)
+        }
+    }
+}
+
+fn document(cluster: Option<&str>, title: &str, content: &Markup) -> String {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                // Chat programs show the title of a link to everyone in the channel.
+                title { "cryptorun approvals" }
+                link rel="icon" href="/icon.svg";
+                link rel="stylesheet" href="/console.css";
+                script type="module" src="/phone.js" {}
+            }
+            body.phone {
+                header { p.brand { img src="/icon.svg" alt="" width="22" height="22"; b { "cryptorun" } span { (cluster.unwrap_or_default()) } } }
+                main.stack { h1 { (title) } (content) }
+            }
+        }
+    };
+    escape_hidden(&page.0).into_owned()
+}
