@@ -11,7 +11,7 @@ use crate::model::promotion::State;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::restore::Restored;
-use crate::model::roster::chain::{ChainError, RosterChain};
+use crate::model::roster::chain::{ChainError, EntryBasis, RosterChain};
 use crate::model::roster::change::{RosterChange, refusal, require};
 use crate::model::roster::{QUORUM_MIN, Roster, count};
 use crate::model::rules::{RuleChange, RuleDiff, RuleOutcome};
@@ -278,9 +278,16 @@ impl Machine {
             return Err(context.not_allowed(Role::Admin));
         }
         let refused = |error: ChainError| refusal(error.to_string());
+        let is_restoring = self.restored.as_ref().and_then(Restored::pending_rule).is_some();
         let mut chain = self.signing.chain.clone();
         let error = match chain.current().is_some().then(|| chain.extend(&offer.entries)) {
-            Some(Ok(0)) => return Ok(Outcome::Done),
+            Some(Ok(added)) if added.is_empty() => return Ok(Outcome::Done),
+            // The holder of the CA can pose as a worker, and must not skip a recovery's delay that way.
+            Some(Ok(added)) if added.contains(&EntryBasis::Recovery) && !is_restoring => {
+                return Err(refusal(
+                    "a recovery is taken from a worker only while a restore waits",
+                ));
+            }
             Some(Ok(_)) => {
                 self.install_chain(context, chain);
                 return Ok(Outcome::Done);
@@ -298,7 +305,6 @@ impl Machine {
         if new.try_for_each(|signed| offered.push_trusted(signed.clone())).is_err() {
             offered = RosterChain::link(&offer.entries).map_err(refused)?;
         }
-        let is_restoring = self.restored.as_ref().and_then(Restored::pending_rule).is_some();
         if is_restoring && self.roster().is_none() && offered.current().is_some() {
             // The backup is older than the roster. Users approve the restore under the roster that the workers have.
             self.install_chain(context, offered);

@@ -95,13 +95,12 @@ impl RosterChain {
         Ok(())
     }
 
-    /// Appends and verifies those of some consecutive entries that the chain lacks. Returns the number of new entries.
-    /// The chain is unchanged after an error.
-    pub fn extend(&mut self, entries: &[SignedStatement]) -> Result<usize, ChainError> {
+    /// Appends and verifies those of some consecutive entries that the chain lacks, and returns the basis of each. The
+    /// chain is unchanged after an error.
+    pub fn extend(&mut self, entries: &[SignedStatement]) -> Result<Vec<EntryBasis>, ChainError> {
         let mut longer = self.clone();
-        let mut new = entries.iter().skip_while(|signed| self.contains(signed));
-        new.try_for_each(|signed| longer.push(signed.clone()).map(drop))?;
-        let added = longer.0.len() - self.0.len();
+        let new = entries.iter().skip_while(|signed| self.contains(signed));
+        let added = new.map(|signed| longer.push(signed.clone())).collect::<Result<_, _>>()?;
         *self = longer;
         Ok(added)
     }

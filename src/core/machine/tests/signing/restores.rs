@@ -73,6 +73,20 @@ fn adoption_continues_the_roster_of_the_lost_cluster() {
 }
 
 #[test]
+fn certificate_of_a_worker_does_not_skip_the_delay_of_a_recovery() {
+    let mut world = World::signed(&["root", "ben"]);
+    let (lost, user) = ("ben".into(), "ben".into());
+    let recovery = RosterChange::Recover { lost, user, key: public("forged"), unsigned: false };
+    let request = id_of(world.propose_rule("root", RuleDiff::Roster(recovery)));
+    world.sign("root", request).unwrap();
+    let entries = vec![world.machine.signed_statement(request).unwrap().clone()];
+    let response =
+        world.propose(Actor::Worker("w".to_owned()), Command::OfferRoster(OfferRoster { entries }));
+    assert_refused(response.answer, "only while a restore waits");
+    assert_eq!(world.machine.roster().unwrap().number, 1);
+}
+
+#[test]
 fn worker_cannot_replace_a_roster_of_two_users() {
     let entries = World::signed(&["root", "eve"]).machine.roster_chain().statements();
     let mut world = World::signed(&["root", "ben"]);
