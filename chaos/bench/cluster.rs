@@ -388,7 +388,7 @@ impl AdminClient {
 
     async fn init_cluster(&self, lab: &Lab) -> Result<(), BenchError> {
         let config = read_cluster(&lab.folder.join("cluster.yaml")).context("cluster.yaml")?;
-        let request = InitRequest { expect: 3, config };
+        let request = InitRequest { expect: 3, config, signing_key: None };
         loop {
             let init = HttpsRequest::json(Method::POST, "/v1/cluster/init", json(&request));
             match self.client.send(&self.nodes[0], init, READY_TIMEOUT).await {

@@ -9,7 +9,7 @@ use clap::Args;
 use cryptorun_archive::version::DataFile;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
-use cryptorun_core::model::scope::{PartitionWrites, ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::WorkerAddresses;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -248,20 +248,9 @@ impl Region {
 fn directive_with_peer(other: &str, data: String) -> Directive {
     let addresses = WorkerAddresses { data, ..WorkerAddresses::default() };
     Directive {
-        members: Vec::new(),
-        validate: None,
-        merged_at: None,
-        retention: None,
-        scope: scope(),
-        rev: 1,
-        want: Want::Idle,
-        epochs: Vec::new(),
         peers: vec![DirectivePeer { region: other.into(), worker: "w".to_owned(), addresses }],
-        reconcile: None,
-        partition_writes: PartitionWrites::Stop,
-        quarantined: Vec::new(),
-        residency: None,
         cluster_version: 3,
+        ..Directive::new(scope(), 1, Want::Idle)
     }
 }
 

@@ -113,7 +113,11 @@ def answers(program: str, wanted: list[Command]) -> dict[Command, Result]:
     """Runs the commands while the program's demo is held."""
     # With the shipped timers, a busy machine causes no election or failover that would change the results.
     options = ["--rtt=5/9/10"]
-    if "--no-history" in subprocess.check_output([program, "demo", "--help"], text=True):
+    usage = subprocess.check_output([program, "demo", "--help"], text=True)
+    # A released script meets a cluster without a roster, whose first rule change is R-1.
+    if "--unsigned-approvals" in usage:
+        options.append("--unsigned-approvals")
+    if "--no-history" in usage:
         options += ["--no-history", "--pairs=8"]
     with demo(Path(program), *options) as world:
         trades = "id,time,price,quantity\n1,1690000000,5.8,1\n2,1690000070,5.9,3\n"
