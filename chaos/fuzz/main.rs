@@ -5,6 +5,8 @@
 
 #![no_main]
 
+mod approvals;
+
 use cryptorun_platform::decoders::Decoder;
 use libfuzzer_sys::{Corpus, fuzz_target};
 use std::sync::OnceLock;
@@ -16,6 +18,7 @@ fn all_decoders() -> impl Iterator<Item = (&'static str, Decoder)> {
         cryptorun_worker::app::decoders::ALL,
         cryptorun_control::decoders::ALL,
         cryptorun_cli::decoders::ALL,
+        approvals::ALL,
     ];
     lists.into_iter().flatten().copied()
 }

@@ -3,6 +3,9 @@
 //!
 //! Unlike `chaos/fuzz`, this is not coverage-guided, and so needs no special build.
 
+#[path = "../fuzz/approvals.rs"]
+mod approvals;
+
 use crate::crash::{catch_panics, count_panics};
 use cryptorun_platform::decoders::Decoder;
 use cryptorun_platform::random::{Random, SeededRandom};
@@ -35,6 +38,7 @@ pub fn fuzz_decoders(corpus: &Path, runs: u64, seed: u64) -> io::Result<Vec<Fuzz
         cryptorun_raft::decoders::ALL,
         cryptorun_worker::app::decoders::ALL,
         cryptorun_control::decoders::ALL,
+        approvals::ALL,
     ];
     let all = lists.into_iter().flatten();
     all.map(|(name, decoder)| fuzz_decoder(name, *decoder, &corpus.join(name), runs, seed))
