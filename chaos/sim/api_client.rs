@@ -1,5 +1,6 @@
 //! Calls a node's API over the simulated network, in place of HTTP and TLS.
 
+use crate::dishonest_leader::forge_response;
 use crate::invariants::Event;
 use crate::net::{await_reply, identity, spawn};
 use crate::network::region_id_of;
@@ -110,13 +111,17 @@ impl Control for SimControl {
         let (from, to) = (self.address, Self::node_for_endpoint(self.address, endpoint));
         self.emit_renewal(&call);
         let sender = crate::worker::certificate_name(from);
+        let is_dishonest = self.world.state().forged_grant.is_some();
         let handle = move |api: Service| async move {
-            match route(&api, from, &sender, &call).await {
+            match route(&api, from, &sender, &call, is_dishonest).await {
                 Ok(body) => (200, body),
                 Err(error) => (error.status(), to_json(&error.problem())),
             }
         };
-        call_api(&self.world, from, to, timeout, handle).await.map_err(|error| match error {
+        let response = call_api(&self.world, from, to, timeout, handle).await;
+        let response =
+            response.map(|(status, body)| (status, forge_response(&self.world, from, body)));
+        response.map_err(|error| match error {
             RequestError::Refused => {
                 CallFailed { sent: false, what: format!("node {to} does not listen") }
             }
@@ -131,17 +136,19 @@ impl Control for SimControl {
     }
 }
 
+/// Executes a call. With `sends_all`, a renewal's response repeats the directives and users that the worker knows.
 async fn route(
     api: &Service,
     address: u64,
     name: &str,
     call: &Call,
+    sends_all: bool,
 ) -> Result<Bytes, RequestFailure> {
     let caller = caller(address, name).ok_or(RequestFailure::NoLeader)?;
     let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
     let known = |name: &str| {
         let named = |pair: &str| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok();
-        query.split('&').find_map(named)
+        query.split('&').find_map(named).filter(|_| !sends_all)
     };
     let known =
         KnownVersions { directives_index: known("directed"), users_version: known("people") };
@@ -165,6 +172,9 @@ async fn route(
             to_json(
                 &api.compared_trades(&caller, call.idempotency.as_deref(), session, found).await?,
             )
+        }
+        ("POST", ["v1", "roster", "entries"]) => {
+            to_json(&api.offer_roster(&caller, parse_body(call)?).await?)
         }
         ("DELETE", ["v1", "sessions", key]) => {
             to_json(&api.end_session(&caller, session(key)?).await?)

@@ -6,6 +6,7 @@ use crate::invariants::{Event, Violation, data_complete};
 use crate::nemesis::{self, Nemesis};
 use crate::net::spawn;
 use crate::network::{USER, WORKER};
+use crate::signing::{self, ADMIN, Signing};
 use crate::stories::{self, Story};
 use crate::world::{Theme, World};
 use crate::{api_client, application, boundaries, node, pager, worker, workload};
@@ -80,7 +81,7 @@ fn config(world: &World) -> ClusterConfig {
     let line = |role| Person { grants: vec![Grant { role, tier: None, region: None }] };
     let mut people: BTreeMap<OperatorId, Person> =
         APPROVERS.iter().map(|id| (OperatorId::from(*id), line(Role::Approver))).collect();
-    people.insert("root".into(), line(Role::Admin));
+    people.insert(ADMIN.into(), line(Role::Admin));
     // The policy is derived from the seed without drawing a random number, so that the seed's random sequence is
     // unaffected.
     let partition_writes = partition_writes(world);
@@ -134,7 +135,12 @@ fn config(world: &World) -> ClusterConfig {
     // one minute has passed.
     let may_wait = !matches!(
         story,
-        Some(Story::PartitionWithPromotion | Story::SealedWhileBehind | Story::IdleHolder)
+        Some(
+            Story::PartitionWithPromotion
+                | Story::SealedWhileBehind
+                | Story::IdleHolder
+                | Story::ForgedGrant
+        )
     );
     // In `PartitionWithPromotion`, the limit on the target's replication lag may be only three seconds. That can rule
     // out a failover, so that an emergency promotion is needed.
@@ -279,6 +285,18 @@ impl Cluster {
         spawn(&world, async move { handle.node.abandon().await });
     }
 
+    /// Crashes all nodes and replaces their disks with empty ones.
+    pub fn wipe_all_nodes(&mut self) {
+        for id in NODES {
+            self.crash_node(id, CrashSurvival::Nothing);
+        }
+        for host in self.nodes.values_mut() {
+            (host.disk, host.history_disk) = (SimDisk::new(), SimDisk::new());
+            host.store = MemoryStore::default();
+        }
+        self.world.forget_log();
+    }
+
     /// Crashes a worker by aborting all of its tasks.
     pub fn crash_worker(&mut self, region_id: u64, keep: CrashSurvival) {
         let (world, end) = (self.world.clone(), WORKER + region_id);
@@ -374,15 +392,17 @@ impl Cluster {
     /// Initializes the cluster through the API, as an operator would. Returns whether that succeeded.
     async fn initialize(&mut self) -> bool {
         let config = config(&self.world);
-        let Some(root) = api_client::caller(USER + 1, "root") else { return false };
+        let Some(root) = api_client::caller(USER + 1, ADMIN) else { return false };
+        let is_signed = self.world.signing == Signing::On;
         for _ in 0..10 {
+            let signing_key = is_signed.then(|| signing::public_key(ADMIN, 0));
             let (caller, request) =
-                (root.clone(), InitRequest { expect: 3, config: config.clone() });
+                (root.clone(), InitRequest { expect: 3, config: config.clone(), signing_key });
             let init = move |api: Service| async move { api.init(&caller, request).await };
             let response =
                 api_client::call_api(&self.world, USER + 1, 1, Duration::from_secs(30), init);
             match response.await {
-                Ok(Ok(_)) => return true,
+                Ok(Ok(_)) => return !is_signed || signing::enroll_users(&self.world).await,
                 other => self.world.trace(format_args!("founding: {other:?}")),
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -453,15 +473,25 @@ impl Cluster {
         let is_level = |scope: &ScopeId| {
             let handles = state.workers.values().filter_map(|it| it.shared.handles.get(scope));
             let views: Vec<_> = handles.map(|handle| handle.sink.view()).collect();
+            // A worker that refuses the latest epoch keeps an older token.
+            let granted =
+                first.with_machine(|it| it.scopes().get(scope)?.epoch().map(|it| it.token));
+            let granted = granted.unwrap_or_default();
             let ends = || views.iter().map(|view| view.end.seq);
             first.with_machine(|machine| is_held_without_open_promotion(machine, scope))
                 && ends().max().zip(ends().min()).is_some_and(|(a, b)| a - b <= 2)
-                && views.iter().all(|view| view.degraded.is_none())
+                && views.iter().all(|view| view.degraded.is_none() && view.highest_token >= granted)
         };
         let is_held = self.world.theme.is_directed()
             || first.with_machine(|it| is_held_without_open_promotion(it, &application::scope()));
+        let roster = first.with_machine(|it| it.roster_chain().last_hash());
+        let accepts_cluster = |worker: &worker::WorkerHandle| {
+            let status = worker.shared.roster.status();
+            status.last_hash == roster && status.refused_moves.is_empty()
+        };
         agreed
             && is_held
+            && state.workers.values().all(accepts_cluster)
             && self.world.scopes.iter().all(is_level)
             && state.workers.len() == NODES.len()
     }
@@ -474,6 +504,13 @@ impl Cluster {
             .map(|n| (n.id, *n.node.leadership().borrow(), n.node.applied_index()))
             .collect();
         let mut text = format!("not converged 90 s after healing: {nodes:?}");
+        for worker in state.workers.values().filter(|_| self.world.signing != Signing::Off) {
+            text.push_str(&format!(
+                "\n    {}: {:?}",
+                worker.address,
+                worker.shared.roster.status()
+            ));
+        }
         for id in &self.world.scopes {
             let sink = |worker: &worker::WorkerHandle| {
                 let handle = worker.shared.handles.get(id)?;

@@ -17,6 +17,7 @@ mod grants_sealed;
 mod hashes_agree;
 mod leases_stay;
 mod linearizable;
+pub(crate) mod moves_accepted;
 mod no_false_failover;
 mod one_holder;
 mod one_leader;
@@ -183,6 +184,14 @@ impl Invariants {
             }
         }
         all
+    }
+
+    /// Creates the invariants for the log of a restored cluster. Two of them expect to have seen the cause of every grant
+    /// and audit entry, which is not so for those in the backup.
+    pub fn after_restore(theme: Theme, scopes: &[ScopeId]) -> Self {
+        let mut invariants = Self::new(theme, scopes);
+        invariants.all.retain(|(name, ..)| !matches!(*name, "audit_chain" | "grants_sealed"));
+        invariants
     }
 
     fn add<T: Invariant + Default + 'static>(

@@ -22,6 +22,7 @@ pub mod corrupt_input;
 pub mod crash;
 pub mod diagnosis;
 mod directed;
+mod dishonest_leader;
 pub mod explain;
 mod faults;
 mod final_checks;
@@ -36,6 +37,7 @@ mod node;
 mod pager;
 mod reader;
 mod session;
+mod signing;
 mod spawn;
 mod state_coverage;
 pub mod stories;
@@ -48,6 +50,7 @@ pub mod world;
 pub use batch::{Batch, BatchOptions, RunSummary, parallel_map, run_directed, run_seeds};
 pub use directed::UnknownName;
 pub use mutants::Mutant;
+pub use signing::Signing;
 pub use world::{Options, Outcome, Theme, run};
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use cryptorun_chaos::crash::power;
 use cryptorun_chaos::diagnosis::{self, ConfusionMatrix, Label};
 use cryptorun_chaos::stories::{self, Story};
 use cryptorun_chaos::{
-    Batch, BatchOptions, Mutant, Options, Outcome, RunSummary, Theme, corrupt_input, crash,
-    explain, mutants, parallel_map, run, run_directed, run_seeds, tally,
+    Batch, BatchOptions, Mutant, Options, Outcome, RunSummary, Signing, Theme, corrupt_input,
+    crash, explain, mutants, parallel_map, run, run_directed, run_seeds, tally,
 };
 use cryptorun_platform::settings::parse_duration;
 use std::path::PathBuf;
@@ -57,14 +57,17 @@ struct RunArgs {
     /// Run this scripted incident, as `stories` does
     #[arg(long)]
     story: Option<Story>,
+    /// Whether approvals are signed; by default, they are in half of the seeds
+    #[arg(long)]
+    signing: Option<Signing>,
 }
 
 impl RunArgs {
     fn options(self, keep_trace: bool) -> Options {
-        let Self { seconds: fault_seconds, mutant, label, boundary, story } = self;
+        let Self { seconds: fault_seconds, mutant, label, boundary, story, signing } = self;
         let label = label.map(Theme::Label);
         let theme = label.or(boundary.map(Theme::Boundary)).or(story.map(Theme::Story));
-        Options { fault_seconds, mutant, theme, keep_trace }
+        Options { fault_seconds, mutant, theme, keep_trace, signing }
     }
 }
 
@@ -459,7 +462,8 @@ fn run_random_seeds(
         }
         println!("seed {}: {}", outcome.seed, outcome.violations.join("\n    "));
         let command = explain_command(outcome.seed, options.theme, mutant);
-        println!("    {command} --seconds {seconds}");
+        let signing = options.signing.map(|it| format!(" --signing {it:?}").to_lowercase());
+        println!("    {command} --seconds {seconds}{}", signing.unwrap_or_default());
     });
     let took = begun.elapsed().as_secs_f64();
     let Batch { seeds, failed, coverage: tally, events } = batch;

@@ -103,6 +103,7 @@ pub const ALL: &[Mutant] = &[
     seeded("one_person_too_few", "one person less than the policy demands is enough"),
     seeded("same_person_twice", "a person's second approval counts as another's"),
     seeded("expired_approval_taken", "approvals are taken after a request's time"),
+    seeded_in(Story::ForgedGrant, "move_not_verified", "a worker accepts a move without its proof"),
     seeded("cancelled_goes_on", "a cancelled promotion stays open"),
     seeded("step_never_late", "no step ever runs out of time"),
     seeded("report_ends_nothing", "a promotion's last step leaves it open"),

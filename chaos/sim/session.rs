@@ -2,6 +2,7 @@
 
 use crate::api_client::{SimControl, caller};
 use crate::clock::SimClock;
+use crate::dishonest_leader::forge_pushed;
 use crate::invariants::Event;
 use crate::worker::certificate_name;
 use crate::world::World;
@@ -79,11 +80,12 @@ pub(crate) async fn push_directives(world: Arc<World>, worker: SimSession) {
                 break;
             }
             match set {
-                Ok(Some(set)) => {
+                Ok(Some(mut set)) => {
                     if !world.transmit(node, worker.address, true).await {
                         break;
                     }
                     if world.is_alive(worker.address, worker.lifetime_id) {
+                        forge_pushed(&world, worker.address, &mut set);
                         worker.state.direct(set);
                     }
                 }

@@ -3,6 +3,7 @@
 use crate::cluster::warm_scope;
 use crate::invariants::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::command::signing::Sign;
 use cryptorun_core::model::command::{Command, Done, Entry};
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Promotion, PromotionId, PromotionOutcome, State};
@@ -10,6 +11,7 @@ use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::{Lease, Withheld};
+use cryptorun_core::model::statement::{ProposalId, Purpose};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::region::Link;
 use cryptorun_core::types::token::Token;
@@ -99,6 +101,7 @@ impl RareStateCounter {
             {
                 self.reached_states.push("glass_broken");
             }
+            Command::Sign(sign) => self.observe_signature(sign, machine),
             Command::StepStarted(it) => self.observe_step(it.promotion, by),
             Command::StepDone(it) => {
                 self.observe_step(it.promotion, by);
@@ -115,6 +118,20 @@ impl RareStateCounter {
             },
             _ => {}
         }
+    }
+
+    fn observe_signature(&mut self, sign: &Sign, machine: &Machine) {
+        let index = machine.audit().values().next_back().map(|entry| entry.index);
+        let newest = machine.audit().values().rev().take_while(|it| Some(it.index) == index);
+        let actions: Vec<&str> = newest.map(|entry| entry.action.as_str()).collect();
+        let is_broken = matches!(sign.request, ProposalId::Promotion(id) if machine.unreviewed_break_glass().contains_key(&id));
+        let states = [
+            (sign.purpose == Purpose::BreakGlass && is_broken, "glass_broken"),
+            (sign.purpose == Purpose::Review && actions.contains(&"signed"), "review_signed"),
+            (actions.contains(&"roster") && !machine.sessions().is_empty(), "roster_changed"),
+            (actions.contains(&"unsigned"), "signature_dropped"),
+        ];
+        self.reached_states.extend(states.iter().filter(|it| it.0).map(|it| it.1));
     }
 
     fn observe_step(&mut self, promotion: PromotionId, by: (u64, u64)) {

@@ -7,9 +7,11 @@
 mod absent_approver;
 mod drained;
 mod flapping;
+mod forged_grant;
 mod fork_merge;
 mod idle_holder;
 mod link_cut;
+mod older_backup;
 mod rule_change;
 mod scheduled;
 mod seal_race;
@@ -25,6 +27,7 @@ use crate::api_client;
 use crate::cluster::{Cluster, region, warm_scope};
 use crate::directed::{UnknownName, find_by_name, holder, randomize_leader, wait_until_stable};
 use crate::network::USER;
+use crate::signing::{self, Signing};
 use crate::worker::WorkerHandle;
 use crate::workload::{self, CallOutcome, UserCall};
 use crate::world::World;
@@ -71,10 +74,14 @@ pub enum Story {
     RuleChange,
     /// Writes that only the old holder had are merged after the scope has moved.
     ForkMerge,
+    /// A dishonest leader grants the scope to another region without valid approvals.
+    ForgedGrant,
+    /// The cluster is restored from a backup that is older than the roster.
+    OlderBackup,
 }
 
 impl Story {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::PartitionWithoutPromotion,
         Self::PartitionWithPromotion,
         Self::Flapping,
@@ -86,6 +93,8 @@ impl Story {
         Self::Scheduled,
         Self::RuleChange,
         Self::ForkMerge,
+        Self::ForgedGrant,
+        Self::OlderBackup,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -101,6 +110,8 @@ impl Story {
             Self::Scheduled => "scheduled",
             Self::RuleChange => "new_rules",
             Self::ForkMerge => "taken_back",
+            Self::ForgedGrant => "forged_grant",
+            Self::OlderBackup => "older_backup",
         }
     }
 }
@@ -187,6 +198,8 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story)
         Story::Scheduled => scheduled::run(&mut run).await,
         Story::RuleChange => rule_change::run(&mut run).await,
         Story::ForkMerge => fork_merge::run(&mut run).await,
+        Story::ForgedGrant => forged_grant::run(&mut run).await,
+        Story::OlderBackup => older_backup::run(&mut run).await,
     }
     let result = run.result;
     world.trace(format_args!("told {result:?}"));
@@ -343,6 +356,37 @@ impl Run<'_> {
         workload::request_promotion(UserCall::new(self.world, me, &caller, key), request).await;
     }
 
+    /// Moves the scope with the approvals of two users, and waits until all regions follow the new holder.
+    async fn switch_over(&self, to: u64) {
+        let end = self.world.now() + SETTLE_TIMEOUT;
+        let is_there = |machine: &Machine| {
+            machine.scopes()[&warm_scope()].assigned.as_str() == region(to)
+                && is_held_and_idle(machine)
+        };
+        while !self.world.has_violation() && self.query_leader(is_there) != Some(true) {
+            match self.promotions().iter().find(|promotion| promotion.is_open()) {
+                _ if self.world.now() > end => {
+                    return self.fail(format_args!("no switchover to {to}"));
+                }
+                Some(open) if open.state == State::Waiting => self.approve_as_both(to, open).await,
+                Some(_) => {}
+                None => self.request_promotion(to, "ana", Kind::Switchover, to).await,
+            }
+            tokio::time::sleep(5 * POLL_INTERVAL).await;
+        }
+        self.check_epoch_followed().await;
+    }
+
+    /// Waits until the sink of every running worker ends with a record of the latest honest epoch.
+    async fn check_epoch_followed(&self) {
+        let sinks: Vec<_> = self.world.state().workers.values().map(|it| it.sink.clone()).collect();
+        let is_followed = |machine: &Machine| {
+            let token = machine.scopes()[&warm_scope()].epoch().map(|epoch| epoch.token);
+            sinks.iter().all(|sink| sink.view().last_header.map(|last| last.token) == token)
+        };
+        self.wait_until("all sinks have the new epoch", SETTLE_TIMEOUT, is_followed).await;
+    }
+
     /// Requests a rule change as `user`, and approves it as the test user ben. Records a violation and returns `None`
     /// if either call fails.
     async fn change_rule<A, F>(&self, region_id: u64, user: &str, call: A) -> Option<RuleId>
@@ -354,6 +398,13 @@ impl Run<'_> {
             self.fail("what was asked for is no rule change");
             return None;
         };
+        if self.world.signing == Signing::On {
+            let is_applied = signing::sign_rule(self.world, region_id, id, &[user, "ben"]).await;
+            if !is_applied {
+                self.fail(format_args!("{id} is not applied after two signatures"));
+            }
+            return is_applied.then_some(id);
+        }
         let agree = move |api: Service, ben: Caller, key: String| async move {
             api.approve_rule(&ben, Some(&key), id, ReasonRequest { reason: None }).await
         };

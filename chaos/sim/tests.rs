@@ -30,43 +30,57 @@ fn invariants_hold_in_the_first_seeds() {
     assert_seeds_pass(1..6, options());
 }
 
+#[test]
+fn invariants_hold_while_the_roster_changes() {
+    for (seed, signing) in [(1, Signing::On), (2, Signing::On), (4, Signing::Later)] {
+        let outcome = run(seed, Options { signing: Some(signing), ..Options::default() });
+        assert!(outcome.violations.is_empty(), "seed {seed}: {:?}", outcome.violations);
+        assert!(outcome.tally.get("roster_changed") > 0, "seed {seed}");
+    }
+}
+
 /// Runs seeds that once exposed a bug. Each comment describes that bug.
 #[test]
 fn invariants_hold_in_regression_seeds() {
+    // These bugs were found without signed approvals, with which a seed takes another course.
+    let options = Options { signing: Some(Signing::Off), ..Options::default() };
     // Guards against this bug: after a fork failed to be stored, the sink stayed degraded even when a retry succeeded.
-    assert_seeds_pass(200_062..200_063, Options::default());
+    assert_seeds_pass(200_062..200_063, options);
     // Guards against this bug: a leader that restarted quickly also stood for election. Two nodes won, and a lease
     // expired meanwhile.
-    assert_seeds_pass(200_363..200_364, Options::default());
+    assert_seeds_pass(200_363..200_364, options);
     // Guards against this bug: the failover of a holder with a full disk was flagged as a false failover.
-    assert_seeds_pass(1770..1771, Options::default());
+    assert_seeds_pass(1770..1771, options);
     // Guards against this bug: the failover of a holder with a full disk was flagged as a false failover when a
     // graceful stop kept the disk full for longer than planned.
-    assert_seeds_pass(2372..2373, Options::default());
+    assert_seeds_pass(2372..2373, options);
     // Guards against this bug: a table file whose directory sync had failed was treated as durable, and was lost in a
     // crash.
-    assert_seeds_pass(2428..2429, Options::default());
+    assert_seeds_pass(2428..2429, options);
     // Guards against this bug: trades that arrived after a scope's first record, but were older than it, were
     // considered complete merely because of that record's time.
-    assert_seeds_pass(298..299, Options::default());
+    assert_seeds_pass(298..299, options);
     // Guards against this bug: below cluster version 5, a feed's watermark was enough to mark factors as complete, and
     // after the upgrade that watermark was taken as proof that no trade was missing.
-    assert_seeds_pass(517..518, Options::default());
-    assert_seeds_pass(581..582, Options::default());
+    assert_seeds_pass(517..518, options);
+    assert_seeds_pass(581..582, options);
     // Guards against this bug: a feed was reported as silent when it started, and the time until its next status report
     // was counted as silence too.
-    assert_seeds_pass(871..872, Options::default());
+    assert_seeds_pass(871..872, options);
     // Guards against this bug: a region with a wiped disk had received only later trades live, but took a feed's
     // watermark as proof that older candles were complete.
-    assert_seeds_pass(3061..3062, Options::default());
+    assert_seeds_pass(3061..3062, options);
     // Guards against this bug: a heartbeat was changed to refer to a log entry that a follower no longer had after its
     // disk was restored.
-    assert_seeds_pass(49..50, Options::default());
+    assert_seeds_pass(49..50, options);
 }
 
 #[test]
 fn a_seed_repeats_bit_for_bit() {
-    assert_eq!(run(1000, options()), run(1000, options()));
+    for signing in [Signing::Off, Signing::On] {
+        let options = Options { signing: Some(signing), ..options() };
+        assert_eq!(run(1000, options), run(1000, options));
+    }
 }
 
 fn assert_mutant_caught(name: &str, by: &str) {

@@ -3,7 +3,7 @@
 use crate::api_client::SimControl;
 use crate::clock::SimClock;
 use crate::cluster::{CLUSTER_NAME, REGIONS, region, warm_scope};
-use crate::invariants::{Event, Violation, data_complete};
+use crate::invariants::{Event, Violation, data_complete, moves_accepted};
 use crate::market;
 use crate::mutants::{self, DiskOwner};
 use crate::net::{SimPeers, spawn};
@@ -11,6 +11,7 @@ use crate::network::{APPLICATION, WORKER, region_id_of};
 use crate::node::CollectorGuard;
 use crate::reader::{Reader, TradeIdsBySource};
 use crate::session::{SimSession, push_directives, watch_leases};
+use crate::signing::Signing;
 use crate::spawn::TaskGroup;
 use crate::venue::SimVenue;
 use crate::world::World;
@@ -160,6 +161,9 @@ pub(crate) fn start(
     if !world.theme.is_directed() {
         let reader = data_complete::watch(world.clone(), handle.clone());
         platform.spawn.spawn("reader", Box::pin(reader));
+    }
+    if world.signing != Signing::Off {
+        spawn(world, moves_accepted::watch(world.clone(), handle.clone()));
     }
     spawn(world, push_directives(world.clone(), session));
     Ok(())

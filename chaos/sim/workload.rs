@@ -3,11 +3,14 @@
 //!
 //! An operation without a response is retried with the same idempotency key, or its outcome stays unknown.
 
+mod roster;
+
 use crate::api_client::{self, RequestError, call_api};
 use crate::cluster::{APPROVERS, REGIONS, REGISTERS, warm_scope};
 use crate::invariants::Event;
 use crate::net::spawn;
 use crate::network::{USER, region_id_of};
+use crate::signing::{self, Signing};
 use crate::world::{Theme, World};
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::RequestFailure;
@@ -17,6 +20,8 @@ use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, State};
 use cryptorun_core::model::reconcile::digest;
 use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::statement::{ProposalId, Purpose};
+use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, ReasonRequest, ReconcileRequest,
 };
@@ -31,7 +36,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 const REGISTER_PAUSE_MS: u64 = 3_600_000;
 
 /// Spawns the clients that read and write the registers. Also spawns the simulated operators, unless this kind of run
-/// requires that no lease moves.
+/// requires that no lease moves, and the users who change the roster, if approvals are signed.
 pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     let mut tasks = Vec::new();
     for n in 1..=3 {
@@ -41,6 +46,9 @@ pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     if !quiet {
         tasks.push(spawn(world, run_operator(world.clone(), USER + 1)));
         tasks.push(spawn(world, run_operator(world.clone(), USER + 2)));
+    }
+    if world.signing != Signing::Off {
+        tasks.push(spawn(world, roster::run(world.clone())));
     }
     tasks
 }
@@ -105,8 +113,9 @@ where
 }
 
 /// A user who calls the API from `address`, with one idempotency key for all attempts.
+#[derive(Clone)]
 pub(crate) struct UserCall<'a> {
-    world: &'a Arc<World>,
+    pub world: &'a Arc<World>,
     address: u64,
     caller: Caller,
     key: String,
@@ -117,11 +126,24 @@ impl<'a> UserCall<'a> {
         Self { world, address, caller: caller.clone(), key }
     }
 
+    pub fn user(&self) -> &str {
+        match &self.caller.actor {
+            Actor::Person(user) => user.0.as_str(),
+            _ => "",
+        }
+    }
+
+    /// Returns a call by the same user, with an idempotency key that is derived from this call's.
+    pub fn with_key_suffix(&self, suffix: impl std::fmt::Display) -> Self {
+        Self { key: format!("{}-{suffix}", self.key), ..self.clone() }
+    }
+
     /// Runs `call` up to `tries` times on varying nodes, until it has a definite outcome.
-    pub async fn send<A, F>(self, tries: u32, call: A) -> CallOutcome<Accepted>
+    pub async fn send<T, A, F>(self, tries: u32, call: A) -> CallOutcome<T>
     where
+        T: Send + 'static,
         A: FnOnce(Service, Caller, String) -> F + Clone + Send + 'static,
-        F: Future<Output = Result<Accepted, RequestFailure>> + Send + 'static,
+        F: Future<Output = Result<T, RequestFailure>> + Send + 'static,
     {
         let Self { world, address, caller, key } = self;
         call_with_retries(world, address, tries, move |api| call(api, caller, key)).await
@@ -238,7 +260,11 @@ async fn random_operator_action(world: &Arc<World>, address: u64, count: u64) {
             let break_glass = async move |api: Service, user, key: String| {
                 api.break_glass(&user, Some(&key), id, reason("nobody answers")).await
             };
-            call.send(2, break_glass).await;
+            let request = ProposalId::Promotion(id);
+            if signing::sign(&call, request, Purpose::BreakGlass, "nobody answers").await.is_none()
+            {
+                call.send(2, break_glass).await;
+            }
         }
         (15, _) => request_fork_merge(call).await,
         _ => request(call).await,
@@ -301,17 +327,23 @@ pub(crate) fn build_promotion_request(kind: Option<Kind>, to: &str) -> Promotion
     }
 }
 
-/// Requests a promotion. Returns the outcome if the request was accepted.
+/// Requests a promotion, and signs it if approvals are signed. Returns the outcome if the request was accepted.
 pub(crate) async fn request_promotion(
     call: UserCall<'_>,
     request: PromotionRequest,
 ) -> Option<Outcome> {
     let world = call.world;
-    let response = call.send(3, async move |api, user, key| {
+    let response = call.clone().send(3, async move |api, user, key| {
         api.request_promotion(&user, Some(&key), &request).await
     });
     let CallOutcome::Done(Accepted { outcome, .. }) = response.await else { return None };
     world.trace(format_args!("asked for: {outcome:?}"));
+    if let Outcome::Promotion { id, .. } = outcome
+        && let Some(CallOutcome::Done(signed)) =
+            signing::sign(&call, ProposalId::Promotion(id), Purpose::Approve, "my request").await
+    {
+        return Some(signed.outcome);
+    }
     Some(outcome)
 }
 
@@ -332,10 +364,15 @@ pub(crate) async fn approve_as(
 ) {
     let Some(caller) = api_client::caller(address, user) else { return };
     let call = UserCall::new(world, address, &caller, format!("{key_prefix}-{id}-{user}"));
-    let response = call.send(4, async move |api, user, key| {
+    let unsigned = async move |api: Service, user, key: String| {
         api.approve(&user, Some(&key), id, reason("agreed")).await
-    });
-    if let CallOutcome::Rejected(error) = response.await {
+    };
+    let response =
+        match signing::sign(&call, ProposalId::Promotion(id), Purpose::Approve, "agreed").await {
+            Some(response) => response,
+            None => call.send(4, unsigned).await,
+        };
+    if let CallOutcome::Rejected(error) = response {
         world.trace(format_args!("{user} could not approve {id}: {error}"));
     }
 }

@@ -5,12 +5,14 @@ use crate::boundaries::{Boundary, BoundaryResult, Trap};
 use crate::clock::SimClock;
 use crate::cluster;
 use crate::diagnosis::{DiagnosisResult, Label};
+use crate::dishonest_leader::ForgedGrant;
 use crate::invariants::{AppliedIndexTracker, Event, Invariants};
 use crate::market::VenueState;
 use crate::mutants::Mutant;
 use crate::network::{Network, WORKER};
 use crate::node::NodeHandle;
 use crate::pager::DeliveredNotice;
+use crate::signing::Signing;
 use crate::spawn::{SimSpawn, TaskGroup};
 use crate::stories::{Story, StoryResult};
 use crate::tally::Tally;
@@ -37,11 +39,13 @@ pub struct Options {
     pub mutant: Option<&'static Mutant>,
     /// Overrides the run's choice of faults, which the seed determines by default.
     pub theme: Option<Theme>,
+    /// Overrides whether the run has signed approvals, which the seed determines by default.
+    pub signing: Option<Signing>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { fault_seconds: 60, keep_trace: false, mutant: None, theme: None }
+        Self { fault_seconds: 60, keep_trace: false, mutant: None, theme: None, signing: None }
     }
 }
 
@@ -121,6 +125,7 @@ pub(crate) struct World {
     start: tokio::time::Instant,
     pub options: Options,
     pub theme: Theme,
+    pub signing: Signing,
     /// The scopes whose data every worker stores.
     pub scopes: Vec<ScopeId>,
     /// Kills the leader at a chosen log entry of a promotion. Set only in runs with [`Theme::Boundary`].
@@ -150,6 +155,8 @@ pub(crate) struct State {
     pub delivered_notices: Vec<DeliveredNotice>,
     /// The notification drivers that currently fail every delivery.
     pub failing_drivers: BTreeSet<String>,
+    /// The grant that the workers are told of while the leader is dishonest.
+    pub forged_grant: Option<ForgedGrant>,
     pub stopping: bool,
     last_lifetime_id: u64,
     pub first_apply: AppliedIndexTracker,
@@ -234,6 +241,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
 impl World {
     fn new(seed: u64, options: Options) -> Self {
         let theme = options.theme.unwrap_or_else(|| Theme::of(seed));
+        let signing = options.signing.unwrap_or_else(|| Signing::of(theme, seed));
         let scopes = cluster::scopes(theme, seed);
         let mut state = State {
             rng_state: seed,
@@ -249,7 +257,7 @@ impl World {
             _ => None,
         };
         let start = tokio::time::Instant::now();
-        Self { state: Mutex::new(state), start, options, theme, scopes, trap }
+        Self { state: Mutex::new(state), start, options, theme, signing, scopes, trap }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -338,6 +346,13 @@ impl World {
             state.append_trace(now.as_micros(), format_args!("VIOLATION {text}"));
             state.outcome.violations.push(text);
         }
+    }
+
+    /// Makes the invariants forget the log, because a restored cluster begins a new one.
+    pub fn forget_log(&self) {
+        let mut state = self.state();
+        state.first_apply = AppliedIndexTracker::default();
+        state.invariants = Invariants::after_restore(self.theme, &self.scopes);
     }
 
     pub fn is_alive(&self, address: u64, lifetime_id: u64) -> bool {

@@ -10,7 +10,7 @@ use cryptorun_core::model::users::Actor;
 pub(super) fn check(machine: &Machine) -> Result<(), Violation> {
     machine.promotions().values().try_for_each(|promotion| {
         let recorded = PromotionAudit::of(machine, promotion);
-        recorded.check_against(promotion).map_err(|reason| {
+        recorded.check_against(promotion, machine.roster().is_some()).map_err(|reason| {
             let entries: Vec<String> = recorded.0.iter().map(|entry| summarize(entry)).collect();
             format!("{}: {reason}: {promotion:?}: {entries:?}", promotion.id)
         })
@@ -45,11 +45,11 @@ impl<'a> PromotionAudit<'a> {
         }
     }
 
-    fn check_against(&self, promotion: &Promotion) -> Result<(), Violation> {
+    fn check_against(&self, promotion: &Promotion, is_signed: bool) -> Result<(), Violation> {
         if self.at_most_one("request")?.is_none_or(|asked| asked.actor != promotion.requester) {
             return Err("the requester is not recorded".to_owned());
         }
-        self.check_approvals(promotion)?;
+        self.check_approvals(promotion, is_signed)?;
         self.at_most_one("on_silence")?;
         let reserved = self.at_most_one("reserve")?.map(|entry| &entry.detail);
         let granted = self.at_most_one("grant")?.map(|entry| &entry.detail);
@@ -65,19 +65,21 @@ impl<'a> PromotionAudit<'a> {
         self.check_outcome(promotion)
     }
 
-    fn check_approvals(&self, promotion: &Promotion) -> Result<(), Violation> {
+    fn check_approvals(&self, promotion: &Promotion, is_signed: bool) -> Result<(), Violation> {
+        // Without signatures, the entry of the request also records the requester's approval.
+        let is_implied = |person: &Actor| !is_signed && *person == promotion.requester;
+        if is_signed && self.with_action("signed").len() != promotion.approvals.len() {
+            return Err("the recorded signatures are not those of the approvals".to_owned());
+        }
         let approved = self.with_action("approve");
         for (person, approval) in &promotion.approvals {
             let person = Actor::Person(person.clone());
             let recorded = approved.iter().any(|e| e.actor == person && e.at == approval.at);
-            if !recorded && person != promotion.requester {
+            if !recorded && !is_implied(&person) {
                 return Err(format!("{person}'s approval is not recorded"));
             }
         }
-        let own = promotion
-            .approvals
-            .keys()
-            .filter(|it| promotion.requester == Actor::Person((*it).clone()));
+        let own = promotion.approvals.keys().filter(|it| is_implied(&Actor::Person((*it).clone())));
         match approved.len() + own.count() == promotion.approvals.len() {
             true => Ok(()),
             false => Err("more approvals are recorded than there are".to_owned()),

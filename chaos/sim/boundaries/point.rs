@@ -4,9 +4,11 @@ use crate::cluster::{REGIONS, warm_scope};
 use crate::directed::{UnknownName, find_by_name};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
+use cryptorun_core::model::command::signing::Sign;
 use cryptorun_core::model::plan::{Plan, Step};
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopePolicy};
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::types::region::RegionName;
 use std::fmt;
 use std::str::FromStr;
@@ -36,6 +38,9 @@ impl CrashPoint {
             Command::Approve(approve) => {
                 let last = is_of_it(approve.promotion)?.approvals_missing() == 1;
                 return last.then_some(Self::FinalApproval);
+            }
+            Command::Sign(Sign { request: ProposalId::Promotion(id), .. }) => {
+                return (is_of_it(*id)?.approvals_missing() == 1).then_some(Self::FinalApproval);
             }
             Command::StepStarted(it) => (it.promotion, Self::Start(it.step)),
             Command::StepDone(it) => (it.promotion, Self::End(it.step)),

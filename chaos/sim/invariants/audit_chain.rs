@@ -25,9 +25,10 @@ fn expected_counts(machine: &Machine) -> Counts {
             scope.highest.epoch.min(scope.epoch().map_or(0, |epoch| epoch.token.epoch));
         *counts.entry("reserve").or_default() += scope.highest.epoch;
     }
-    // A requester's own approval is audited as `request`, not as `approve`.
+    // Without a roster, a requester's own approval is audited as `request`, not as `approve`.
     let agreed = |requester: &Actor, names: usize| {
-        u64::try_from(names).unwrap_or(0) - u64::from(matches!(requester, Actor::Person(_)))
+        let is_implied = machine.roster().is_none() && matches!(requester, Actor::Person(_));
+        u64::try_from(names).unwrap_or(0).saturating_sub(u64::from(is_implied))
     };
     for rule in machine.rules().values() {
         *counts.entry("request").or_default() += 1;

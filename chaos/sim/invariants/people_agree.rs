@@ -2,17 +2,21 @@
 //! users, refer to this promotion at the current assignment version, arrive in time, and be used once.
 //!
 //! Approvals are counted from the log entries, not taken from the product's totals. The approval of a region drain
-//! covers each switchover that follows from it, and that of a scheduled switchover covers that switchover.
+//! covers each switchover that follows from it, and that of a scheduled switchover covers that switchover. With a
+//! roster, only a signature counts, and only while its key is in the roster and its user is not suspended.
 
 use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
+use cryptorun_core::model::command::signing::Sign;
 use cryptorun_core::model::drain::Drain;
 use cryptorun_core::model::notify::NoticeEvent;
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
+use cryptorun_core::model::statement::{ProposalId, Purpose};
 use cryptorun_core::model::users::{Actor, OperatorId};
+use cryptorun_core::types::ssh::PublicKey;
 use cryptorun_core::types::time::LogTime;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 struct ObservedApproval {
     version: u64,
     target_region: String,
+    /// The key that signed the promotion's own statement, if any.
+    key: Option<PublicKey>,
 }
 
 #[derive(Default)]
@@ -45,8 +51,59 @@ impl RequiredApprovals {
             return; // The approval was rejected.
         }
         let version = self.assignment_versions.get(&promotion.scope).copied().unwrap_or(0);
-        let name = ObservedApproval { version, target_region: promotion.to.to_string() };
+        let name = ObservedApproval { version, target_region: promotion.to.to_string(), key: None };
         self.approvals.entry(id).or_default().entry(user.clone()).or_insert(name);
+    }
+
+    /// Records the approval that a command gives after the request, and checks that it came in time.
+    fn record_timely_approval(
+        &mut self,
+        machine: &Machine,
+        id: PromotionId,
+        user: &OperatorId,
+    ) -> Result<(), Violation> {
+        let before = self.approvals.get(&id).map_or(0, BTreeMap::len);
+        self.record_approval(machine, id, user);
+        let late = self.requests.get(&id).is_some_and(|(_, at)| {
+            let limit = machine.limits().approval;
+            machine.now().log.since(*at) >= limit
+        });
+        let after = self.approvals.get(&id).map_or(0, BTreeMap::len);
+        if after > before && late {
+            return Err(format!("{id} took {user}'s name after its time"));
+        }
+        Ok(())
+    }
+
+    /// Records a signature that the state machine has stored, and checks it against the promotion's statement.
+    fn record_signature(
+        &mut self,
+        machine: &Machine,
+        id: PromotionId,
+        user: &OperatorId,
+        sign: &Sign,
+    ) -> Result<(), Violation> {
+        let stored = machine.signed_statement(sign.request);
+        let Some(stored) = stored.filter(|it| it.signatures.get(user) == Some(&sign.signature))
+        else {
+            return Ok(()); // The signature was rejected.
+        };
+        let key = sign.signature.verify(&stored.statement.0);
+        let key = key.map_err(|error| format!("{id} took a signature of {user}: {error}"))?;
+        match sign.purpose {
+            Purpose::Approve => self.record_timely_approval(machine, id, user)?,
+            Purpose::BreakGlass | Purpose::Review => self.record_approval(machine, id, user),
+        }
+        if let Some(approval) = self.approvals.get_mut(&id).and_then(|it| it.get_mut(user)) {
+            approval.key = Some(key);
+        }
+        Ok(())
+    }
+
+    fn record_rule_approval(&mut self, machine: &Machine, id: RuleId, user: &OperatorId) {
+        if machine.rules().get(&id).is_some_and(|rule| rule.approvals.contains_key(user)) {
+            self.rule_approvers.entry(id).or_default().insert(user.clone());
+        }
     }
 
     /// Records the approvals that a promotion inherits from a drain or a scheduled switchover, and checks that each
@@ -88,8 +145,13 @@ impl RequiredApprovals {
             return Ok(());
         }
         let names = self.approvals.get(&id);
-        let is_current = |name: &&ObservedApproval| name.version == version;
-        let count = names.map_or(0, |names| names.values().filter(is_current).count());
+        let is_current = |(user, name): &(&OperatorId, &ObservedApproval)| {
+            let is_enrolled = |key| machine.roster().is_some_and(|it| it.owner(key) == Some(*user));
+            name.version == version
+                && !machine.is_suspended(user)
+                && name.key.as_ref().is_none_or(is_enrolled)
+        };
+        let count = names.map_or(0, |names| names.iter().filter(is_current).count());
         let alone = machine.unreviewed_break_glass().contains_key(&id);
         let enough = count >= scope.policy.people as usize || alone;
         if !enough && !self.is_allowed_on_silence(scope, id, machine, count) {
@@ -130,6 +192,7 @@ impl Invariant for RequiredApprovals {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let (machine, mut wrong) = (seen.machine, Ok(()));
         let Some(entry) = entry_of(seen) else { return Ok(()) };
+        let is_signed = machine.roster().is_some();
         match (&entry.command, &entry.actor) {
             (Command::RequestPromotion(_), actor) => {
                 let newest = machine.promotions().last_key_value();
@@ -141,40 +204,33 @@ impl Invariant for RequiredApprovals {
                         wrong = Err(format!("{id} was asked by {actor}, not by the one it names"));
                     }
                     match actor {
+                        Actor::Person(_) if is_signed => {}
                         Actor::Person(user) => self.record_approval(machine, *id, user),
                         _ => wrong = wrong.and(self.inherit_approvals(machine, *id)),
                     }
                 }
             }
-            (Command::Approve(it), Actor::Person(user)) => {
-                let before = self.approvals.get(&it.promotion).map_or(0, BTreeMap::len);
-                self.record_approval(machine, it.promotion, user);
-                let late = self.requests.get(&it.promotion).is_some_and(|(_, at)| {
-                    let limit = machine.limits().approval;
-                    machine.now().log.since(*at) >= limit
-                });
-                let after = self.approvals.get(&it.promotion).map_or(0, BTreeMap::len);
-                if after > before && late {
-                    wrong = Err(format!("{} took {user}'s name after its time", it.promotion));
-                }
+            (Command::Sign(sign), Actor::Person(user)) => match sign.request {
+                ProposalId::Promotion(id) => wrong = self.record_signature(machine, id, user, sign),
+                ProposalId::Rule(id) => self.record_rule_approval(machine, id, user),
+            },
+            (Command::Approve(it), Actor::Person(user)) if !is_signed => {
+                wrong = self.record_timely_approval(machine, it.promotion, user);
             }
             // A break-glass override also counts as that user's approval, which may bring the approvals to the required
             // number.
-            (Command::BreakGlass(it), Actor::Person(user)) => {
+            (Command::BreakGlass(it), Actor::Person(user)) if !is_signed => {
                 self.record_approval(machine, it.promotion, user);
             }
-            (Command::ProposeRules(_), Actor::Person(user)) => {
+            (Command::ProposeRules(_), Actor::Person(user)) if !is_signed => {
                 let newest =
                     machine.rules().last_key_value().filter(|(_, r)| r.requester == entry.actor);
                 if let Some((id, _)) = newest {
                     self.rule_approvers.entry(*id).or_default().insert(user.clone());
                 }
             }
-            (Command::ApproveRules(it), Actor::Person(user)) => {
-                let rule = machine.rules().get(&it.rule);
-                if rule.is_some_and(|rule| rule.approvals.contains_key(user)) {
-                    self.rule_approvers.entry(it.rule).or_default().insert(user.clone());
-                }
+            (Command::ApproveRules(it), Actor::Person(user)) if !is_signed => {
+                self.record_rule_approval(machine, it.rule, user);
             }
             (Command::NotificationResult(it), Actor::Controller) if it.failed.is_none() => {
                 let notice = &it.call.notice;

@@ -1,5 +1,6 @@
 //! Tests one complete story and the story summary. `.ci/full stories` runs every story.
 
+use super::forged_grant::Forgery;
 use super::*;
 use crate::{Options, Outcome, Theme, mutants, run as run_seed};
 
@@ -14,6 +15,38 @@ fn scheduled_switchover_story_passes_deterministically() {
     assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
     assert!(outcome.story.as_ref().is_some_and(|told| told.incident_occurred), "{outcome:?}");
     assert_eq!(outcome, run(10, Story::Scheduled));
+}
+
+/// Runs the story of the dishonest leader once with each forgery.
+fn run_forgeries(signing: Signing) -> impl Iterator<Item = (Forgery, Outcome)> {
+    let (theme, signing) = (Some(Theme::Story(Story::ForgedGrant)), Some(signing));
+    let options = Options { theme, signing, ..Options::default() };
+    (0..Forgery::ALL.len() as u64).map(move |seed| (Forgery::of(seed), run_seed(seed, options)))
+}
+
+#[test]
+fn forged_grant_gets_no_write_accepted_and_a_signed_failover_follows() {
+    for (forgery, outcome) in run_forgeries(Signing::On) {
+        assert!(outcome.violations.is_empty(), "{forgery:?}: {:?}", outcome.violations);
+        assert!(outcome.story.is_some_and(|result| result.incident_occurred), "{forgery:?}");
+    }
+}
+
+#[test]
+fn forged_grant_is_written_and_replicated_without_a_roster() {
+    for (forgery, Outcome { violations, .. }) in run_forgeries(Signing::Off) {
+        for fate in ["as Visible", "as Replicated"] {
+            let is_found = |it: &String| it.starts_with("forged_grant: ") && it.ends_with(fate);
+            assert!(violations.iter().any(is_found), "{forgery:?}, {fate}: {violations:?}");
+        }
+    }
+}
+
+#[test]
+fn workers_return_the_roster_entries_that_a_backup_lacks() {
+    let outcome = run(1, Story::OlderBackup);
+    assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
+    assert!(outcome.story.is_some_and(|result| result.incident_occurred));
 }
 
 #[test]
