@@ -3,6 +3,7 @@
 cluster: prod          # the name in every certificate
 profile: wan           # wan: round trips up to 300 ms; near: up to 150 ms; local: one machine
 rtt: 150ms             # the largest round trip between two regions; checked against the profile
+signed_approvals: true # `cluster init` starts a roster with your signing key; invite the other approvers
 
 regions:
   us-east-1: { node: 1, raft: "node.us-east-1.example:7401", api: "node.us-east-1.example:7400", aliases: [us-east] }

@@ -7,12 +7,12 @@ hosts:
   us-west-2: host2.example.com
   eu-west-1: host3.example.com
 
-# Roles: reader, operator, approver, admin. Each includes those before it.
-# The role backup reads and takes backups.
-# A failover or a configuration change needs two users who are approvers or admins.
+# Roles: reader, operator, approver, admin. Each includes those before it. The role backup reads and takes backups.
+# Two approvers or admins must sign a failover or a change. Name three, so that one can be away.
 users:
   ana: admin
   ben: approver
+signed_approvals: true # users create their own keys: cryptorun user invite NAME
 
 symbols: [BTC/USD, ETH/USD]
 venues: [kraken] # also: binance, coinbase, okx

@@ -24,6 +24,9 @@ advertise:
 # Overrides another worker's advertised address. Name one of several workers as us-west-2/w2.
 # peers: { us-west-2: { data: "tunnel.example:7411" } }
 
+# Accept only a roster with this entry, from `cryptorun roster show`. By default the first roster received is pinned.
+# roster: "HASH"
+
 # The nodes' admin APIs, this region's first.
 control:
   - "node.us-east-1.example:7400"

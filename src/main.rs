@@ -6,7 +6,7 @@ mod manual;
 mod roles;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use cryptorun_admin::{backup, deploy, pki, settings_files};
+use cryptorun_admin::{backup, deploy, pki, settings_files, users};
 use cryptorun_cli::Host;
 use cryptorun_core::wire::Versions;
 use std::process::ExitCode;
@@ -33,6 +33,8 @@ struct Program {
 enum Command {
     #[command(flatten)]
     Client(Box<cryptorun_cli::Verb>),
+    /// Invite users, and manage their keys
+    User(Box<users::UserArgs>),
     /// Serve the web console on this machine, with your certificate
     Console(Box<cryptorun_console::ConsoleArgs>),
     /// Run your own program under a lease, or hold a lease on its behalf
@@ -82,6 +84,7 @@ fn run(command: Command) -> ExitCode {
         Command::Lease(args) => cryptorun_cli::commands::lease::run(*args),
         Command::Backup(args) => backup::run(&args),
         Command::Deploy(args) => deploy::run(&args),
+        Command::User(args) => users::run(*args).into(),
         Command::Manual(args) => manual::run(&args, Program::command()),
         Command::Pki(args) => pki::run(&args),
         Command::Client(verb) => {

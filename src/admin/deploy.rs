@@ -5,15 +5,18 @@
 mod alertmanager;
 mod bundles;
 mod certificates;
+mod departure;
 pub mod file;
 mod settings;
 mod state;
 
 use crate::process::{EXIT_CANNOT_START, EXIT_USAGE, fail};
 use bundles::Bundles;
+pub(crate) use bundles::{Identity, NO_REGION};
 use certificates::IssueOptions;
 use clap::{Args, Subcommand};
 use cryptorun_platform::disk::private;
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::pki::{self, PkiError};
 use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
 use cryptorun_view::contexts;
@@ -45,12 +48,15 @@ enum DeployVerb {
     Render {
         #[command(flatten)]
         deployment: Location,
-        /// Also make this user's bundle your current context
+        /// Make this user's bundle your current context; with signed approvals, only this user gets a key
         #[arg(long = "as", value_name = "USER")]
         user: Option<String>,
         /// Revoke the certificates and delete the bundles of hosts and users that left the file
         #[arg(long)]
         prune: bool,
+        /// Prune even if too few approvers remain to approve the change, as for a stolen key
+        #[arg(long, requires = "prune")]
+        force: bool,
     },
 }
 
@@ -83,21 +89,36 @@ pub enum DeployError {
 pub fn run(args: &DeployArgs) -> ExitCode {
     exit_code(match &args.verb {
         DeployVerb::Init { file } => init(file),
-        DeployVerb::Render { deployment, user, prune } => {
-            render(deployment, IssueOptions { renew: false, prune: *prune }, user.as_deref())
+        DeployVerb::Render { deployment, user, prune, force } => {
+            let (prune, force, own_user) = (*prune, *force, user.as_deref());
+            render(deployment, IssueOptions { renew: false, prune, force, own_user })
         }
     })
 }
 
 /// Runs `cryptorun pki renew` for a deployment.
 pub fn renew(location: &Location) -> ExitCode {
-    exit_code(render(location, IssueOptions { renew: true, prune: false }, None))
+    exit_code(render(
+        location,
+        IssueOptions { renew: true, prune: false, force: false, own_user: None },
+    ))
 }
 
 /// Checks a deployment file and the settings that it would render, and writes nothing.
 pub fn check(file: Reader, path: &Path) -> Result<(), SettingsError> {
     let deployment = Deployment::read(file, path)?;
     settings::render(&deployment, &RenderState::default().updated(&deployment)).map(drop)
+}
+
+/// Returns the identity and the bundle that a deployment gives a user, or `None` if it has no such user.
+pub(crate) fn find_user(
+    deployment: &Deployment,
+    out: &Path,
+    name: &str,
+) -> Result<Option<Identity>, DeployError> {
+    let bundles = Bundles::new(deployment, &RenderState::default().updated(deployment), out)?;
+    let is_named = |it: &Identity| it.id.class == IdentityClass::Person && it.id.id == name;
+    Ok(bundles.identities.into_iter().find(is_named))
 }
 
 impl Location {
@@ -140,11 +161,8 @@ fn init(file: &Path) -> Result<Exit, DeployError> {
     Ok(Exit::Done)
 }
 
-fn render(
-    location: &Location,
-    issuance: IssueOptions,
-    user: Option<&str>,
-) -> Result<Exit, DeployError> {
+fn render(location: &Location, issuance: IssueOptions<'_>) -> Result<Exit, DeployError> {
+    let user = issuance.own_user;
     let (deployment, out) =
         (Deployment::read(Reader::open(&location.file)?, &location.file)?, location.folder());
     if let Some(name) =
@@ -171,11 +189,19 @@ fn render(
     state.save(&out)?;
     let unsigned = signer.issue(&mut bundles)?;
     bundles.write(&rendered)?;
-    if let Some(name) = user {
-        say!(
-            "{}",
-            contexts::make_current(&contexts::add_from_bundle(&bundles.user_folder(name), None)?)?
-        );
+    match user.map(|name| (name, bundles.user_folder(name))) {
+        // A user who has joined has a context with their own key, which a bundle without a key must not replace.
+        Some((name, folder)) if deployment.signed_approvals && !folder.join("key.pem").exists() => {
+            say!("{name}'s key is not in {}, so the current context is unchanged", folder.display())
+        }
+        Some((_, folder)) => {
+            say!("{}", contexts::make_current(&contexts::add_from_bundle(&folder, None)?)?)
+        }
+        None => {}
+    }
+    let mut users = bundles.identities.iter().filter(|it| it.id.class == IdentityClass::Person);
+    if users.all(|it| bundles.keyless.contains(&it.folder)) {
+        say!("no user has a key yet; to create yours, run: cryptorun deploy render --as USER");
     }
     if !unsigned.is_empty() {
         say!(
@@ -184,7 +210,7 @@ fn render(
         unsigned.iter().for_each(|request| say!("  {}", request.display()));
         return Ok(Exit::Pending);
     }
-    say!("{}", bundles.summary(earlier.is_none()).trim_end());
+    say!("{}", bundles.summary(earlier.is_none(), user).trim_end());
     Ok(Exit::Done)
 }
 

@@ -1,4 +1,4 @@
-//! The commands that work on a host's own files: deployment bundles, certificates, backups and settings checks.
+//! The commands that work on a host's own files: deployment bundles, certificates, invitations, backups and settings checks.
 
 /// Prints a line. Unlike `println!`, it does not panic when the reader has closed the pipe.
 macro_rules! say {
@@ -11,6 +11,8 @@ macro_rules! say {
 pub mod backup;
 pub mod deploy;
 mod inspect;
+mod issued;
 pub mod pki;
 pub mod process;
 pub mod settings_files;
+pub mod users;

@@ -1,12 +1,13 @@
 //! `cryptorun pki`: creates a CA, and issues, renews, revokes and checks certificates.
 
 use crate::deploy::{self, Location};
+use crate::issued::{self, Origin};
 use crate::process::{EXIT_CANNOT_START, fail};
 use clap::{Args, Subcommand};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::SpiffeId;
 use cryptorun_platform::pki::{self, Authority, CA_LIFETIME, CRL_LIFETIME, PkiError, Validity};
-use cryptorun_platform::tls::{TlsFiles, TlsStore};
+use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
 use cryptorun_view::exit::Exit;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -166,9 +167,10 @@ fn issue(
     hosts: &HostNames,
     lifetime: &Lifetime,
 ) -> Result<(), PkiError> {
-    let (authority, validity) =
-        (Authority::load(authority)?, Validity::from_now(in_days(lifetime.days)));
-    authority.issue_with_hosts(id, &hosts.list(), validity)?.write(&authority, folder)?;
+    let (ca, validity) = (Authority::load(authority)?, Validity::from_now(in_days(lifetime.days)));
+    let leaf = ca.issue_with_hosts(id, &hosts.list(), validity)?;
+    leaf.write(&ca, folder)?;
+    record(authority, id, &leaf.cert_pem);
     say!("{id} in {}, valid until {}", folder.display(), wall_time(validity.to_unix_s));
     Ok(())
 }
@@ -191,8 +193,17 @@ fn sign(
     let validity = Validity::from_now(in_days(lifetime.days));
     let signed = Authority::load(authority)?.sign(&request_pem, id, validity)?;
     pki::write_new(Path::new(""), &[(cert, &signed, 0o644)])?;
+    record(authority, id, &signed);
     say!("{id} in {}, valid until {}", cert.display(), wall_time(validity.to_unix_s));
     Ok(())
+}
+
+/// Records a certificate in the CA's folder. That folder may be read-only, so a failure is only a warning.
+fn record(authority: &Path, id: &SpiffeId, cert_pem: &str) {
+    if let Err(error) = issued::record(authority, Origin::ByHand, id, cert_pem) {
+        let cause = error_chain(&error);
+        eprintln!("warning: the certificate is not recorded, so keep a copy to revoke it: {cause}");
+    }
 }
 
 fn revoke(folder: &Path, cert: &Path) -> Result<(), PkiError> {

@@ -137,6 +137,10 @@ impl Checker for SettingsChecker {
         read_cluster(path)
     }
 
+    fn wants_signed_approvals(&self, path: &Path) -> Result<bool, SettingsError> {
+        Ok(Reader::open(path)?.bool("signed_approvals").default(false))
+    }
+
     fn format_cluster_config(&self, config: &ClusterConfig) -> String {
         write_cluster(config)
     }

@@ -279,13 +279,7 @@ impl Authority {
         id: &SpiffeId,
         validity: Validity,
     ) -> Result<String, PkiError> {
-        let blocks = PemBlocks::parse(csr_pem.as_ref());
-        let requests = blocks.map_err(|defect| PkiError::Request(defect.to_string()))?.requests;
-        let [request] = &requests[..] else {
-            let count = requests.len();
-            return Err(PkiError::Request(format!("it holds {count} requests, not one")));
-        };
-        let mut csr = CertificateSigningRequestParams::from_der(request)?;
+        let mut csr = read_request(csr_pem.as_ref())?;
         let (mut found, mut hosts) = (Vec::new(), Vec::new());
         for name in csr.params.subject_alt_names {
             match name {
@@ -298,6 +292,20 @@ impl Authority {
         }
         // Take only the key and names from the request; the CA sets the key usages.
         csr.params = leaf_params(id, hosts)?;
+        self.finish_leaf_params(&mut csr.params, validity)?;
+        Ok(csr.signed_by(&self.issuer)?.pem())
+    }
+
+    /// Certifies a request's public key as the client `id`, and returns the certificate in PEM. All names in the
+    /// request are ignored.
+    pub fn sign_key(
+        &self,
+        csr_pem: &str,
+        id: &SpiffeId,
+        validity: Validity,
+    ) -> Result<String, PkiError> {
+        let mut csr = read_request(csr_pem.as_bytes())?;
+        csr.params = leaf_params(id, Vec::new())?;
         self.finish_leaf_params(&mut csr.params, validity)?;
         Ok(csr.signed_by(&self.issuer)?.pem())
     }
@@ -355,6 +363,22 @@ impl CertificateRequest {
         let key = ("key.pem", self.key_pem.as_str(), 0o600);
         write_new(folder, &[key, ("request.pem", &self.csr_pem, 0o644)])
     }
+}
+
+/// Returns the public key of a signing request, in the form of [`IssuedCertificate::public_key`].
+pub fn requested_key(csr_pem: &str) -> Result<Vec<u8>, PkiError> {
+    Ok(read_request(csr_pem.as_bytes())?.public_key.subject_public_key_info())
+}
+
+/// Parses the only signing request in `csr_pem`, and verifies that the requester holds its private key.
+fn read_request(csr_pem: &[u8]) -> Result<CertificateSigningRequestParams, PkiError> {
+    let blocks = PemBlocks::parse(csr_pem);
+    let requests = blocks.map_err(|defect| PkiError::Request(defect.to_string()))?.requests;
+    let [request] = &requests[..] else {
+        let count = requests.len();
+        return Err(PkiError::Request(format!("it holds {count} requests, not one")));
+    };
+    Ok(CertificateSigningRequestParams::from_der(request)?)
 }
 
 fn subject_alt_names_for(hosts: &[&str]) -> Result<Vec<SanType>, PkiError> {

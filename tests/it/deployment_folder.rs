@@ -16,8 +16,15 @@ pub struct DeploymentFolder {
 }
 
 impl DeploymentFolder {
-    /// Runs `deploy init` and fills in the hosts.
+    /// Returns a deployment without signed approvals, for which `deploy render` creates every key.
     pub fn new() -> Self {
+        let site = Self::signed();
+        site.edit("deploy.yaml", "signed_approvals: true", "");
+        site
+    }
+
+    /// Runs `deploy init` and fills in the hosts.
+    pub fn signed() -> Self {
         static NEXT_NETWORK: AtomicU8 = AtomicU8::new(1);
         let fixture = NEXT_NETWORK.fetch_add(1, Ordering::Relaxed);
         let network = format!("127.{}.{fixture}.", 100 + std::process::id() % 100);

@@ -7,18 +7,8 @@ use std::path::Path;
 /// The modules of `core`, lowest layer first. Each module may import only the modules listed before it, so there can be
 /// no cycle.
 const CORE_LAYERS: &[&str] = &["types", "model", "machine", "controller", "wire"];
-const WORKER_LAYERS: &[&str] = &[
-    "lock",
-    "run_blocking",
-    "ingest",
-    "storage",
-    "replication",
-    "scope",
-    "tiers",
-    "query",
-    "api",
-    "app",
-];
+const WORKER_LAYERS: &[&str] =
+    &["run_blocking", "ingest", "storage", "replication", "scope", "tiers", "query", "api", "app"];
 
 #[test]
 fn layers_import_only_lower_layers() {

@@ -15,4 +15,5 @@ mod proxy;
 mod settings_formats;
 mod setup_mistakes;
 mod shipped_files;
+mod users;
 mod version;

@@ -29,6 +29,7 @@ enum Grammar {
     #[command(flatten)]
     Client(Box<cryptorun_cli::Verb>),
     Lease(Box<cryptorun_cli::commands::lease::LeaseArgs>),
+    User(Box<cryptorun_admin::users::UserArgs>),
 }
 
 #[test]

@@ -1,16 +1,23 @@
 """Machines on one bridge, each with its own network namespace and its own writable copy of the system."""
 
+import os
+import re
+import select
 import subprocess
+import time
 from pathlib import Path
 
 BRIDGE_ADDRESS = "10.0.0.1"
 ADDRESSES = {
     "desk": "10.0.0.2",
+    "ben.desk": "10.0.0.3",
+    "eve.desk": "10.0.0.4",
     "east.internal": "10.0.1.5",
     "west.internal": "10.0.2.5",
     "europe.internal": "10.0.3.5",
     "asia.internal": "10.0.4.5",
 }
+COMMAND_TIMEOUT_S = 420
 SHIMS = Path(__file__).resolve().parent / "bin"
 BOOT = """
 set -e
@@ -33,6 +40,42 @@ class Failure(Exception):
 
 def shell(script: str) -> None:
     subprocess.run(["sh", "-ec", script], check=True)
+
+
+class Terminal:
+    """A command that runs on a pseudo-terminal."""
+
+    def __init__(self, command: list[str], environment: dict[str, str]) -> None:
+        self.output = ""
+        self._screen, device = os.openpty()
+        self._process = subprocess.Popen(command, env=environment, stdin=device, stdout=device, stderr=device)
+        os.close(device)
+
+    def _read(self) -> bool:
+        """Waits up to a second for output. Returns False when the command has closed the terminal."""
+        try:
+            if select.select([self._screen], [], [], 1)[0]:
+                self.output += os.read(self._screen, 65536).decode(errors="replace").replace("\r", "")
+        except OSError:
+            return False
+        return True
+
+    def expect(self, pattern: str) -> str:
+        """Waits for output that matches the pattern, and returns its first group."""
+        deadline = time.monotonic() + 60
+        while not (found := re.search(pattern, self.output)):
+            if not self._read() or time.monotonic() > deadline:
+                raise Failure(f"the terminal does not show {pattern}:\n{self.output[-3000:]}")
+        return found[1]
+
+    def type(self, line: str) -> None:
+        os.write(self._screen, f"{line}\n".encode())
+
+    def finish(self) -> tuple[int, str]:
+        while self._read():
+            pass
+        os.close(self._screen)
+        return self._process.wait(), self.output
 
 
 class Machines:
@@ -71,14 +114,9 @@ class Machines:
 
     def run(self, name: str, command: str, variables: dict[str, str] | None = None) -> tuple[int, str]:
         """Runs a shell command in the machine's login folder, and returns its exit code and output."""
-        environment = {
-            "PATH": f"{self.folder}/bin:/usr/sbin:/usr/bin",
-            "MACHINES": str(self.folder),
-            "NO_COLOR": "1",
-            **(variables or {}),
-        }
+        arguments, environment = self._login(name, command, variables or {})
         result = subprocess.run(
-            ["timeout", "420", f"{self.folder}/bin/ssh", name, command],
+            arguments,
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -86,9 +124,19 @@ class Machines:
             text=True,
             check=False,
         )
-        with (self.folder / "transcript.log").open("a") as transcript:
-            transcript.write(f"{name}$ {command}\n{result.stdout}[exit {result.returncode}]\n")
+        self.record(name, command, result.returncode, result.stdout)
         return result.returncode, result.stdout
+
+    def open_terminal(self, name: str, command: str, variables: dict[str, str]) -> Terminal:
+        return Terminal(*self._login(name, command, variables))
+
+    def record(self, name: str, command: str, code: int, output: str) -> None:
+        with (self.folder / "transcript.log").open("a") as transcript:
+            transcript.write(f"{name}$ {command}\n{output}[exit {code}]\n")
+
+    def _login(self, name: str, command: str, variables: dict[str, str]) -> tuple[list[str], dict[str, str]]:
+        environment = {"PATH": f"{self.folder}/bin:/usr/sbin:/usr/bin", "MACHINES": str(self.folder), "NO_COLOR": "1"}
+        return ["timeout", str(COMMAND_TIMEOUT_S), f"{self.folder}/bin/ssh", name, command], environment | variables
 
     def check(self, name: str, command: str) -> str:
         """Runs a command that must succeed, and returns its output."""

@@ -1,9 +1,10 @@
 """Installs the built package on three hosts by docs/install.md, then operates the cluster by its runbooks.
 
-    python3 chaos/e2e/install/run.py target/packages/cryptorun_*.deb
+    python3 chaos/e2e/install/run.py target/packages/cryptorun_*.deb [users]
 
-It needs root, and changes nothing outside its namespaces and its temporary folder. ssh, scp, sudo and systemctl
-are the scripts in bin/. The only addition to the documented deployment file is the simulated venue's address.
+With `users`, it stops after the runbook for users. It needs root, and changes nothing outside its namespaces and
+its temporary folder. ssh, scp, sudo and systemctl are the scripts in bin/. The only addition to the documented
+deployment file is the simulated venue's address.
 """
 
 import os
@@ -24,6 +25,7 @@ EUROPE_MOVED = "10.0.3.6"
 HOSTS = {"us-east-1": EAST, "us-west-2": WEST, "eu-west-1": EUROPE}
 SYMBOLS, CERTIFICATES = "runbooks/symbols-and-scopes.md", "runbooks/renew-certificates.md"
 LOST, REPLACE = "runbooks/lost-region.md", "runbooks/replace-region.md"
+USERS = "runbooks/users.md"
 
 
 def check(name: str, holds: object, evidence: object = "") -> None:
@@ -45,7 +47,10 @@ class Scenario:
         self.machines = Machines(folder)
         self.operator = Operator(self.machines)
         self.bundle = self.machines.path("desk", "deploy/users/ana")
-        shutil.copy(package, self.machines.path("desk", package.name))
+        for desk in ("desk", "ben.desk", "eve.desk"):
+            shutil.copy(package, self.machines.path(desk, package.name))
+        for desk in ("ben.desk", "eve.desk"):
+            self.machines.check(desk, "dpkg --install cryptorun_*.deb")
         shell(f"dpkg-deb --extract '{package}' '{folder}/package'")
         market.start_venue(folder / "package/usr/bin/cryptorun")
         self.notices = market.start_pager()
@@ -59,19 +64,57 @@ class Scenario:
     def install(self) -> None:
         page, started = "install.md", time.monotonic()
         steps = ["1. Describe the deployment", "2. Render the bundles", "3. Install each host", "4. Start the cluster"]
+        steps.append("5. Invite the other users")
         typed = [command.text for step in steps for command in commands(page, step)]
         per_host = [sum(host in text for text in typed) for host in HOSTS.values()]
-        check("four commands at the desk and two per host", len(typed) == 10 and per_host == [2, 2, 2], typed)
+        check("five commands for ana, one for ben, two per host", len(typed) == 12 and per_host == [2, 2, 2], typed)
 
         self.operator.follow(page, steps[0])
         written = re.findall(r"```yaml\n(.*?)```", section(page, steps[0]), re.DOTALL)[0]
         file = self.machines.path("desk", "deploy.yaml")
         check("the file has at most 25 lines", max(file.read_text().count("\n"), written.count("\n")) <= 25)
         file.write_text(written + market.VENUE_SETTINGS)
-        for step in [*steps[1:], "5. Check it"]:
+        for step in [*steps[1:], "6. Check it"]:
             self.operator.follow(page, step)
         print(f"note  the installation took {time.monotonic() - started:.0f} s")
-        self.desk("cryptorun context add deploy/users/ben")
+        keys = self.desk("grep -rl 'PRIVATE KEY' deploy/users .config").split()
+        check("the admin holds no key of another user", all("/ana/" in path for path in keys), keys)
+
+    def add_user(self, name: str) -> None:
+        self.operator.edit("  ana: admin\n", f"  ana: admin\n  {name}: approver\n")
+        self.operator.follow(USERS, "Add a user", swap=name == "ben")
+
+    def remove_user(self, name: str) -> None:
+        self.operator.edit(f"  {name}: approver\n", "")
+        self.operator.follow(USERS, "Remove a user", swap=name == "ben")
+        self.distribute_revocation(name)
+
+    def distribute_revocation(self, name: str) -> None:
+        def accepted() -> str:
+            code, output = self.machines.run(f"{name}.desk", "cryptorun whoami")
+            return "" if code != 0 and "revoked" in output.lower() else output
+
+        self.operator.follow(USERS, "Distribute a revocation")
+        eventually(f"every node refuses {name}'s certificate", 60, accepted)
+
+    def change_users(self) -> None:
+        """Replaces ben, who then returns, and removes eve after a theft of her keys."""
+        self.operator.edit("ben:", "eve:")
+        self.operator.follow(USERS, "Replace one of two approvers")
+        self.operator.edit("eve:", "ben:")
+        self.add_user("eve")
+        self.remove_user("ben")
+        self.add_user("ben")
+        self.operator.follow(USERS, "A key is stolen")
+        self.distribute_revocation("eve")
+        self.operator.follow(USERS, "Lost keys")
+        self.remove_user("eve")
+        self.renew_for_ben()
+        check("the audit chain verifies", self.desk("cryptorun audit verify"))
+
+    def renew_for_ben(self) -> None:
+        self.desk("scp -r deploy/users/ben ben.desk:")
+        self.operator.follow(CERTIFICATES, "Install your renewed certificate")
 
     def inspect_installation(self) -> None:
         on_host = self.machines.check
@@ -150,6 +193,7 @@ class Scenario:
         eventually("status warns before expiry", 270, lambda: "pki renew" not in self.desk("cryptorun status"))
         self.operator.edit(short, "")
         self.operator.follow(CERTIFICATES, "Procedure")
+        self.renew_for_ben()
         self.operator.follow(CERTIFICATES, "Verification")
         after = self.processes(), self.desk("cryptorun status -o json | grep '\"token\"'")
         check("renewal restarted no process and moved no lease", after == before, (before, after))
@@ -176,9 +220,12 @@ class Scenario:
         time.sleep(15)  # Connections from the old address must time out first.
         self.operator.follow(REPLACE, "Verification")
 
-    def run(self) -> None:
+    def run(self, only_users: bool) -> None:
         self.install()
         started = time.time()
+        self.change_users()
+        if only_users:
+            return
         self.inspect_installation()
         added = self.symbols_and_scopes()
         self.renew()
@@ -198,7 +245,7 @@ def main() -> int:
         os.execvp("unshare", [*isolate, sys.executable, "-B", *sys.argv])
     folder = Path(tempfile.mkdtemp(prefix="cryptorun-install-", dir="/tmp"))
     try:
-        Scenario(folder, Path(sys.argv[1]).resolve()).run()
+        Scenario(folder, Path(sys.argv[1]).resolve()).run(only_users=sys.argv[2:] == ["users"])
     except Failure as failure:
         print(f"FAIL  {failure}\n      transcript and logs: {folder}")
         return 1

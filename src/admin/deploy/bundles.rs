@@ -24,7 +24,7 @@ const SYSTEMD_UNITS: [&str; 2] = [
 const ALERTING_RULES: &str = include_str!("../../../config/prometheus/alerts.yaml");
 /// The region written into the identity of a user who has no region. Such a user cannot read data that must stay in one
 /// region.
-const NO_REGION: &str = "any";
+pub const NO_REGION: &str = "any";
 /// The folders that hold one bundle per host, user or service.
 const BUNDLE_PARENT_FOLDERS: [&str; 3] = ["hosts", "users", "services"];
 
@@ -32,6 +32,8 @@ pub struct Bundles<'a> {
     pub deployment: &'a Deployment,
     pub out: &'a Path,
     pub identities: Vec<Identity>,
+    /// The folders of the users who have no valid certificate, and whose keys this run may not create.
+    pub keyless: BTreeSet<PathBuf>,
     /// The files that this run has written.
     changed_files: BTreeSet<PathBuf>,
 }
@@ -61,8 +63,8 @@ impl<'a> Bundles<'a> {
         state: &RenderState,
         out: &'a Path,
     ) -> Result<Self, DeployError> {
-        let mut bundles =
-            Self { deployment, out, identities: Vec::new(), changed_files: BTreeSet::new() };
+        let (keyless, changed_files) = Default::default();
+        let mut bundles = Self { deployment, out, identities: Vec::new(), keyless, changed_files };
         let id = |class, region: &str, name: &str| {
             let domain = &deployment.certificates.trust_domain;
             SpiffeId::new(domain, &deployment.cluster, class, region, name).map_err(PkiError::from)
@@ -174,7 +176,8 @@ impl<'a> Bundles<'a> {
     }
 
     /// Returns one line for each bundle that changed, which tells the operator what to do with the bundle.
-    pub fn summary(&self, is_first: bool) -> String {
+    pub fn summary(&self, is_first: bool, own_user: Option<&str>) -> String {
+        let is_signed = self.deployment.signed_approvals;
         let has_changed =
             |path: &Path| self.changed_files.iter().any(|file| file.starts_with(path));
         let mut steps: Vec<(PathBuf, String)> = Vec::new();
@@ -182,15 +185,27 @@ impl<'a> Bundles<'a> {
             let step = format!("copy to {} and run its `install` as root", host.address);
             steps.push((self.host_folder(&host.region), step));
         }
+        let mut invitations = Vec::new();
         for User { name, .. } in &self.deployment.read_users {
+            let folder = self.user_folder(name);
             let step = match name.as_str() {
+                _ if self.keyless.contains(&folder) => {
+                    invitations.push((folder, self.invitation_step(name)));
+                    continue;
+                }
                 PROMETHEUS if self.deployment.alertmanagers.is_empty() => {
                     "copy to your Prometheus server; its alerts reach nobody until `alertmanager` is set".to_owned()
                 }
                 PROMETHEUS => "copy to your Prometheus server".to_owned(),
+                _ if is_signed && own_user == Some(name) && folder.join("key.pem").exists() => {
+                    "yours; give it to no other user".to_owned()
+                }
+                _ if is_signed && !folder.join("key.pem").exists() => {
+                    format!("holds no secret; send it to {name}, for `cryptorun user renew`")
+                }
                 _ => format!("give to {name}, for `cryptorun context add`"),
             };
-            steps.push((self.user_folder(name), step));
+            steps.push((folder, step));
         }
         for (service, region) in self.deployment.service_regions() {
             let step =
@@ -204,12 +219,30 @@ impl<'a> Bundles<'a> {
         };
         steps.push((cluster, command));
         steps.retain(|(path, _)| has_changed(path));
+        // The user's own CA returns certificates directly to the users, so this folder never learns of them.
+        let is_managed = self.deployment.certificates.own_ca.is_none();
+        steps.extend(invitations.into_iter().filter(|(path, _)| is_managed || has_changed(path)));
         let width = steps.iter().map(|(path, _)| path.as_os_str().len()).max();
         let Some(width) = width else { return format!("{} is up to date\n", self.out.display()) };
         steps
             .iter()
             .map(|(path, step)| format!("{:width$}  {step}\n", path.to_string_lossy()))
             .collect()
+    }
+
+    /// Returns the step by which a user gets a certificate for a key of their own.
+    fn invitation_step(&self, name: &str) -> String {
+        let identity = self.identities.iter().find(|it| it.folder == self.user_folder(name));
+        match (&self.deployment.certificates.own_ca, identity) {
+            (Some(_), Some(Identity { id, .. })) => {
+                format!(
+                    "has no key; send it to {name}, who runs: cryptorun pki request {id} FOLDER"
+                )
+            }
+            _ => format!(
+                "has no key; when the cluster lists {name}, run: cryptorun user invite {name}"
+            ),
+        }
     }
 
     /// Writes a client's context (its connection settings), with the node in `region` as the first endpoint.

@@ -1,14 +1,17 @@
 //! Gives each identity of a deployment a certificate, or a signing request for the user's own CA.
 //!
 //! Invariants: an existing CA key is never replaced, and nothing is revoked or deleted without `--prune`. The one
-//! exception is that revoking a certificate also revokes the other certificates for its key.
+//! exception is that revoking a certificate also revokes the other certificates for its key. With signed
+//! approvals, no key is created for another user.
 
 use super::bundles::{Bundles, Identity};
+use super::departure::EarlierUsers;
 use super::file::CertificateSettings;
 use super::{DeployError, file_error};
+use crate::issued::{self, Origin};
 use crate::pki::wall_time;
-use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::private;
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::pki::{self, Authority, IssuedCertificate, PkiError, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
 use std::path::{Path, PathBuf};
@@ -18,42 +21,57 @@ use std::time::Duration;
 const CA_EXPIRY_MARGIN: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Clone, Copy)]
-pub struct IssueOptions {
+pub struct IssueOptions<'a> {
     /// Whether to replace certificates that are still valid.
     pub renew: bool,
     pub prune: bool,
+    /// Whether to prune even if too few approvers remain.
+    pub force: bool,
+    /// The user who runs the command.
+    pub own_user: Option<&'a str>,
 }
 
-pub struct Signer {
+pub struct Signer<'a> {
     /// The deployment's managed CA, or `None` if the user supplies their own CA.
     authority: Option<Authority>,
     folder: PathBuf,
-    /// Every certificate that this deployment's CA has issued, from `ca/issued`.
+    /// Every certificate that this deployment's CA has issued.
     issued: Vec<IssuedCertificate>,
-    issue_options: IssueOptions,
+    /// Those of them whose owners have left the deployment file.
+    obsolete: Vec<IssuedCertificate>,
+    issue_options: IssueOptions<'a>,
 }
 
-impl Signer {
+impl<'a> Signer<'a> {
     /// Loads or creates the CA. Fails if a host or user was removed from the deployment file and `--prune` was not
     /// given.
     pub fn open(
         bundles: &Bundles<'_>,
         was_rendered: bool,
-        issue_options: IssueOptions,
+        issue_options: IssueOptions<'a>,
     ) -> Result<Self, DeployError> {
         let folder = bundles.out.join("ca");
         let is_managed = bundles.deployment.certificates.own_ca.is_none();
         let authority = is_managed.then(|| open_ca(bundles, &folder, was_rendered)).transpose()?;
-        let files =
-            folder.join("issued").read_dir().into_iter().flatten().flatten().map(|it| it.path());
-        let files =
-            files.filter(|path| is_managed && path.extension().is_some_and(|it| it == "pem"));
-        let issued = files.map(|path| IssuedCertificate::read(&path)).collect::<Result<_, _>>()?;
-        let signer = Self { authority, folder, issued, issue_options };
+        let list = |origin| if is_managed { issued::list(&folder, origin) } else { Ok(Vec::new()) };
+        let (rendered, by_hand) = (list(Origin::Deployment)?, list(Origin::ByHand)?);
+        let earlier = EarlierUsers::read(bundles);
+        let is_unwanted = |it: &&IssuedCertificate| {
+            bundles.identities.iter().all(|wanted| it.id.as_ref() != Some(&wanted.id))
+        };
+        // Certificates from `pki issue`, such as a second worker's, are unknown to the deployment file. They are
+        // revoked only together with their user.
+        let has_left =
+            |it: &&IssuedCertificate| it.id.as_ref().is_some_and(|id| earlier.has_left(id));
+        let obsolete = rendered.iter().filter(is_unwanted).chain(by_hand.iter().filter(has_left));
+        let obsolete = obsolete.cloned().collect();
+        let issued = [rendered, by_hand].concat();
+        let signer = Self { authority, folder, issued, obsolete, issue_options };
 
         let revoked = signer.revoked_serials()?;
         let ids = signer
-            .obsolete_certificates(bundles)
+            .obsolete
+            .iter()
             .filter(|it| !revoked.contains(&it.serial))
             .filter_map(|it| it.id.as_ref());
         let mut names: Vec<String> =
@@ -67,6 +85,7 @@ impl Signer {
                 names.join(", ")
             )));
         }
+        earlier.check_departures(issue_options.force)?;
         Ok(signer)
     }
 
@@ -96,6 +115,7 @@ impl Signer {
         let (ca, crl) = (read(&ca)?, crl.as_deref().map(read).transpose()?);
         let (revoked, validity, mut unsigned) =
             (self.revoked_serials()?, Validity::from_now(settings.lifetime), Vec::new());
+        let mut renewed = 0;
         for identity in bundles.identities.clone() {
             bundles.write_public(identity.bundle.join("ca.pem"), &ca)?;
             if let Some(crl) = &crl {
@@ -111,17 +131,35 @@ impl Signer {
                 (_, Some(current)) if fits(&current) && !self.issue_options.renew => {
                     check_existing_certificate(&identity, crl.is_some())?
                 }
+                (Some(_), None) if !self.may_create_key(&identity, bundles) => {
+                    bundles.keyless.insert(identity.folder);
+                }
+                (None, _)
+                    if !self.may_create_key(&identity, bundles)
+                        && !identity.folder.join("key.pem").exists() =>
+                {
+                    bundles.keyless.insert(identity.folder);
+                }
                 (Some(authority), current) => {
-                    self.sign(authority, &identity, current, validity, bundles)?
+                    self.sign(authority, &identity, current, validity, bundles)?;
+                    renewed += 1;
                 }
                 (None, _) => unsigned.push(write_signing_request(&identity, bundles)?),
             }
         }
         if self.issue_options.renew && self.authority.is_some() {
-            let (count, until) = (bundles.identities.len(), wall_time(validity.to_unix_s));
-            say!("renewed {count} certificates until {until}");
+            say!("renewed {renewed} certificates until {}", wall_time(validity.to_unix_s));
         }
         Ok(unsigned)
+    }
+
+    /// Returns whether this run may hold an identity's private key. A deployment's only user is the one who renders it.
+    fn may_create_key(&self, identity: &Identity, bundles: &Bundles<'_>) -> bool {
+        let is_user = |it: &Identity| it.id.class == IdentityClass::Person;
+        !bundles.deployment.signed_approvals
+            || !is_user(identity)
+            || self.issue_options.own_user == Some(&identity.id.id)
+            || bundles.identities.iter().filter(|it| is_user(it)).count() == 1
     }
 
     /// Updates the revocation list, and extends the CA during a renewal.
@@ -133,7 +171,7 @@ impl Signer {
         };
         // A renewal reuses the key, so revoking one certificate must revoke every certificate for that key.
         let due = self.issued.iter().filter(|it| is_revoked(&it.public_key));
-        let due = due.chain(self.obsolete_certificates(bundles));
+        let due = due.chain(&self.obsolete);
         let due: Vec<Vec<u8>> =
             due.map(|it| it.serial.clone()).filter(|it| !revoked.contains(it)).collect();
         let Some(authority) = &mut self.authority else { return Ok(()) };
@@ -170,22 +208,11 @@ impl Signer {
                 .map(|it| (it.cert_pem, Some(it.key_pem)))?,
         };
         // Record the certificate before handing it out, so that a later run can always revoke it.
-        let name =
-            format!("{}-{}.pem", identity.id.id, &Hash::of(cert.as_bytes()).to_string()[..16]);
-        bundles.write_public(self.folder.join("issued").join(name), &cert)?;
+        issued::record(&self.folder, Origin::Deployment, &identity.id, &cert)?;
         if let Some(key) = key {
             bundles.write_if_changed(identity.folder.join("key.pem"), &key, 0o600)?;
         }
         bundles.write_public(identity.folder.join("cert.pem"), &cert)
-    }
-
-    fn obsolete_certificates<'a>(
-        &'a self,
-        bundles: &'a Bundles<'_>,
-    ) -> impl Iterator<Item = &'a IssuedCertificate> {
-        self.issued
-            .iter()
-            .filter(|it| bundles.identities.iter().all(|wanted| it.id.as_ref() != Some(&wanted.id)))
     }
 
     fn revoked_serials(&self) -> Result<Vec<Vec<u8>>, PkiError> {

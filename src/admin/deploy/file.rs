@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The service that scrapes the metrics; every deployment has it.
 pub const PROMETHEUS: &str = "service:prometheus";
 pub const APP_SCOPE_PREFIX: &str = "app/";
-const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 const ROLES: [&str; 4] = ["reader", "operator", "approver", "admin"];
 /// Keys that are copied unchanged to `cluster.yaml`, whose reader validates them.
@@ -27,6 +27,8 @@ pub struct Deployment {
     pub profile: String,
     pub read_hosts: Vec<HostEntry>,
     pub read_users: Vec<User>,
+    /// Whether users create their own keys, and a new cluster starts with a roster.
+    pub signed_approvals: bool,
     /// The default symbols and venues, for scopes that do not list their own.
     pub listing: Option<Listing>,
     /// The defaults for each scope's `mode` (what the controller may do without approval) and `people` (the number of
@@ -110,6 +112,7 @@ impl Deployment {
                 profile,
                 read_hosts: hosts,
                 read_users: users,
+                signed_approvals: r.bool("signed_approvals").default(false),
                 listing,
                 scope_defaults: mapping_of_present(defaults),
                 read_scopes: scopes,

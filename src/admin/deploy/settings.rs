@@ -43,7 +43,7 @@ pub fn render(
         cluster_of(reader(path, &keys), sources.as_ref()).map_err(translate_to_deployment_keys)?;
     if config.lockout_reason().is_some() {
         let reason = format!(
-            "`users` needs an admin, and {} approvers or admins in all",
+            "`users` needs an admin, and {} approvers or admins in all; `approvals` sets that number",
             config.approvals_for_rule_change()
         );
         return Err(SettingsProblems::whole_file(&path.display().to_string(), reason).into());
@@ -108,6 +108,7 @@ fn cluster(deployment: &Deployment, state: &RenderState) -> Mapping {
     let mut keys = ordered_mapping([
         ("cluster", json!(deployment.cluster)),
         ("profile", json!(deployment.profile)),
+        ("signed_approvals", json!(deployment.signed_approvals.then_some(true))),
     ]);
     keys.insert(
         "regions".into(),
