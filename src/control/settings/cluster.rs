@@ -70,6 +70,8 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
         .example("prod")
         .check(|text| (!is_name(text)).then(|| "may contain only A-Z a-z 0-9 . _ -".to_owned()));
     let name = name.required();
+    // Only `cluster init` acts on this key, so that applying a file cannot turn signed approvals off.
+    r.bool("signed_approvals").optional();
     let timing = timing(r);
     let regions = regions(r);
     let people = people(r, &regions);
