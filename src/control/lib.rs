@@ -27,6 +27,7 @@ pub mod raft_log;
 pub mod recorder;
 pub mod refusals;
 mod replay;
+mod revocations;
 pub mod run;
 pub mod service;
 pub mod settings;

@@ -11,7 +11,7 @@ use crate::settings::{NodeSettings, PeerSettings};
 use crate::watch::LeaseWatch;
 use crate::{
     access_denials, clock_sync, controller, detector, expiries, health, metrics, notifier,
-    recorder, upkeep,
+    recorder, revocations, upkeep,
 };
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Timing;
@@ -202,6 +202,8 @@ async fn serve(
 ) -> Result<(), NodeStartError> {
     let ServiceDeps { log, platform, history, leases, .. } = service.deps();
     let (stop, spawn) = (CancellationToken::new(), &platform.spawn);
+    // Before any request is served, because this host's list may be older than the state.
+    revocations::apply_replicated(service, tls);
     log.set_forward_handler(Arc::new(NodeRequestHandler(service.clone())));
     metrics::export(service, &service.deps().metrics);
     leases.follow(log.clone(), &**spawn);
@@ -219,6 +221,7 @@ async fn serve(
         spawn.spawn("peers", Box::pin(peers)),
         spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
         spawn.spawn("credentials", Box::pin(tls.clone().watch(stop.clone()))),
+        spawn.spawn("revocations", Box::pin(revocations::run(service.clone(), tls.clone()))),
         spawn.spawn("detector", Box::pin(detector::detect(service.clone()))),
         spawn.spawn("upkeep", Box::pin(upkeep::run(service.clone()))),
         spawn.spawn("access denials", Box::pin(access_denials::run(service.clone()))),

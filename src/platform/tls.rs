@@ -10,16 +10,19 @@
 //! 2. A failed reload is logged and keeps the previous credentials.
 //! 3. A process keeps the identity that it started with.
 //! 4. Each rejection is counted under exactly one [`Reason`].
+//! 5. A certificate that was once revoked stays refused, whichever lists are loaded later.
 //!
 //! Deliberately unused: session resumption (it would skip the checks of invariant 1), DNS names (hosts move, but
 //! identities do not), and the process-wide crypto provider.
 
 use crate::{boxed, lock};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use cryptorun_core::model::revocation::RevokedCertificate;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -38,6 +41,7 @@ pub use dial::{DialError, ServerStream, TlsIo};
 pub use expect::{Expect, Mismatch};
 pub use material::TlsError;
 pub use refusals::{DeniedLogin, Reason, RefusedHandshakes};
+pub use revoked::issuer_id;
 pub use verify::spiffe_of;
 
 use material::{Fingerprint, LoadedCredentials};
@@ -50,6 +54,7 @@ mod explain;
 mod material;
 mod refusals;
 mod revocation;
+mod revoked;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -157,10 +162,39 @@ impl TlsStore {
         &self.refusals
     }
 
-    /// Returns a receiver of the number of credential reloads. When the number changes, code that holds open
-    /// connections verifies their peers again.
+    /// Returns a receiver of the number of credential reloads and new revocations. When the number changes, code that
+    /// holds open connections verifies their peers again.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
+    }
+
+    /// Refuses certificates that the cluster has revoked, from now on and on open connections too.
+    pub fn revoke(&self, certificates: impl IntoIterator<Item = RevokedCertificate>) {
+        // The lock keeps a concurrent reload from losing these entries.
+        let _attempt = lock(&self.last_load_attempt);
+        let current = self.current.load();
+        let is_new = |it: &RevokedCertificate| !current.revoked.replicated.contains(it);
+        let new: Vec<_> = certificates.into_iter().filter(is_new).collect();
+        if new.is_empty() {
+            return;
+        }
+        let refuses_more = new.iter().any(|it| !current.revoked.contains(it));
+        let mut next = LoadedCredentials::clone(&current);
+        Arc::make_mut(&mut next.revoked).replicated.extend(new);
+        self.current.store(Arc::new(next));
+        if refuses_more {
+            self.generation.send_modify(|generation| *generation += 1);
+        }
+    }
+
+    /// Returns every certificate that a loaded list has ever named, or that was given to [`Self::revoke`].
+    pub fn revoked(&self) -> BTreeSet<RevokedCertificate> {
+        self.current.load().revoked.all()
+    }
+
+    /// Returns the certificates of trusted CAs that an earlier list named and the current lists do not.
+    pub fn dropped_revocations(&self) -> BTreeSet<RevokedCertificate> {
+        self.current.load().revoked.dropped()
     }
 
     /// Exports credential expiry times and rejection counts as metrics.
@@ -204,8 +238,9 @@ impl TlsStore {
 
     fn load_and_swap(&self, attempt: &mut LoadAttempt) -> Result<(), TlsError> {
         let current = self.current.load();
-        let loaded =
-            LoadedCredentials::load(&self.files).and_then(|new| new.ensure_same_identity(&current));
+        let loaded = LoadedCredentials::load(&self.files)
+            .and_then(|new| new.ensure_same_identity(&current))
+            .and_then(|new| new.keep_revocations(&current));
         match loaded {
             Ok(new) => {
                 let (cert, not_after) = (&self.files.cert, new.not_after_unix_s);

@@ -1,8 +1,10 @@
 //! API types for the certificates that each process presents and trusts.
 
+use crate::model::revocation::RevokedCertificate;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// `GET /v1/certs`: the certificates that one process uses, trusts and has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +26,16 @@ pub struct Credentials {
     /// The expiry of the process's certificate, CAs and revocation lists. An older program sends none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expiries: Vec<Expiry>,
+    /// The certificates that the process refuses, because a list has named them or the cluster has replicated them; at
+    /// most 10,000.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub revoked: BTreeSet<RevokedCertificate>,
+    /// The number of revoked certificates that the process has received from the cluster.
+    #[serde(default)]
+    pub replicated_revocations: u64,
+    /// The number of refused certificates of trusted CAs that the process's current lists lack.
+    #[serde(default)]
+    pub unlisted: u64,
 }
 
 /// The validity of one certificate, CA or revocation list.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Mutex;
 
+use cryptorun_core::model::revocation::REVOCATIONS_MAX;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
     CertificateSeen, Credentials, Expiry, Presented, RevocationList, TrustedAuthority,
@@ -70,6 +71,9 @@ impl TlsStore {
             not_taken: lock(&self.last_load_attempt).error.clone(),
             peers: self.peer_certificates.list(),
             expiries: self.expiries(),
+            revoked: material.revoked.all().into_iter().take(REVOCATIONS_MAX).collect(),
+            replicated_revocations: material.revoked.replicated.len() as u64,
+            unlisted: material.revoked.count_unlisted() as u64,
         }
     }
 

@@ -13,12 +13,14 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
+use webpki::KeyUsage;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::{IdentityClass, SpiffeId};
 use crate::pem::{PemBlocks, PemError};
 
 use super::revocation::{crl_layers, without_revoked};
+use super::revoked::RevokedSet;
 use super::verify::{ClientVerifier, ServerVerifier, not_after_unix_s, spiffe_of};
 use super::{Expect, Mismatch, Protocol, RefusedHandshakes, TlsFiles, explain};
 
@@ -72,6 +74,7 @@ impl Fingerprint {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct LoadedCredentials {
     pub id: SpiffeId,
     pub not_after_unix_s: u64,
@@ -81,6 +84,7 @@ pub(super) struct LoadedCredentials {
     pub trusted_cas: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     pub crls: Vec<CertificateRevocationListDer<'static>>,
+    pub revoked: Arc<RevokedSet>,
     provider: Arc<CryptoProvider>,
     files: TlsFiles,
 }
@@ -102,7 +106,7 @@ impl LoadedCredentials {
                 crls.push(list);
             }
         }
-        let trusted_cas = without_revoked(ca.certificates, &crls);
+        let trusted_cas = without_revoked(ca.certificates.clone(), &crls);
         if trusted_cas.is_empty() {
             let (path, reason) = (files.ca.clone(), "every CA in it is revoked".to_owned());
             return Err(TlsError::Crl { path, reason });
@@ -122,13 +126,22 @@ impl LoadedCredentials {
         let unnamed = |source| TlsError::Identity { path: files.cert.clone(), source };
         let id = spiffe_of(leaf).map_err(unnamed)?;
         let not_after_unix_s = not_after_unix_s(leaf).map_err(unnamed)?;
+        let (roots, algorithms) = (Arc::new(roots), provider.signature_verification_algorithms);
+        let revoked = RevokedSet::new(
+            &ca.certificates,
+            &certified_key.cert,
+            &crls,
+            Arc::clone(&roots),
+            algorithms,
+        );
         let material = Self {
             id,
             not_after_unix_s,
             certified_key: Arc::new(certified_key),
             trusted_cas,
-            roots: Arc::new(roots),
+            roots,
             crls,
+            revoked: Arc::new(revoked),
             provider,
             files: files.clone(),
         };
@@ -177,6 +190,18 @@ impl LoadedCredentials {
         })
     }
 
+    /// Adds the revocations of the credentials that these replace. Fails if they revoke this process's certificate.
+    pub fn keep_revocations(mut self, current: &LoadedCredentials) -> Result<Self, TlsError> {
+        Arc::make_mut(&mut self.revoked).inherit(&current.revoked);
+        if let Some((leaf, rest)) = self.certified_key.cert.split_first()
+            && self.revoked.check(leaf, rest, UnixTime::now(), KeyUsage::client_auth()).is_err()
+        {
+            let why = "is revoked, although its list does not say so: issue a new one".to_owned();
+            return Err(TlsError::NotValid { cert: self.files.cert, why });
+        }
+        Ok(self)
+    }
+
     /// Verifies a connected client's certificate chain against these CAs and revocation lists at the current time.
     pub fn verify_connected_client(
         &self,
@@ -215,6 +240,7 @@ impl LoadedCredentials {
         let verifier = ServerVerifier::new(
             Arc::clone(&self.roots),
             &self.crls,
+            Arc::clone(&self.revoked),
             &self.provider,
             expect.clone(),
             &self.id.trust_domain,
@@ -242,6 +268,7 @@ impl LoadedCredentials {
         Ok(Arc::new(ClientVerifier {
             chain: chains.remove(0),
             additional_chains: chains,
+            revoked: Arc::clone(&self.revoked),
             expect: expect.clone(),
             trust_domain: self.id.trust_domain.clone(),
             refusals: Arc::clone(refusals),

@@ -16,6 +16,8 @@ use super::*;
 use crate::identity::IdentityClass;
 use crate::testkit::{CLUSTER, TestPki, id, listen_for_nodes, one_hour_validity};
 
+mod revoked;
+
 /// A PKCS#1 key from `openssl genrsa -traditional`. The test issues its certificate.
 const RSA: &str = include_str!("tests/rsa-pkcs1.pem");
 /// Parameters and a SEC1 key from `openssl ecparam -name secp521r1 -genkey`, plus a certificate, in one file.

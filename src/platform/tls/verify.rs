@@ -15,12 +15,14 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, PeerIncompatible,
     RootCertStore, SignatureScheme,
 };
+use webpki::KeyUsage;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::SpiffeId;
 
 use super::revocation::crl_layers;
+use super::revoked::RevokedSet;
 use super::{DeniedLogin, Expect, Mismatch, Reason, RefusedHandshakes};
 
 /// Parses a certificate's identity from its URI name. There must be exactly one such name.
@@ -102,6 +104,7 @@ pub(super) struct ClientVerifier {
     pub chain: Arc<dyn ClientCertVerifier>,
     /// Additional verifiers for CAs that have more than one revocation list.
     pub additional_chains: Vec<Arc<dyn ClientCertVerifier>>,
+    pub revoked: Arc<RevokedSet>,
     pub expect: Expect,
     pub trust_domain: String,
     /// Receives a report of each rejected certificate.
@@ -125,6 +128,7 @@ impl ClientCertVerifier for ClientVerifier {
                 verified.and_then(|_| chain.verify_client_cert(end_entity, intermediates, now));
         }
         let verified = verified.map_err(map_bad_signature_to_unknown_issuer).and_then(|verified| {
+            self.revoked.check(end_entity, intermediates, now, KeyUsage::client_auth())?;
             check_identity(end_entity, &self.expect, &self.trust_domain).map(|()| verified)
         });
         verified.inspect_err(|error| {
@@ -163,6 +167,7 @@ pub(super) struct ServerVerifier {
     /// Verifiers used only for revocation checks. webpki reads one revocation list per CA, so a CA with several lists
     /// needs several verifiers.
     revocation: Vec<Arc<WebPkiServerVerifier>>,
+    revoked: Arc<RevokedSet>,
     expect: Expect,
     trust_domain: String,
 }
@@ -171,6 +176,7 @@ impl ServerVerifier {
     pub fn new(
         roots: Arc<RootCertStore>,
         crls: &[CertificateRevocationListDer<'static>],
+        revoked: Arc<RevokedSet>,
         provider: &Arc<CryptoProvider>,
         expect: Expect,
         trust_domain: &str,
@@ -184,7 +190,14 @@ impl ServerVerifier {
         let lists = crl_layers(crls).into_iter().filter(|lists| !lists.is_empty());
         let revocation = lists.map(build_verifier).collect::<Result<_, _>>()?;
         let algorithms = provider.signature_verification_algorithms;
-        Ok(Self { roots, algorithms, revocation, expect, trust_domain: trust_domain.to_owned() })
+        Ok(Self {
+            roots,
+            algorithms,
+            revocation,
+            revoked,
+            expect,
+            trust_domain: trust_domain.to_owned(),
+        })
     }
 }
 
@@ -212,6 +225,7 @@ impl ServerCertVerifier for ServerVerifier {
                 Err(error) => return Err(error),
             }
         }
+        self.revoked.check(end_entity, intermediates, now, KeyUsage::server_auth())?;
         check_identity(end_entity, &self.expect, &self.trust_domain)?;
         Ok(ServerCertVerified::assertion())
     }

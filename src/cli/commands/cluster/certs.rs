@@ -13,6 +13,8 @@ use cryptorun_view::terminal::TerminalInfo;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
+const OUTDATED_LIST_REMEDY: &str = "Install the CA's latest crl.pem there; if that lacks them too, first repeat: cryptorun pki revoke";
+
 #[derive(Clone, Debug, Args)]
 pub struct Certs {
     /// Exit 1 if a certificate expires within this time, is untrusted or has no revocation list, if new files
@@ -48,8 +50,12 @@ struct AuthorityUse {
 struct CertReport {
     authorities: Vec<AuthorityUse>,
     processes: Vec<ProcessCredentials>,
+    /// The number of revoked certificates that the cluster has replicated.
+    replicated_revocations: u64,
     /// Problems that an operator must fix.
     findings: Vec<String>,
+    /// Conditions that are safe, and do not fail `--check`.
+    notes: Vec<String>,
 }
 
 pub async fn run(args: Certs, context: &mut Context) -> CommandResult {
@@ -129,7 +135,38 @@ fn build_report(processes: Vec<ProcessCredentials>, within: Millis) -> CertRepor
             findings.push(format!("CA {} expires at {}", authority.authority, format_time(until)));
         }
     }
-    CertReport { authorities: authorities.into_values().collect(), processes, findings }
+    let replicated_revocations =
+        reported.iter().map(|one| one.replicated_revocations).max().unwrap_or(0);
+    let mut notes = Vec::new();
+    if let Some(outdated) = outdated_lists(&processes) {
+        // A CA may drop expired certificates from its list, so a shorter list alone is no fault.
+        let is_replicated = |one: &&Credentials| {
+            one.unlisted == 0 || one.revoked.len() as u64 <= replicated_revocations
+        };
+        let (lines, effect) = match reported.iter().all(is_replicated) {
+            true => (&mut notes, "They stay revoked"),
+            false => {
+                (&mut findings, "They are not replicated, so a restart would accept them again")
+            }
+        };
+        lines.push(format!("{outdated}. {effect}. {OUTDATED_LIST_REMEDY}"));
+    }
+    let authorities = authorities.into_values().collect();
+    CertReport { authorities, processes, replicated_revocations, findings, notes }
+}
+
+/// Names the processes whose lists lack certificates that they know to be revoked, if there are any.
+fn outdated_lists(processes: &[ProcessCredentials]) -> Option<String> {
+    let lacking: Vec<String> = processes
+        .iter()
+        .filter_map(|it| {
+            let count = it.credentials.as_ref()?.unlisted;
+            (count > 0).then(|| format!("{} ({count})", it.process))
+        })
+        .collect();
+    (!lacking.is_empty()).then(|| {
+        format!("revoked certificates are missing from the lists of {}", lacking.join(", "))
+    })
 }
 
 fn latest_presented_certs(
@@ -270,6 +307,12 @@ fn format_report(report: &CertReport, terminal: &TerminalInfo) -> String {
         ]);
     }
     let mut text = format!("{}\n{}", authorities.draw(terminal), processes.draw(terminal));
+    if report.replicated_revocations > 0 {
+        text.push_str(&format!("replicated revocations: {}\n", report.replicated_revocations));
+    }
+    for note in &report.notes {
+        text.push_str(&format!("note: {note}\n"));
+    }
     for finding in &report.findings {
         text.push_str(&format!("! {finding}\n"));
     }
@@ -279,6 +322,7 @@ fn format_report(report: &CertReport, terminal: &TerminalInfo) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cryptorun_core::model::revocation::RevokedCertificate;
     use cryptorun_core::wire::{Presented, RevocationList, TrustedAuthority};
 
     const DAY: u64 = 86_400_000;
@@ -317,6 +361,9 @@ mod tests {
             revocations: trusts.iter().map(|authority| revocation_list(authority)).collect(),
             not_taken: None,
             expiries: Vec::new(),
+            revoked: Default::default(),
+            replicated_revocations: 0,
+            unlisted: 0,
             peers: seen_peers.iter().map(peer).collect(),
         };
         ProcessCredentials { process: name.to_owned(), credentials: Some(credentials), cause: None }
@@ -370,6 +417,26 @@ mod tests {
         assert_eq!(with(&["old", "new"]), Vec::<String>::new());
         assert!(with(&["new"])[0].contains("no revocation list of CA old:"));
         assert!(with(&[])[0].contains("tls.crl in its settings"));
+    }
+
+    #[test]
+    fn outdated_list_is_a_problem_only_if_the_revocation_is_not_replicated() {
+        let report = |unlisted, replicated| {
+            let mut behind = process("b", &["new"], &[]);
+            let credentials = behind.credentials.as_mut().unwrap();
+            let (issuer, serial) = ("0a".to_owned(), "07".to_owned());
+            credentials.revoked.insert(RevokedCertificate { issuer, serial });
+            (credentials.unlisted, credentials.replicated_revocations) = (unlisted, replicated);
+            build_report(vec![process("a", &["new"], &[]), behind], Millis(0))
+        };
+        let counts = |report: CertReport| (report.notes.len(), report.findings.len());
+        assert_eq!(
+            [report(0, 1), report(1, 1), report(1, 0)].map(counts),
+            [(0, 0), (1, 0), (0, 1)]
+        );
+        let CertReport { notes, replicated_revocations, .. } = report(1, 1);
+        assert!(notes[0].contains("the lists of b (1). They stay revoked"), "{notes:?}");
+        assert_eq!(replicated_revocations, 1);
     }
 
     #[test]
