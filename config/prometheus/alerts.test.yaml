@@ -961,3 +961,35 @@ tests:
       - *silent
       - { eval_time: 30m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunDiskAlmostFull"}', value: 1 }] }
       - *cleared
+  - name: a recovery that waits, and is then denied
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_roster_recoveries_pending', values: '0x19 1x59 0x69' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryPending"}', value: 1 }] }
+      - *cleared
+  - name: too few approvers, until one joins
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_roster_approvers_missing', values: '0x19 1x59 0x69' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunApproversMissing"}', value: 1 }] }
+      - *cleared
+  - name: a worker refuses a move
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_move_refused{scope="warm/global",instance="a"}', values: '0x19 1x59 0x69' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunMoveRefused"}', value: 1 }] }
+      - *cleared
+  - name: a worker refuses the roster
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_roster_refused{instance="a"}', values: '0x19 1x59 0x69' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRosterRefused"}', value: 1 }] }
+      - *cleared

@@ -464,6 +464,41 @@ groups:
           do: "cryptorun audit list --subject login shows the rejected certificates"
           runbook: docs/runbooks/rotate-certificates.md
 
+      - alert: CryptorunRecoveryPending
+        expr: max(cryptorun_roster_recoveries_pending) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "a recovery will replace a user's signing keys unless an approver denies it"
+          do: "ask that user; unless the keys are really lost, run the deny command that cryptorun status shows"
+          runbook: docs/runbooks/users.md
+
+      - alert: CryptorunApproversMissing
+        expr: max(cryptorun_roster_approvers_missing) > 0
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "too few approvers can sign: {{ $value }} missing"
+          do: "cryptorun status names the users to invite or reinstate"
+          runbook: docs/runbooks/users.md
+
+      - alert: CryptorunMoveRefused
+        expr: max by (instance, scope) (cryptorun_move_refused) == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} refuses the move of {{ $labels.scope }}: the roster does not allow it"
+          do: "read that worker's log, and run cryptorun audit verify; a node may be compromised"
+          runbook: docs/runbooks/users.md
+
+      - alert: CryptorunRosterRefused
+        expr: max by (instance) (cryptorun_roster_refused) == 1
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} refuses the cluster's roster"
+          do: "read that worker's log, and compare its roster with cryptorun roster show"
+          runbook: docs/runbooks/users.md
+
       - alert: CryptorunFencedWrites
         expr: sum by (tier, region) (increase(cryptorun_fenced_writes_total[10m])) > 0
         labels: { severity: ticket }

@@ -45,6 +45,7 @@ pub fn export(service: &Service, metrics: &Metrics) {
             promotions(machine, metrics);
             export_notifications(machine, metrics);
             export_review_ages(machine, metrics);
+            export_roster(machine, metrics);
             let mut counted = lock(&counted);
             counted.update_counters(machine, metrics);
             diagnoses(&views::diagnoses(machine, lost), metrics);
@@ -63,6 +64,14 @@ fn export_review_ages(machine: &Machine, metrics: &Metrics) {
         let labels = [id.tier.as_str(), id.group.as_str()];
         metrics.review_age_seconds.set(labels, seconds(oldest.unwrap_or_default()));
     }
+}
+
+fn export_roster(machine: &Machine, metrics: &Metrics) {
+    let roster = machine.roster();
+    metrics.signed_approvals.set([], f64::from(u8::from(roster.is_some())));
+    let missing = roster.map_or(0, |it| it.approvers_missing());
+    metrics.roster_approvers_missing.set([], f64::from(missing));
+    metrics.roster_recoveries_pending.set([], machine.pending_recoveries().count() as f64);
 }
 
 fn export_notifications(machine: &Machine, metrics: &Metrics) {

@@ -131,6 +131,18 @@ families! {
     Gauge people_missing = "cryptorun_people_missing" ["tier", "group"];
     /// Notifications whose delivery is failing, by driver.
     Gauge calls_failing = "cryptorun_calls_failing" ["driver"];
+    /// 1 while the cluster has a roster, so that approvals must be signed.
+    Gauge signed_approvals = "cryptorun_signed_approvals" [];
+    /// Number of additional approvers with a key that the roster needs before every request can be approved.
+    Gauge roster_approvers_missing = "cryptorun_roster_approvers_missing" [];
+    /// Recoveries from lost keys that take effect unless an approver denies them.
+    Gauge roster_recoveries_pending = "cryptorun_roster_recoveries_pending" [];
+    /// Number of the roster entry that a worker has pinned; 0 if there is none.
+    Gauge roster_entry = "cryptorun_roster_entry" [];
+    /// 1 while a worker refuses the cluster's roster.
+    Gauge roster_refused = "cryptorun_roster_refused" [];
+    /// 1 while a worker refuses a scope's latest move, because the roster does not allow it.
+    Gauge move_refused = "cryptorun_move_refused" ["scope"];
     /// 1 while a region is drained, which suppresses its alerts.
     Gauge region_drained = "cryptorun_region_drained" ["region"];
     /// 1 while a region has no quorum and queues its changes.

@@ -85,6 +85,9 @@ fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
         "still_isolated" => ("CryptorunRegionCutOffForLong", "critical"),
         "overdue" => ("CryptorunPromotionOverdue", "critical"),
         "alone" => ("CryptorunMovedAlone", "critical"),
+        "recovery" => ("CryptorunRecoveryWaits", "critical"),
+        "roster_changed" if notice.urgent => ("CryptorunRosterChanged", "critical"),
+        "roster_changed" => ("CryptorunRosterChanged", "info"),
         "long_pause" => ("CryptorunPausedForLong", "warning"),
         _ => ("CryptorunNotifyTest", "info"),
     };
@@ -110,6 +113,7 @@ fn alert(notice: &NoticeSent, from: WallTime, until: WallTime) -> Alert {
         ("summary", Some(notice.text.clone())),
         ("loss", notice.loss.clone()),
         ("command", notice.command.clone()),
+        ("link", notice.link.clone()),
         ("id", Some(notice.id.clone())),
     ];
     let if_set = |(key, value): (&'static str, Option<String>)| Some((key, value?));

@@ -36,7 +36,7 @@ pub(super) fn pagerduty(
     notice: &NoticeSent,
 ) -> Option<ServiceRequest> {
     let alert_action = alert_action(notice)?;
-    let body = json!({
+    let mut body = json!({
         "routing_key": routing_key,
         "event_action": if alert_action == AlertAction::Resolve { "resolve" } else { "trigger" },
         "dedup_key": alert_key(notice),
@@ -50,6 +50,9 @@ pub(super) fn pagerduty(
             "custom_details": details(notice),
         },
     });
+    if let Some(link) = &notice.link {
+        body["links"] = json!([{ "href": link, "text": "Review and approve" }]);
+    }
     Some(ServiceRequest { url: url.to_owned(), authorization: None, body })
 }
 
@@ -61,7 +64,8 @@ pub(super) fn opsgenie(url: &str, api_key: &str, notice: &NoticeSent) -> Option<
             json!({ "source": "cryptorun", "note": notice.text }),
         ),
         AlertAction::Page | AlertAction::Test => {
-            let lines = [Some(notice.text.clone()), notice.command.clone()];
+            // The link comes first, so that a long text cannot cut it off.
+            let lines = [notice.link.clone(), Some(notice.text.clone()), notice.command.clone()];
             let description = lines.into_iter().flatten().collect::<Vec<_>>().join("\n");
             let body = json!({
                 "message": shortened(&format!("{}: {}", notice.cluster, notice.text), OPSGENIE_MESSAGE_MAX),
@@ -89,11 +93,14 @@ pub(super) fn slack(url: &str, notice: &NoticeSent) -> ServiceRequest {
     let mut text = format!("{}: {}", notice.cluster, escaped(&notice.text));
     text.extend(notice.loss.as_deref().map(|loss| format!("\nPossible loss: {}", escaped(loss))));
     text.extend(notice.command.as_deref().map(|command| format!("\nRun: {}", escaped(command))));
-    ServiceRequest {
-        url: url.to_owned(),
-        authorization: None,
-        body: json!({ "text": text, "mrkdwn": false }),
+    let mut body = json!({ "text": text, "mrkdwn": false });
+    if let Some(link) = &notice.link {
+        body["text"] = format!("{text}\nApprove: {}", escaped(link)).into();
+        // Slack would otherwise fetch the page for a preview.
+        body["unfurl_links"] = false.into();
+        body["unfurl_media"] = false.into();
     }
+    ServiceRequest { url: url.to_owned(), authorization: None, body }
 }
 
 fn alert_action(notice: &NoticeSent) -> Option<AlertAction> {
@@ -112,7 +119,12 @@ fn alert_key(notice: &NoticeSent) -> String {
 }
 
 fn details(notice: &NoticeSent) -> Value {
-    let all = [("scope", &notice.scope), ("loss", &notice.loss), ("command", &notice.command)];
+    let all = [
+        ("scope", &notice.scope),
+        ("loss", &notice.loss),
+        ("command", &notice.command),
+        ("link", &notice.link),
+    ];
     all.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect()
 }
 
@@ -176,6 +188,24 @@ mod tests {
         let approved = NoticeSent { severity: Some(Severity::Info), ..notice("approved") };
         assert!(pagerduty("u", "k", &approved).is_none());
         assert!(opsgenie("u", "k", &approved).is_none());
+    }
+
+    #[test]
+    fn every_service_shows_the_link_if_there_is_one() {
+        let link = "https://approve.example.org/approve/0f";
+        let bodies = |notice: &NoticeSent| {
+            [pagerduty("u", "k", notice), opsgenie("u", "k", notice), Some(slack("u", notice))]
+                .map(|request| request.unwrap().body)
+        };
+        let text = "long ".repeat(5_000);
+        let [pagerduty, opsgenie, slack] =
+            bodies(&NoticeSent { link: Some(link.to_owned()), text, ..paging_notice() });
+        assert_eq!(pagerduty["links"][0]["href"], link);
+        assert!(opsgenie["description"].as_str().unwrap().starts_with(link));
+        assert!(slack["text"].as_str().unwrap().ends_with(&format!("\nApprove: {link}")));
+        for body in bodies(&paging_notice()) {
+            assert!(!body.to_string().contains("link"), "{body}");
+        }
     }
 
     #[test]

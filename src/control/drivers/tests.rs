@@ -32,6 +32,7 @@ pub(crate) fn notice(event: &str) -> NoticeSent {
         text: "P-3 failover warm/global us-east-1 → us-west-2 waits for 1 more person".to_owned(),
         loss: Some("0".to_owned()),
         command: Some("cryptorun replication approve P-3".to_owned()),
+        link: None,
         until: Some(WallTime(1_735_691_400_000)),
         alert: "P-3".to_owned(),
         resolves: false,
@@ -171,6 +172,31 @@ async fn alert_fires_from_the_request_until_the_promotion_ends() {
     assert_eq!(done[0]["startsAt"], done[0]["endsAt"]);
     assert_eq!(done.as_array().unwrap().len(), 1);
     assert_eq!(over(true)[1]["labels"]["alertname"], "CryptorunWentWrong");
+}
+
+#[test]
+fn json_and_alerts_have_a_link_only_if_the_notice_has_one() {
+    for link in [None, Some("https://approve.example.org/approve/0f".to_owned())] {
+        let sent = NoticeSent { link: link.clone(), ..notice("asked") };
+        let alerts = serde_json::to_value(alertmanager::alerts_for_notice(&sent, NOW)).unwrap();
+        let link = link.map(serde_json::Value::from);
+        assert_eq!(alerts[0]["annotations"].get("link"), link.as_ref());
+        assert_eq!(serde_json::to_value(&sent).unwrap().get("link"), link.as_ref());
+    }
+}
+
+#[test]
+fn roster_alerts_page_only_if_they_are_urgent() {
+    for (event, urgent, name, severity) in [
+        ("recovery", true, "CryptorunRecoveryWaits", "critical"),
+        ("roster_changed", true, "CryptorunRosterChanged", "critical"),
+        ("roster_changed", false, "CryptorunRosterChanged", "info"),
+    ] {
+        let sent = NoticeSent { urgent, ..notice(event) };
+        let alerts = serde_json::to_value(alertmanager::alerts_for_notice(&sent, NOW)).unwrap();
+        assert_eq!(alerts[0]["labels"]["alertname"], name);
+        assert_eq!(alerts[0]["labels"]["severity"], severity);
+    }
 }
 
 #[test]

@@ -1,9 +1,15 @@
 //! Tests of a node's metrics and the alerting rules that use them.
 
 use super::scenario::Scenario;
-use super::world::{EAST, World};
+use super::signed_approvals::{enable, sign};
+use super::world::{EAST, World, person};
 use crate::metrics;
 use cryptorun_core::model::promotion::{PromotionId, StepState};
+use cryptorun_core::model::roster::change::RosterChange;
+use cryptorun_core::model::rules::RuleId;
+use cryptorun_core::model::statement::ProposalId;
+use cryptorun_core::types::ssh::PrivateKey;
+use cryptorun_core::wire::{RuleAsked, RuleRequest, Status};
 use cryptorun_platform::metrics::Metrics;
 
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
@@ -68,4 +74,40 @@ async fn steps_are_counted_from_the_start_of_the_process() {
     let later = Metrics::new();
     metrics::export(&scenario.world.service, &later);
     assert!(!later.render().contains(&counter), "a new process begins anew");
+}
+
+#[tokio::test(start_paused = true)]
+async fn risks_to_the_roster_show_in_metrics_and_in_every_users_status() {
+    let world = World::initialized().await;
+    world.raise_version().await;
+    metrics::export(&world.service, &world.metrics);
+    let gauges = || {
+        let all = &world.metrics;
+        all.render();
+        [&all.signed_approvals, &all.roster_approvers_missing, &all.roster_recoveries_pending]
+            .map(|gauge| gauge.get([]).unwrap())
+    };
+    let advises = async |command: &str| {
+        let status: Status = world.get("ben", "/v1/status").await;
+        status.todo.iter().any(|line| line.contains(command))
+    };
+    let request = async |change| {
+        let request = RuleRequest { change: RuleAsked::Roster(change), reason: None };
+        world.service.propose_rule(&person("eve"), None, request).await.unwrap();
+    };
+    assert_eq!(gauges(), [0.0, 0.0, 0.0]);
+    enable(&world).await;
+    assert_eq!(gauges(), [1.0, 0.0, 0.0]);
+    assert!(!advises("cryptorun user").await && !advises("replication deny").await);
+
+    request(RosterChange::Suspend { user: "ana".into() }).await;
+    sign(&world, "eve", ProposalId::Rule(RuleId(2))).await.unwrap();
+    assert_eq!(gauges(), [1.0, 1.0, 0.0]);
+    assert!(advises("user reinstate ana").await && advises("user invite ben").await);
+
+    let key = PrivateKey::from_seed([7; 32]).public_key();
+    request(RosterChange::Recover { lost: "ana".into(), user: "ana".into(), key, unsigned: false })
+        .await;
+    assert_eq!(gauges(), [1.0, 1.0, 1.0]);
+    assert!(advises("cryptorun replication deny R-3").await);
 }

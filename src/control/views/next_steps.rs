@@ -1,5 +1,5 @@
-//! Builds the advice that `status` prints: the cause, and the command to run next, for each scope without a holder and
-//! each diagnosis that needs an operator.
+//! Builds the advice that `status` prints: the cause, and the command to run next, for each scope without a holder, each
+//! diagnosis that needs an operator, and each risk to the roster.
 
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::feed_stand_in::{HandBackBlocker, hand_back_blocker};
@@ -10,7 +10,7 @@ use cryptorun_core::machine::diagnose::{Class, Diagnosis, region_or_holder_lost}
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::scope::{Mode, Scope, Tier};
 use cryptorun_core::model::severity::Severity;
-use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::model::users::{OperatorId, Role};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 
@@ -22,6 +22,13 @@ pub fn next_steps(
 ) -> Vec<String> {
     let scopes = || machine.scopes().values().map(|scope| Advice { machine, scope, caller });
     let mut lines: Vec<String> = scopes().filter_map(|it| it.no_holder_advice()).collect();
+    lines.extend(machine.pending_recoveries().map(|(rule, due)| {
+        let (id, by) = (rule.id, &rule.requester);
+        format!(
+            "{id}, a recovery that {by} requested, takes effect at {}; unless the keys are really lost, an approver must run: cryptorun replication deny {id}",
+            due.wall
+        )
+    }));
     lines.extend(scopes().filter_map(|it| it.withheld_candles()));
     let needs_operator = |found: &&Diagnosis| {
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
@@ -32,7 +39,34 @@ pub fn next_steps(
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
     lines.extend(scopes().filter_map(|it| it.failing_program()));
     lines.extend(scopes().filter_map(|it| it.hand_back_advice()));
+    lines.extend(missing_approvers(machine));
     lines
+}
+
+/// Returns the remedy if too few approvers can sign.
+fn missing_approvers(machine: &Machine) -> Option<String> {
+    let roster = machine.roster().filter(|it| it.approvers_missing() > 0)?;
+    let (active, needs) = (roster.active_with_role(Role::Approver), roster.approvers_needed());
+    let people = machine.cluster()?.config.people.iter();
+    let unable = people.filter(|(id, it)| {
+        !id.is_service() && it.has_global_role(Role::Approver) && !active.contains(id)
+    });
+    let remedies: Vec<String> = unable
+        .map(|(id, _)| match roster.is_suspended(id) {
+            true => format!("cryptorun user reinstate {id} (once no key is in the wrong hands)"),
+            false => format!("cryptorun user invite {id}"),
+        })
+        .collect();
+    let remedy = match remedies.is_empty() {
+        true => {
+            "add an approver to the configuration, then run: cryptorun user invite NAME".to_owned()
+        }
+        false => format!("run: {}", remedies.join(", or ")),
+    };
+    Some(format!(
+        "only {} of the {needs} approvers that a request needs can sign; {remedy}",
+        active.len()
+    ))
 }
 
 struct Advice<'a> {

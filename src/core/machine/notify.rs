@@ -3,5 +3,6 @@
 pub mod due;
 pub mod firing;
 pub mod incidents;
+mod rule_changes;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -200,6 +200,10 @@ pub enum NoticeEvent {
     Incident,
     /// An incident or a rule change has ended.
     Resolved,
+    /// A recovery from lost keys waits, and takes effect unless an approver denies it.
+    Recovery,
+    /// The roster has a new entry.
+    RosterChanged,
 }
 
 impl NoticeEvent {
@@ -219,6 +223,8 @@ impl NoticeEvent {
             Self::Overdue => "overdue",
             Self::Incident => "incident",
             Self::Resolved => "resolved",
+            Self::Recovery => "recovery",
+            Self::RosterChanged => "roster_changed",
         }
     }
 }
@@ -319,6 +325,8 @@ pub struct Notice {
     pub loss: Option<String>,
     /// The command line that the user should run.
     pub command: Option<String>,
+    /// The address at which a user can approve with a passkey, if the notice asks for approval.
+    pub link: Option<String>,
     /// The time at which the notice expires, or `None` if it lasts as long as its cause.
     pub until: Option<WallTime>,
     /// The scope's writer, if the notice announces a change of writer.
@@ -349,6 +357,7 @@ impl Notice {
             summary,
             loss: None,
             command: None,
+            link: None,
             until: None,
             new_writer: None,
             audience: Audience::FirstLevel,

@@ -18,7 +18,8 @@ pub struct NoticeSent {
     pub cluster: String,
     pub cluster_id: ClusterId,
     /// The event: `asked`, `approved`, `expiring`, `ended`, `isolated`, `still_isolated`,
-    /// `long_pause`, `test`, `alone`, `leads`, `moving`, `overdue`, `incident`, `resolved`.
+    /// `long_pause`, `test`, `alone`, `leads`, `moving`, `overdue`, `incident`, `resolved`, `recovery`,
+    /// `roster_changed`.
     pub event: String,
     /// The subject: a promotion such as `P-3`, a region or a scope.
     pub subject: String,
@@ -32,6 +33,9 @@ pub struct NoticeSent {
     pub loss: Option<String>,
     /// The command to run.
     pub command: Option<String>,
+    /// The address at which an approver can approve the request with a passkey, if the roster names an approval page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<String>,
     /// The time at which the notice expires.
     pub until: Option<WallTime>,
     /// The alert that the notice opens, updates or resolves. All notices of one incident share an alert.
@@ -74,6 +78,7 @@ impl NoticeSent {
             text: notice.summary.clone(),
             loss: notice.loss.clone(),
             command: notice.command.clone(),
+            link: notice.link.clone(),
             until: notice.until,
             leads: notice.new_writer.clone(),
             audit: None,

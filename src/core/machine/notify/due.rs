@@ -1,6 +1,7 @@
 //! Derives the current notifications, the drivers that each one goes to, and the deliveries that are still due.
 
 use super::incidents::{as_follow_up, current_page, incident_notice};
+use super::rule_changes::rule_change_notices;
 use crate::machine::{Machine, shares_lost_region_page, traffic};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::notify::{
@@ -8,8 +9,8 @@ use crate::model::notify::{
     Notify, PendingDelivery, Receipt,
 };
 use crate::model::promotion::{Promotion, PromotionOutcome, State};
-use crate::model::rules::RuleChange;
 use crate::model::schedule::Scheduled;
+use crate::model::statement::ProposalId;
 use crate::model::users::format_missing_approvers;
 use crate::types::feature::{OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
 use crate::types::name::Name;
@@ -50,7 +51,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     }
     found
         .extend(machine.incidents().values().filter_map(|record| incident_notice(machine, record)));
-    found.extend(machine.rules().values().filter_map(|rule| rule_change_notice(now, rule)));
+    found.extend(rule_change_notices(machine));
     found.extend(machine.schedule().values().filter_map(missed_switchover_notice));
     found.extend(machine.unreviewed_break_glass().values().map(break_glass_notice));
     for (name, region) in machine.regions() {
@@ -66,8 +67,8 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
         let notice = Notice::new(key(NoticeEvent::Isolated), at, text);
         let message = match machine.open_incident(name.as_str()) {
             Some(record) => {
-                let Notice { summary, command, .. } = current_page(machine, record);
-                Notice { summary, command, ..notice }
+                let Notice { summary, command, link, .. } = current_page(machine, record);
+                Notice { summary, command, link, ..notice }
             }
             None => notice,
         };
@@ -114,6 +115,7 @@ fn add_waiting_failovers(machine: &Machine, region: &RegionName, notice: Notice)
         },
         loss: Some(list(|it| format!("{}: {}", it.scope, it.loss.describe(it.scope.tier)))),
         command: Some(format!("cryptorun region failover {region}")),
+        link: waiting.iter().find_map(|it| machine.approval_link(ProposalId::Promotion(it.id))),
         ..notice
     }
 }
@@ -151,25 +153,6 @@ fn break_glass_notice(glass: &BrokenGlass) -> Notice {
     Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Audience::AllLevels) }
 }
 
-/// Returns the page for a rule change that waits for approval. Its end only resolves the alert, and pages no one.
-fn rule_change_notice(now: Stamp, rule: &RuleChange) -> Option<Notice> {
-    if !rule.is_open() {
-        let ended = rule.ended.filter(|at| now.log.since(at.log) < NOTICE_AGE_MAX)?;
-        let key = NoticeKey::new(rule.id, NoticeEvent::Resolved, ended.log);
-        let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
-        return Some(Notice { resolves: true, audience: Audience::NoLevel, ..notice });
-    }
-    let (id, people) = (rule.id, format_missing_approvers(rule.approvals_missing()));
-    let reason = rule.reason.as_deref().unwrap_or("no reason given");
-    let key = NoticeKey::new(id, NoticeEvent::Asked, rule.opened.log);
-    let text = format!("{id} waits for {people}: {}: {reason}", rule.change);
-    Some(Notice {
-        command: Some(format!("cryptorun replication approve {id}")),
-        until: rule.expires.map(|(_, wall)| wall),
-        ..Notice::new(key, rule.opened, text).urgent(Audience::Escalating)
-    })
-}
-
 fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     let now = machine.now();
     if p.is_preapproved() && p.state != State::Waiting && !p.was_rolled_back() {
@@ -193,6 +176,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
             let waits = Notice {
                 loss: Some(p.loss.describe(p.scope.tier)),
                 command: Some(format!("cryptorun replication approve {}", p.id)),
+                link: machine.approval_link(ProposalId::Promotion(p.id)),
                 until: Some(p.expires_wall),
                 ..make(NoticeEvent::Asked, p.opened, String::new())
             };

@@ -22,9 +22,12 @@ pub fn firing_alerts(machine: &Machine) -> Vec<PendingDelivery> {
         | NoticeEvent::LongPause
         | NoticeEvent::Overdue
         | NoticeEvent::Incident
+        | NoticeEvent::Recovery
         | NoticeEvent::Alone => true,
-        // No event resolves the alert about a failed promotion, so that alert fires for a fixed time.
-        NoticeEvent::Ended => notice.urgent && now.since(notice.at.log) < NOTICE_AGE_MAX,
+        // No event resolves the alert about a failed promotion or a changed roster, so it fires for a fixed time.
+        NoticeEvent::Ended | NoticeEvent::RosterChanged => {
+            notice.urgent && now.since(notice.at.log) < NOTICE_AGE_MAX
+        }
         NoticeEvent::Approved
         | NoticeEvent::Resolved
         | NoticeEvent::Test

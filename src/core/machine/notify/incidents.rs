@@ -5,6 +5,7 @@ use crate::model::incident::{IncidentRecord, OpenIncident, is_automatic_failover
 use crate::model::notify::{Audience, Notice, NoticeEvent, NoticeKey};
 use crate::model::promotion::{Kind, Promotion, PromotionOutcome, State};
 use crate::model::scope::ScopeId;
+use crate::model::statement::ProposalId;
 use crate::model::users::format_missing_approvers;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::time::Stamp;
@@ -50,7 +51,9 @@ pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice
     if let Some(action) = approval_action(machine, &incident.scopes) {
         (incident.action, incident.command) = action;
     }
-    incident_page(&incident, record.opened)
+    let link = failovers(machine, &incident.scopes)
+        .find_map(|it| machine.approval_link(ProposalId::Promotion(it.id)));
+    Notice { link, ..incident_page(&incident, record.opened) }
 }
 
 /// Makes a notice about a failover part of the incident that caused it, so that it does not page again.

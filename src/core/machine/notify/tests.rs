@@ -1,5 +1,7 @@
 //! Tests of notification timing, escalation and the `on_silence` policy. Each test supplies the drivers' responses.
 
+mod roster;
+
 use super::due::due_deliveries;
 use super::firing::firing_alerts;
 use crate::machine::tests::world::{EAST, EU, World, approve_command, command_driver, warm};
