@@ -2,9 +2,8 @@
 
 use crate::failure::Failure;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
-use cryptorun_core::model::promotion::PromotionId;
-use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{Clock, SystemClock};
@@ -65,6 +64,15 @@ pub struct ClientArgs {
         help_heading = "Client"
     )]
     pub key: Option<PathBuf>,
+    /// SSH key that signs your approvals [default: signing_key in the folder of --key]
+    #[arg(
+        long,
+        global = true,
+        env = "CRYPTORUN_SIGNING_KEY",
+        value_name = "FILE",
+        help_heading = "Client"
+    )]
+    pub signing_key: Option<PathBuf>,
     /// Output format
     #[arg(
         long,
@@ -92,6 +100,7 @@ impl ClientArgs {
             ("--ca", "CRYPTORUN_CA", path(&self.ca)),
             ("--cert", "CRYPTORUN_CERT", path(&self.cert)),
             ("--key", "CRYPTORUN_KEY", path(&self.key)),
+            ("--signing-key", "CRYPTORUN_SIGNING_KEY", path(&self.signing_key)),
         ];
         let typed = settings.into_iter().filter_map(|(option, variable, value)| {
             let value = value.filter(|value| std::env::var(variable).as_ref() != Ok(value))?;
@@ -286,27 +295,13 @@ impl WaitArgs {
     }
 }
 
-/// The id of a request that users can approve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposalId {
-    /// A promotion, such as `P-7`.
-    Promotion(PromotionId),
-    /// A rule change, such as `R-7`.
-    Rule(RuleId),
-}
-
-impl FromStr for ProposalId {
-    type Err = Failure;
-    fn from_str(text: &str) -> Result<Self, Failure> {
-        if let Ok(id) = text.parse() {
-            return Ok(Self::Rule(id));
-        }
-        text.parse().map(Self::Promotion).map_err(|_| {
-            Failure::usage(format!(
-                "'{text}' is neither a promotion like P-7 nor a rule change like R-7"
-            ))
-        })
-    }
+/// Parses the id of a request that users can approve.
+pub fn parse_proposal(text: &str) -> Result<ProposalId, Failure> {
+    text.parse().map_err(|_| {
+        Failure::usage(format!(
+            "'{text}' is neither a promotion like P-7 nor a rule change like R-7"
+        ))
+    })
 }
 
 /// A non-empty time range, written as `2025-01-01T00:00:00Z/2025-01-01T06:00:00Z`.

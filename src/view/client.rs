@@ -48,6 +48,13 @@ pub fn credentials(args: &ClientArgs) -> Result<(Vec<String>, Arc<TlsStore>), Fa
     Ok((endpoints, tls))
 }
 
+/// Returns the name in the caller's certificate, without asking a node.
+pub fn own_name(args: &ClientArgs) -> Option<String> {
+    let ClientArgs { ca, cert, key, .. } = crate::contexts::resolve(args).ok()?;
+    let tls = TlsStore::load(TlsFiles { ca: ca?, cert: cert?, key: key?, crl: None });
+    Some(tls.ok()?.id().id)
+}
+
 fn required_path(path: &Option<PathBuf>, variable: &str, option: &str) -> Result<PathBuf, Failure> {
     let path = path.clone().filter(|p| !p.as_os_str().is_empty()).ok_or_else(|| {
         Failure::usage_hint(format!("neither {option} nor {variable} is given"), CREDENTIALS_HINT)

@@ -25,6 +25,8 @@ pub struct ContextFile {
     pub key: PathBuf,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub crl: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signing_key: Option<PathBuf>,
 }
 
 /// Adds the context of a user bundle and returns its name.
@@ -62,7 +64,14 @@ pub fn resolve(given: &ClientArgs) -> Result<ClientArgs, Failure> {
     let named = given.context.clone().filter(|name| !name.is_empty());
     let has_identity = given.cert.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
     let default = || (!has_identity).then(current_context_name)?.ok().flatten();
-    let Some(name) = named.clone().or_else(default) else { return Ok(given.clone()) };
+    let Some(name) = named.clone().or_else(default) else {
+        // The environment's signing key belongs to the environment's certificate.
+        let set = |variable| std::env::var_os(variable).map(PathBuf::from);
+        let is_mixed = set("CRYPTORUN_SIGNING_KEY") == given.signing_key
+            && set("CRYPTORUN_CERT").is_some_and(|cert| Some(cert) != given.cert);
+        let signing_key = given.signing_key.clone().filter(|_| !is_mixed);
+        return Ok(ClientArgs { signing_key, ..given.clone() });
+    };
     let profile = read(&existing_context_path(&name)?)?;
     let is_kept = |variable: &str, value: &str| {
         !value.is_empty() && (named.is_none() || std::env::var(variable).as_deref() != Ok(value))
@@ -79,6 +88,7 @@ pub fn resolve(given: &ClientArgs) -> Result<ClientArgs, Failure> {
         cert: path("CRYPTORUN_CERT", &given.cert).or(Some(profile.cert)),
         key: path("CRYPTORUN_KEY", &given.key).or(Some(profile.key)),
         crl: path("CRYPTORUN_CRL", &given.crl).or(profile.crl),
+        signing_key: path("CRYPTORUN_SIGNING_KEY", &given.signing_key).or(profile.signing_key),
         ..given.clone()
     })
 }
@@ -93,6 +103,7 @@ pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
         cert: absolute(&client.cert).ok_or_else(|| missing("--cert"))?,
         key: absolute(&client.key).ok_or_else(|| missing("--key"))?,
         crl: absolute(&client.crl),
+        signing_key: absolute(&client.signing_key.as_deref().map(crate::signing::expand_home)),
         name,
     };
     let (path, text) = (
@@ -111,9 +122,18 @@ pub fn read(path: &Path) -> Result<ContextFile, Failure> {
     let profile = Reader::open(&real).map_err(settings_failure)?.build(|r| {
         let [ca, cert, key] =
             ["ca", "cert", "key"].map(|key| r.path(key).required().map(|it| base.join(it)));
-        let crl = r.path("crl").optional().map(|it| base.join(it));
+        let [crl, signing_key] =
+            ["crl", "signing_key"].map(|key| r.path(key).optional().map(|it| base.join(it)));
         let (name, endpoints) = (r.string("name").required(), r.strings("endpoints"));
-        Some(ContextFile { name: name?, endpoints, ca: ca?, cert: cert?, key: key?, crl })
+        Some(ContextFile {
+            name: name?,
+            endpoints,
+            ca: ca?,
+            cert: cert?,
+            key: key?,
+            crl,
+            signing_key,
+        })
     });
     profile.map_err(Failure::usage)
 }

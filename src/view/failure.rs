@@ -67,6 +67,15 @@ impl Failure {
         Self::Check { message: message.to_string(), hint: Some(hint.to_string()) }
     }
 
+    /// Returns the advice that accompanies an invalid argument, a failed check or a refusal.
+    pub fn hint(&self) -> Option<&str> {
+        match self {
+            Self::Usage { hint, .. } | Self::Check { hint, .. } => hint.as_deref(),
+            Self::Refused(problem) => problem.hint.as_deref(),
+            _ => None,
+        }
+    }
+
     pub fn exit(&self) -> Exit {
         match self {
             Self::Usage { .. } => Exit::Usage,

@@ -1,0 +1,249 @@
+//! Compares a statement with the terms that the user requested or was shown.
+
+use super::roster::{VerifiedRoster, differences};
+use crate::render::text::one_line;
+use cryptorun_core::model::config::edit::{Edit, format_duration};
+use cryptorun_core::model::promotion::{Promotion, PromotionId};
+use cryptorun_core::model::roster::change::RosterChange;
+use cryptorun_core::model::roster::{Roster, RosterUser};
+use cryptorun_core::model::rules::{RuleDiff, RuleId};
+use cryptorun_core::model::statement::{ProposalId, Purpose, Statement, action};
+use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::ssh::PublicKey;
+use std::fmt::Display;
+
+/// The content that a statement must have.
+#[derive(Clone, Debug)]
+pub enum Terms {
+    /// A promotion as the user was shown it.
+    Promotion(Box<Promotion>),
+    /// The review of a promotion that broke glass.
+    Review(PromotionId),
+    /// Another user's rule change, as the user was shown it. The user also reads its roster's differences.
+    Rule(RuleId, RuleDiff),
+    /// A rule change as the caller requested it. Its roster may differ only as the change implies.
+    OwnRule(RuleId, RuleDiff),
+    /// The end of the caller's suspension. A suspended user cannot read the roster, and is shown the whole entry.
+    OwnReinstatement(RuleId, OperatorId),
+}
+
+impl Terms {
+    pub fn promotion(shown: &Promotion) -> Self {
+        Self::Promotion(Box::new(shown.clone()))
+    }
+
+    pub fn request(&self) -> ProposalId {
+        match self {
+            Self::Promotion(promotion) => ProposalId::Promotion(promotion.id),
+            Self::Review(id) => ProposalId::Promotion(*id),
+            Self::Rule(id, _) | Self::OwnRule(id, _) | Self::OwnReinstatement(id, _) => {
+                ProposalId::Rule(*id)
+            }
+        }
+    }
+
+    pub(super) fn starts_roster(&self) -> bool {
+        matches!(self.change(), Some(RuleDiff::Roster(change)) if change.is_first())
+    }
+
+    /// Returns the roster that a matching statement holds, if any, or else the mismatch.
+    pub(super) fn check(
+        &self,
+        statement: &Statement,
+        purpose: Purpose,
+        roster: Option<&VerifiedRoster>,
+    ) -> Result<Option<Roster>, String> {
+        expect(statement, "request", [self.request()])?;
+        expect(statement, "action", [self.action(purpose)])?;
+        if let Some(roster) = roster {
+            let first = roster.chain.first_hash().map_or("none".to_owned(), |it| it.to_string());
+            expect(statement, "roster", [first])?;
+        }
+        match self {
+            Self::Promotion(promotion) => check_promotion(statement, promotion)?,
+            Self::Review(_) => {}
+            Self::OwnReinstatement(_, user) => {
+                expect(statement, "change", [RosterChange::Reinstate { user: user.clone() }])?;
+                return Ok(Some(Roster::read(statement).ok_or("its roster entry is malformed")?));
+            }
+            Self::Rule(id, change) | Self::OwnRule(id, change) => {
+                check_change(statement, &change.redacted(*id))?;
+            }
+        }
+        // Workers read a roster from any statement, whatever its action.
+        let change = match (statement.all("entry").next(), self.change()) {
+            (None, _) => return Ok(None),
+            (_, Some(change @ (RuleDiff::Roster(_) | RuleDiff::Configuration { .. }))) => change,
+            _ => return Err("it holds a roster entry, which this request does not need".to_owned()),
+        };
+        let next = Roster::read(statement).ok_or("its roster entry is malformed")?;
+        if let Some(VerifiedRoster { chain, .. }) = roster {
+            if (next.number, next.previous) != (chain.last_number() + 1, chain.last_hash()) {
+                return Err(format!(
+                    "its roster entry does not follow entry {}",
+                    chain.last_number()
+                ));
+            }
+            let mut implied = implied_entry(chain.current(), change, &next);
+            if !matches!(self, Self::OwnRule(..)) {
+                accept_configured_values(&mut implied, &next);
+            }
+            let extra = differences(Some(&implied), &next);
+            if !extra.is_empty() {
+                return Err(format!("its roster entry has other changes: {}", extra.join("; ")));
+            }
+        }
+        Ok(Some(next))
+    }
+
+    fn change(&self) -> Option<&RuleDiff> {
+        match self {
+            Self::Rule(_, change) | Self::OwnRule(_, change) => Some(change),
+            Self::Promotion(_) | Self::Review(_) | Self::OwnReinstatement(..) => None,
+        }
+    }
+
+    fn action(&self, purpose: Purpose) -> &'static str {
+        match (self.change(), self) {
+            (None, Self::Review(_)) => action::REVIEW,
+            (None, Self::OwnReinstatement(..)) => action::CHANGE_ROSTER,
+            (None, _) if purpose == Purpose::BreakGlass => action::BREAK_GLASS,
+            (None, _) => action::PROMOTE,
+            (Some(RuleDiff::ClusterVersion { .. }), _) => action::UPGRADE,
+            (Some(RuleDiff::Restore { .. }), _) => action::RESTORE,
+            (Some(RuleDiff::Drain { .. }), _) => action::DRAIN,
+            (Some(RuleDiff::Switchover { .. }), _) => action::SCHEDULE,
+            (Some(RuleDiff::Configuration { .. }), _) => action::CONFIGURE,
+            (Some(RuleDiff::Adopt), _) => action::ADOPT,
+            (Some(RuleDiff::Roster(_)), _) => action::CHANGE_ROSTER,
+            (Some(RuleDiff::Members(_)), _) => action::CHANGE_MEMBERS,
+        }
+    }
+}
+
+fn check_promotion(statement: &Statement, shown: &Promotion) -> Result<(), String> {
+    expect(statement, "scope", [&shown.scope])?;
+    expect(statement, "from", [&shown.from])?;
+    expect(statement, "to", [&shown.to])?;
+    expect(statement, "kind", [shown.kind])?;
+    expect(statement, "plan", [shown.bound.plan])?;
+    expect(statement, "loss limit", [shown.bound.loss_ceiling.audit_text(&shown.scope)])
+}
+
+fn check_change(statement: &Statement, change: &RuleDiff) -> Result<(), String> {
+    match change {
+        RuleDiff::Configuration { edits } => {
+            return expect(statement, "change", edits.iter().flat_map(Edit::describe_changes));
+        }
+        RuleDiff::Switchover { scope, to, .. } => {
+            expect(statement, "scope", [scope])?;
+            expect(statement, "to", [to])?;
+        }
+        RuleDiff::Drain { region, span } => {
+            expect(statement, "region", [region])?;
+            expect(statement, "duration", [format_duration(*span)])?;
+        }
+        _ => {}
+    }
+    expect(statement, "change", [change])
+}
+
+/// Checks that the statement's lines with this key have exactly these values.
+fn expect(
+    statement: &Statement,
+    key: &str,
+    values: impl IntoIterator<Item = impl Display>,
+) -> Result<(), String> {
+    // A statement escapes its values, so the expected ones pass through one too.
+    let mut expected = Statement::new("");
+    values.into_iter().for_each(|value| expected.push("value", value));
+    let [has, wants] = [statement.all(key).collect::<Vec<_>>(), expected.all("value").collect()]
+        .map(|lines| lines.into_iter().map(without_tags).collect::<Vec<_>>());
+    match has == wants {
+        true => Ok(()),
+        false => {
+            Err(one_line(&format!("its {key} is '{}', not '{}'", has.join("; "), wants.join("; "))))
+        }
+    }
+}
+
+/// Drops the tag after each hidden address, such as `R-3` in `***R-3`. The cluster assigns these tags.
+fn without_tags(line: &str) -> String {
+    let is_tag = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
+    let mut parts = line.split("***");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, part| text + "***" + part.trim_start_matches(is_tag))
+}
+
+/// Returns the entry that a change implies. Values that only the configuration decides are taken from `next`.
+fn implied_entry(current: Option<&Roster>, change: &RuleDiff, next: &Roster) -> Roster {
+    let mut implied = current.cloned().unwrap_or_default();
+    implied.quorum = implied.quorum.max(next.quorum);
+    match change {
+        RuleDiff::Roster(change) => apply_roster_change(&mut implied, change, next),
+        RuleDiff::Configuration { edits } => {
+            edits.iter().for_each(|edit| apply_edit(&mut implied, edit, next));
+        }
+        _ => {}
+    }
+    if current.is_none() {
+        accept_configured_values(&mut implied, next);
+    }
+    implied
+}
+
+fn apply_roster_change(roster: &mut Roster, change: &RosterChange, next: &Roster) {
+    let mut add = |user, key: &PublicKey| {
+        let roles = next.users.get(user).map(|it| it.roles.clone()).unwrap_or_default();
+        let new = RosterUser { roles, ..RosterUser::default() };
+        roster.users.entry(Clone::clone(user)).or_insert(new).keys.insert(key.clone());
+    };
+    match change {
+        RosterChange::Start { keys } => keys.iter().for_each(|(user, key)| add(user, key)),
+        RosterChange::Found { user, key } | RosterChange::AddKey { user, key } => add(user, key),
+        RosterChange::RemoveKey { user, key } => {
+            roster.users.entry(user.clone()).or_default().keys.remove(key);
+            roster.quorum = next.quorum;
+        }
+        RosterChange::Suspend { user } => {
+            let by = next.suspended.get(user).unwrap_or(user);
+            roster.suspended.insert(user.clone(), by.clone());
+        }
+        RosterChange::Reinstate { user } => drop(roster.suspended.remove(user)),
+        RosterChange::Recover { lost, user, key, .. } => {
+            let roles = roster.users.remove(lost).unwrap_or_default().roles;
+            roster.suspended.remove(lost);
+            roster.users.insert(user.clone(), RosterUser { roles, keys: [key.clone()].into() });
+        }
+        RosterChange::Settings { becomes, .. } => roster.settings = becomes.clone(),
+    }
+}
+
+fn apply_edit(roster: &mut Roster, edit: &Edit, next: &Roster) {
+    match edit {
+        Edit::Person { id, becomes: Some(roles), .. } => {
+            roster.users.get_mut(id).into_iter().for_each(|user| user.roles = roles.clone());
+        }
+        Edit::Person { id, becomes: None, .. } => {
+            roster.users.remove(id);
+            roster.suspended.remove(id);
+        }
+        Edit::Scope { id, .. }
+        | Edit::Placement { id, .. }
+        | Edit::NewScope { id, .. }
+        | Edit::RetireScope { id, .. } => {
+            roster.rules.remove(id);
+            roster.rules.extend(next.rules.get(id).map(|rule| (id.clone(), rule.clone())));
+        }
+        _ => return,
+    }
+    roster.quorum = next.quorum;
+}
+
+/// Accepts the roles, standing rules and quorum of `next`, which leaves keys, suspensions and settings to compare.
+fn accept_configured_values(implied: &mut Roster, next: &Roster) {
+    (implied.quorum, implied.rules) = (next.quorum, next.rules.clone());
+    for (id, user) in &mut implied.users {
+        next.users.get(id).into_iter().for_each(|it| user.roles = it.roles.clone());
+    }
+}
