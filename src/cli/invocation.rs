@@ -7,9 +7,10 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_core::wire::{Accepted, Simulation, SimulationRequest};
 use cryptorun_platform::settings::SettingsError;
-use cryptorun_view::args::Format;
+use cryptorun_view::args::{ClientArgs, Format};
 use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
+use cryptorun_view::signing::KeyFile;
 use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -49,6 +50,11 @@ pub trait Checker: Send + Sync {
     /// Reads a `cluster.yaml`.
     fn read_cluster_config(&self, path: &Path) -> Result<ClusterConfig, SettingsError>;
 
+    /// Returns whether a `cluster.yaml` asks for signed approvals.
+    fn wants_signed_approvals(&self, _path: &Path) -> Result<bool, SettingsError> {
+        Ok(false)
+    }
+
     /// Renders a configuration as a `cluster.yaml`.
     fn format_cluster_config(&self, config: &ClusterConfig) -> String;
 
@@ -70,6 +76,8 @@ pub struct Context {
     pub format: Format,
     /// File with the CA certificates that the caller trusts.
     pub ca: Option<PathBuf>,
+    /// The client options as they were given.
+    pub args: ClientArgs,
 }
 
 impl Context {
@@ -80,6 +88,11 @@ impl Context {
         table: impl FnOnce(&T, &Screen) -> String,
     ) -> Result<(), Failure> {
         show(self.format, &mut self.screen, value, table)
+    }
+
+    /// Returns the place of the caller's signing key.
+    pub fn key_file(&self) -> Result<KeyFile, Failure> {
+        Ok(KeyFile { may_prompt: self.screen.terminal.interactive, ..KeyFile::locate(&self.args)? })
     }
 
     /// Sends a change to the cluster.

@@ -19,13 +19,14 @@ mod verb;
 mod tests;
 
 pub use commands::cluster::backup::save_cluster_state;
+pub use commands::user::UserVerb;
 pub use cryptorun_view::exit::Exit;
 pub use invocation::{Checker, Host};
 pub use verb::Verb;
 
 use commands::{
     audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,
-    reconcile, region, replication, reviews, slo, warm, whoami,
+    reconcile, region, replication, reviews, roster, slo, user, warm, whoami,
 };
 use cryptorun_view::args::{ClientArgs, Format};
 use cryptorun_view::client::CliClient;
@@ -40,15 +41,22 @@ type CommandResult = Result<Exit, Failure>;
 
 /// Runs one command on the process's standard streams, in a new Tokio runtime.
 pub fn run(verb: Verb, host: &Host) -> Exit {
-    let mut screen = Screen::of_process();
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
+    block_on(dispatch(verb, host, Screen::of_process(), &cryptorun_view::client::connect))
+}
+
+/// Runs one of the `user` commands that need no CA, as [`run`] does. The binary defines their group.
+pub fn run_user(verb: UserVerb, client: ClientArgs) -> Exit {
+    block_on(dispatch_user(verb, client, Screen::of_process(), &cryptorun_view::client::connect))
+}
+
+fn block_on(command: impl Future<Output = Exit>) -> Exit {
+    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(command),
         Err(e) => {
-            screen.print_stderr(format_args!("error: cannot start\n  {e}"));
-            return Exit::CannotStart;
+            Screen::of_process().print_stderr(format_args!("error: cannot start\n  {e}"));
+            Exit::CannotStart
         }
-    };
-    runtime.block_on(dispatch(verb, host, screen, &cryptorun_view::client::connect))
+    }
 }
 
 /// A function that builds an API client from the client options.
@@ -75,19 +83,40 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
     report_result(result, &mut screen)
 }
 
-/// Runs a command that contacts the cluster.
-async fn run_connected(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<'_>) -> Exit {
-    let args = verb.client_args().cloned().unwrap_or_default();
+async fn dispatch_user(
+    verb: UserVerb,
+    args: ClientArgs,
+    screen: Screen,
+    connect: Connect<'_>,
+) -> Exit {
+    match open_context(args, screen, connect) {
+        Ok(mut context) => report_result(user::run(verb, &mut context).await, &mut context.screen),
+        Err(exit) => exit,
+    }
+}
+
+/// Builds a command's context, or prints why the client options are unusable.
+fn open_context(
+    args: ClientArgs,
+    mut screen: Screen,
+    connect: Connect<'_>,
+) -> Result<Context, Exit> {
     if args.output == Format::Table {
         screen.set_client_options(args.explicit_options());
     }
-    let client = match connect(&args) {
-        Ok(client) => client,
-        Err(failure) => return report_result(Err(failure), &mut screen),
-    };
+    let client = connect(&args).map_err(|failure| report_result(Err(failure), &mut screen))?;
     screen.track_committed(client.changed());
     let ca = resolve(&args).ok().and_then(|resolved| resolved.ca);
-    let context = &mut Context { client, screen, format: args.output, ca };
+    Ok(Context { client, screen, format: args.output, ca, args })
+}
+
+/// Runs a command that contacts the cluster.
+async fn run_connected(verb: Verb, host: &Host, screen: Screen, connect: Connect<'_>) -> Exit {
+    let args = verb.client_args().cloned().unwrap_or_default();
+    let context = &mut match open_context(args, screen, connect) {
+        Ok(context) => context,
+        Err(exit) => return exit,
+    };
     let result = match verb {
         Verb::Status { args, .. } => replication::status::run(args, context).await,
         Verb::Replication(group) => replication::run(group.verb, host, context).await,
@@ -95,6 +124,7 @@ async fn run_connected(verb: Verb, host: &Host, mut screen: Screen, connect: Con
         Verb::Cluster(group) => cluster::run(group.verb, host, context).await,
         Verb::Region(group) => region::run(group.verb, context).await,
         Verb::Config(group) => config::run(group.verb, host, context).await,
+        Verb::Roster(group) => roster::run(group.verb, context).await,
         Verb::Reconcile(group) => reconcile::run(group.verb, context).await,
         Verb::Reviews(group) => reviews::run(group.verb, context).await,
         Verb::Data(group) => data::run(group.verb, context).await,

@@ -16,6 +16,7 @@ mod promotions;
 mod proof;
 mod reconcile;
 mod rendering;
+mod signing;
 mod slo;
 mod tls;
 

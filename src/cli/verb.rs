@@ -2,7 +2,7 @@
 
 use crate::commands::{
     audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,
-    reconcile, region, replication, reviews, slo, warm,
+    reconcile, region, replication, reviews, roster, slo, warm,
 };
 use clap::{Args, Subcommand};
 use cryptorun_view::args::ClientArgs;
@@ -28,6 +28,8 @@ pub enum Verb {
     Cluster(CommandGroup<cluster::Verb>),
     /// Check settings files, and show or change the replicated configuration
     Config(CommandGroup<config::Verb>),
+    /// Show the roster of signing keys, and turn signed approvals on
+    Roster(CommandGroup<roster::Verb>),
     /// Read live trades and quotes
     Hot(CommandGroup<hot::Verb>),
     /// Read candles
@@ -48,7 +50,7 @@ pub enum Verb {
     Notify(CommandGroup<notify::Verb>),
     /// Show each service level objective and its current value
     Slo(slo::Slo),
-    /// Show your identity, roles and pending approvals
+    /// Show your identity, roles, signing key and pending approvals
     Whoami(ClientArgs),
     /// Manage named sets of endpoints and certificates
     Context(CommandGroup<context::Verb>),
@@ -66,6 +68,7 @@ impl Verb {
             Self::Region(it) => &it.client,
             Self::Cluster(it) => &it.client,
             Self::Config(it) => &it.client,
+            Self::Roster(it) => &it.client,
             Self::Hot(it) => &it.client,
             Self::Warm(it) => &it.client,
             Self::Cold(it) => &it.client,

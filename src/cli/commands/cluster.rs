@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod certs;
 mod init;
 mod nodes;
+mod permit;
 mod prefer_leader;
 mod recover;
 mod remove;

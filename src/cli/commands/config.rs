@@ -9,10 +9,14 @@ mod revert;
 mod show;
 
 use crate::commands::replication::rules;
+use crate::commands::signing::current_roster;
 use crate::{CommandResult, Context, Exit, Failure, Host};
 use clap::Subcommand;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::roster::Roster;
+use cryptorun_core::model::rules::RuleDiff;
+use cryptorun_core::model::users::Role;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
 use cryptorun_view::failure::settings_failure;
 use std::path::Path;
@@ -88,7 +92,18 @@ async fn request_edits(
 ) -> CommandResult {
     if !execute {
         let edits: Vec<Edit> = edits.iter().map(Edit::redacted).collect();
-        let approvals = fetch(context).await?.approvals_for_rule_change();
+        let config = fetch(context).await?;
+        let approvals = config.approvals_for_rule_change();
+        let roster = current_roster(context).await?;
+        if let Some(why) = roster.and_then(|roster| lockout_reason(&edits, config, &roster)) {
+            context.show(&edits, |edits, _| {
+                format!("dry run: nothing was changed\n{}", format_edits(edits))
+            })?;
+            context.screen.print_stderr(format_args!(
+                "refused: {why}\nhint: first add the successor to the configuration and apply it, then run `cryptorun user invite NAME`, and then repeat this change"
+            ));
+            return Ok(Exit::Refused);
+        }
         context.show(&edits, |edits, _| {
             format!(
                 "dry run: nothing was changed\n{}needs {approvals} approvals, including yours\nto do it:  \
@@ -99,6 +114,26 @@ async fn request_edits(
         return Ok(Exit::Done);
     }
     let reason = context.optional_reason(reason);
+    let change = RuleDiff::Configuration { edits: edits.clone() };
     let request = RuleRequest { change: RuleAsked::Configuration { edits }, reason };
-    rules::request(request, "change the configuration", context).await
+    rules::request(request, change, "change the configuration", context).await
+}
+
+/// Returns why the edits would leave too few users with keys. The cluster makes the binding check.
+fn lockout_reason(edits: &[Edit], mut config: ClusterConfig, roster: &Roster) -> Option<String> {
+    // An edit of a hidden address may not apply here, and concerns no user.
+    edits.iter().for_each(|edit| drop(edit.apply(&mut config)));
+    let with_key = |role| {
+        let users = roster.active_users().filter_map(|(id, _)| config.people.get(id));
+        users.filter(|roles| roles.has_global_role(role)).count()
+    };
+    let (has, needs) = (with_key(Role::Approver), config.approvals_for_rule_change() as usize);
+    if needs.saturating_sub(has) > roster.approvers_missing() as usize {
+        return Some(format!(
+            "{has} of the {needs} approvers that a request needs would have a key"
+        ));
+    }
+    let loses_admin =
+        with_key(Role::Admin) == 0 && !roster.active_with_role(Role::Admin).is_empty();
+    loses_admin.then(|| "no admin would have a key".to_owned())
 }

@@ -1,5 +1,6 @@
 //! `cryptorun doctor`: checks this host and the cluster, and says how to fix each failure.
 
+mod approvals;
 mod cluster;
 
 use crate::invocation::{Context, Host, show};
@@ -103,7 +104,8 @@ pub(crate) async fn run(
     if has_identity || findings.is_empty() {
         match connect(&args.client) {
             Ok(client) => {
-                let context = Context { client, screen, format: args.client.output, ca: None };
+                let (format, args) = (args.client.output, args.client.clone());
+                let context = Context { client, screen, format, ca: None, args };
                 findings.extend(cluster::check(&context).await);
                 screen = context.screen;
             }

@@ -1,16 +1,62 @@
-//! `whoami`: shows the caller's identity, roles and pending approvals.
+//! `whoami`: shows the caller's identity, roles, signing key and pending approvals.
 
-use crate::{CommandResult, Context, Exit};
+use crate::commands::signing::{current_roster, user_of};
+use crate::{CommandResult, Context, Exit, Failure};
+use cryptorun_core::model::roster::Roster;
+use cryptorun_core::model::users::Role;
 use cryptorun_core::wire::WhoAmI;
 use cryptorun_view::render::text::list;
+use serde::Serialize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const ROSTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Serialize)]
+struct Identity {
+    #[serde(flatten)]
+    me: WhoAmI,
+    /// Absent without signed approvals, and for a user who approves nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signing_key: Option<KeyState>,
+}
+
+#[derive(Serialize)]
+struct KeyState {
+    file: PathBuf,
+    fingerprint: Option<String>,
+    /// The reason why the key cannot sign, with the next step.
+    problem: Option<String>,
+}
 
 pub async fn run(context: &mut Context) -> CommandResult {
     let me: WhoAmI = context.client.get("/v1/whoami").await?;
-    context.show(&me, |me, _| format_identity(me))?;
+    let is_approver = me.grants.iter().any(|grant| grant.role.includes(Role::Approver));
+    // The identity needs no quorum, so it is shown even if the roster cannot be read.
+    let roster = match is_approver {
+        true => tokio::time::timeout(ROSTER_TIMEOUT, current_roster(context)).await.ok(),
+        false => None,
+    };
+    let roster = roster.and_then(Result::ok).flatten();
+    let signing_key = roster.map(|roster| key_state(&me, &roster, context)).transpose()?;
+    context.show(&Identity { me, signing_key }, |identity, _| format_identity(identity))?;
     Ok(Exit::Done)
 }
 
-fn format_identity(me: &WhoAmI) -> String {
+fn key_state(me: &WhoAmI, roster: &Roster, context: &Context) -> Result<KeyState, Failure> {
+    let file = context.key_file()?;
+    let problem = match roster.users.get(&user_of(me)?).filter(|user| !user.keys.is_empty()) {
+        Some(user) => file
+            .load_one_of(&user.keys)
+            .err()
+            .map(|failure| format!("{failure}\n    {}", failure.hint().unwrap_or_default())),
+        None => Some("you have no key in the roster; run: cryptorun user add-key".to_owned()),
+    };
+    let fingerprint = file.public_key().ok().map(|key| key.fingerprint());
+    Ok(KeyState { file: file.path, fingerprint, problem })
+}
+
+fn format_identity(Identity { me, signing_key }: &Identity) -> String {
     let mut text = format!("{}\n", me.spiffe);
     if me.grants.is_empty() {
         text.push_str("  no role: an admin of the cluster can grant one\n");
@@ -20,6 +66,11 @@ fn format_identity(me: &WhoAmI) -> String {
         let region =
             grant.region.as_ref().map_or("every region".to_owned(), |region| region.to_string());
         text.push_str(&format!("  {} for {tier}, {region}\n", grant.role));
+    }
+    if let Some(KeyState { file, fingerprint, problem }) = signing_key {
+        let key = fingerprint.as_deref().unwrap_or("none");
+        let state = problem.as_deref().unwrap_or("it is in the roster and ready to sign");
+        text.push_str(&format!("  signing key: {key} ({})\n    {state}\n", file.display()));
     }
     let mut waiting: Vec<String> = me.waiting.iter().map(ToString::to_string).collect();
     waiting.extend(me.rules.iter().map(ToString::to_string));

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Command groups that accept client options after the group's name.
-const COMMAND_GROUPS: [&str; 13] = [
+const COMMAND_GROUPS: [&str; 15] = [
     "data",
     "status",
     "replication",
@@ -31,6 +31,8 @@ const COMMAND_GROUPS: [&str; 13] = [
     "warm",
     "cold",
     "notify",
+    "roster",
+    "user",
 ];
 
 /// The input and output streams of a command.

@@ -44,6 +44,8 @@ pub enum ProgramCommand {
         #[arg(long, short)]
         output: Option<String>,
     },
+    /// Manage users
+    User(Box<crate::verb::CommandGroup<crate::UserVerb>>),
     #[command(flatten)]
     Client(Box<crate::Verb>),
 }
@@ -225,11 +227,14 @@ pub async fn run_to(
 ) -> (Exit, String) {
     let program = Program::try_parse_from(line.split_whitespace());
     let program = program.unwrap_or_else(|error| panic!("{line}: {error}"));
-    let ProgramCommand::Client(verb) = program.verb else { panic!("{line} is no client's verb") };
     let err = CapturedOutput::default();
     let input = Box::new(Cursor::new(input.to_owned()));
     let screen = Screen::new(terminal, out, Box::new(err.clone()), input);
-    let exit = crate::dispatch(*verb, &host(), screen, connect).await;
+    let exit = match program.verb {
+        ProgramCommand::Client(verb) => crate::dispatch(*verb, &host(), screen, connect).await,
+        ProgramCommand::User(it) => crate::dispatch_user(it.verb, it.client, screen, connect).await,
+        ProgramCommand::Node { .. } => panic!("{line} is no client's verb"),
+    };
     (exit, err.text())
 }
 

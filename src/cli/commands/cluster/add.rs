@@ -1,15 +1,11 @@
 //! `cluster add`: adds a node with an empty disk as a learner, which becomes a voter once it has caught up.
 
-use crate::{CommandResult, Context, Exit, Failure};
+use super::permit::{self, VoterChange};
+use crate::{CommandResult, Context, Failure};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::wire::AddMemberRequest;
-use std::time::Duration;
-
-/// Request timeout. The new node receives the whole state within this one request.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(110);
 
 #[derive(Clone, Debug, Args)]
 pub struct Add {
@@ -25,6 +21,9 @@ pub struct Add {
     /// Admin API address [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT")]
     api: Option<String>,
+    /// Reason, for the audit log, if the change needs approval
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
 }
 
 pub async fn run(args: Add, context: &mut Context) -> CommandResult {
@@ -44,10 +43,6 @@ pub async fn run(args: Add, context: &mut Context) -> CommandResult {
     };
     let body =
         AddMemberRequest { node, region: args.region.to_string(), raft, api, replaces: None };
-    let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
-    let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
-    context.show(&accepted, |_, _| {
-        format!("node {node} has joined\ncheck with: cryptorun cluster status\n")
-    })?;
-    Ok(Exit::Done)
+    let done = format!("node {node} has joined\ncheck with: cryptorun cluster status\n");
+    permit::run(VoterChange::Add(body), args.reason, done, context).await
 }

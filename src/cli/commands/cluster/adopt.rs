@@ -3,6 +3,7 @@
 use crate::commands::replication::{require_reason, rules};
 use crate::{CommandResult, Context};
 use clap::Args;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
 
 #[derive(Clone, Debug, Args)]
@@ -15,5 +16,5 @@ pub struct Adopt {
 pub async fn run(args: Adopt, context: &mut Context) -> CommandResult {
     let reason = Some(require_reason(args.reason, "an adoption", context)?);
     let request = RuleRequest { change: RuleAsked::Adopt, reason };
-    rules::request(request, "adopt the workers' data", context).await
+    rules::request(request, RuleDiff::Adopt, "adopt the workers' data", context).await
 }

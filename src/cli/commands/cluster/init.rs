@@ -1,11 +1,19 @@
 //! `cluster init`: initializes the cluster through any one node, which waits for the others.
 
+use crate::commands::signing::{caller, sign_rule};
 use crate::{CommandResult, Context, Exit, Failure, Host};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::wire::{InitRequest, Status};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::roster::change::RosterChange;
+use cryptorun_core::model::rules::RuleDiff;
+use cryptorun_core::model::users::Role;
+use cryptorun_core::types::ssh::PublicKey;
+use cryptorun_core::wire::{Accepted, InitRequest, Status};
 use cryptorun_view::failure::settings_failure;
 use cryptorun_view::render::status::problems;
+use cryptorun_view::render::text::or_none;
+use cryptorun_view::signing::{VerifiedRoster, fetch_roster};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -39,12 +47,24 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> CommandResul
     }
     let name = config.name.clone();
     let expect = args.expect.unwrap_or(u32::try_from(config.regions.len()).unwrap_or(u32::MAX));
-    let body = InitRequest { expect, config };
+    let signing_key =
+        match host.checker.wants_signed_approvals(&args.config).map_err(settings_failure)? {
+            true => {
+                let file = context.key_file()?;
+                file.ensure()?;
+                Some(file.load()?.public)
+            }
+            false => None,
+        };
+    let body = InitRequest { expect, config, signing_key };
     let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
     let accepted = client.change(Method::Post, "/v1/cluster/init", &body).await?;
     context.show(&accepted, |accepted, _| {
         format!("cluster {name} is initialized at index {}\n", accepted.index)
     })?;
+    if let Some(key) = body.signing_key {
+        sign_first_roster(accepted, key, &body.config, context).await?;
+    }
     match args.wait {
         Some(timeout) => wait_until_healthy(timeout, context).await,
         None => {
@@ -52,6 +72,30 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> CommandResul
             Ok(Exit::Done)
         }
     }
+}
+
+async fn sign_first_roster(
+    accepted: Accepted,
+    key: PublicKey,
+    config: &ClusterConfig,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let user = caller(context).await?;
+    let change = RuleDiff::Roster(RosterChange::Found { user: user.clone(), key });
+    sign_rule(accepted, change, context).await?;
+    let first = VerifiedRoster::new(&fetch_roster(&context.client).await?)?.chain.first_hash();
+    let file = context.key_file()?.path;
+    context.screen.print_stderr(format_args!(
+        "signed approvals are on; your signing key is {}; keep it safe\nthe roster's first hash, for auditors: {}",
+        file.display(),
+        or_none(first)
+    ));
+    for (id, roles) in config.people.iter().filter(|(id, _)| **id != user && !id.is_service()) {
+        if roles.has_role(Role::Approver, None, None) {
+            context.screen.print_stderr(format_args!("next: cryptorun user invite {id}"));
+        }
+    }
+    Ok(())
 }
 
 async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> CommandResult {

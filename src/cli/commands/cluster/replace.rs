@@ -1,9 +1,8 @@
 //! `cluster replace`: replaces a lost or wiped node with a new one that has an empty disk.
 
-use super::add::REQUEST_TIMEOUT;
-use crate::{CommandResult, Context, Exit, Failure};
+use super::permit::{self, VoterChange};
+use crate::{CommandResult, Context, Failure};
 use clap::Args;
-use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{AddMemberRequest, NodeSeen};
 
 #[derive(Clone, Debug, Args)]
@@ -20,6 +19,9 @@ pub struct Replace {
     /// Admin API address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     api: String,
+    /// Reason, for the audit log, if the change needs approval
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
 }
 
 pub async fn run(args: Replace, context: &mut Context) -> CommandResult {
@@ -41,10 +43,7 @@ pub async fn run(args: Replace, context: &mut Context) -> CommandResult {
         api: args.api,
         replaces: at(old).map(|_| old),
     };
-    let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
-    let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
-    context.show(&accepted, |_, _| {
-        format!("node {node} has replaced node {old}\ncheck with: cryptorun cluster nodes\n")
-    })?;
-    Ok(Exit::Done)
+    let done =
+        format!("node {node} has replaced node {old}\ncheck with: cryptorun cluster nodes\n");
+    permit::run(VoterChange::Add(body), args.reason, done, context).await
 }

@@ -1,14 +1,19 @@
 //! `cluster restore`: creates a cluster from a backup, through any one of the new nodes.
 
 use super::backup::file;
+use crate::commands::signing::{current_roster, sign_rule};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
+use cryptorun_client::worker_roster::WorkerRoster;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::restore::NodeAddress;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::users::format_missing_approvers;
-use cryptorun_core::wire::{Accepted, RestoreFinishRequest, RestorePartRequest, RestoreRequest};
+use cryptorun_core::wire::{
+    Accepted, RegionStatus, RestoreFinishRequest, RestorePartRequest, RestoreRequest, SessionStatus,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,6 +21,9 @@ use std::time::Duration;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Target size of one uploaded part, well within a node's limits for a request body and a log entry.
 const PART_BYTES: usize = 400 << 10;
+/// How long the signature waits for workers, whose newer roster entries would void it.
+const WORKERS_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
@@ -56,7 +64,17 @@ pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
         context.screen.print_stderr(format_args!("part {} of {count}", part + 1));
     }
     let request = RestoreFinishRequest { backup, parts: count, seats: args.seats };
-    let accepted = client.change(Method::Post, "/v1/cluster/restore/finish", &request).await?;
+    let mut accepted = client.change(Method::Post, "/v1/cluster/restore/finish", &request).await?;
+    let is_waiting = matches!(accepted.outcome, Outcome::Rule { people_missing: 1.., .. });
+    if is_waiting && matches!(current_roster(context).await, Ok(Some(_))) {
+        wait_for_workers(context).await;
+        let change = RuleDiff::Restore { from: header.id, backup, taken: header.taken };
+        // The restore stands whether or not it is signed, so its result is printed either way.
+        match sign_rule(accepted.clone(), change, context).await {
+            Ok(signed) => accepted.outcome = signed.outcome,
+            Err(failure) => context.screen.print_failure(&failure),
+        }
+    }
     let exit = match accepted.outcome {
         Outcome::Rule { people_missing: 0, .. } => Exit::Done,
         _ => Exit::Pending,
@@ -71,6 +89,35 @@ pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
         _ => format!("restored at index {}\n", accepted.index),
     })?;
     Ok(exit)
+}
+
+/// Waits until the cluster has the roster entries that the workers have pinned since the backup.
+async fn wait_for_workers(context: &mut Context) {
+    context.screen.print_stderr("waiting for the workers, which may have newer roster entries");
+    let caught_up = async {
+        while !has_workers_entries(context).await.unwrap_or(false) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(WORKERS_TIMEOUT, caught_up).await.is_err() {
+        context.screen.print_stderr(
+            "not all workers have responded; if one hands in a newer entry, the restore must be signed again",
+        );
+    }
+}
+
+async fn has_workers_entries(context: &Context) -> Result<bool, Failure> {
+    let regions: Vec<RegionStatus> = context.client.get("/v1/regions").await?;
+    let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
+    let known = current_roster(context).await?.map_or(0, |roster| roster.number);
+    for session in &sessions {
+        let pinned: WorkerRoster =
+            context.client.at(&session.addresses.api).get("/v1/roster").await?;
+        if pinned.entry > known {
+            return Ok(false);
+        }
+    }
+    Ok(regions.iter().all(|it| sessions.iter().any(|session| session.region == it.region)))
 }
 
 /// Returns the index of the backup part that the cluster expects to be uploaded next. The index is above zero when an

@@ -4,6 +4,7 @@ use super::nodes;
 use crate::commands::replication::rules;
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::wire::{ClusterStatus, NodeSeen, RuleAsked, RuleRequest, Versions};
 
 #[derive(Clone, Debug, Args)]
@@ -37,7 +38,9 @@ pub async fn run(args: Upgrade, context: &mut Context) -> CommandResult {
         return Ok(Exit::Done);
     }
     let request = RuleRequest { change: RuleAsked::ClusterVersion { to }, reason: args.reason };
-    rules::request(request, &format!("finish the upgrade to cluster version {to}"), context).await
+    let change = RuleDiff::ClusterVersion { from: status.version, to };
+    rules::request(request, change, &format!("finish the upgrade to cluster version {to}"), context)
+        .await
 }
 
 fn supports_cluster_version(node: &NodeSeen, version: u32) -> bool {

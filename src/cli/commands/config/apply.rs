@@ -1,6 +1,8 @@
 //! `config apply`: submits the changes in a file for approval.
 
 use super::{diff_file, request_edits};
+use crate::commands::roster::ENABLE_HINT;
+use crate::commands::signing::current_roster;
 use crate::{CommandResult, Context, Exit, Host};
 use clap::Args;
 use std::path::PathBuf;
@@ -19,6 +21,14 @@ pub struct Apply {
 
 pub async fn run(args: Apply, host: &Host, context: &mut Context) -> CommandResult {
     let edits = diff_file(&args.file, host, context).await?;
+    // Standard input cannot be read a second time.
+    let wants_signed =
+        args.file.is_file() && host.checker.wants_signed_approvals(&args.file).unwrap_or(false);
+    if wants_signed && current_roster(context).await?.is_none() {
+        context.screen.print_stderr(format_args!(
+            "note: signed_approvals has no effect on a running cluster; to turn them on, {ENABLE_HINT}"
+        ));
+    }
     if edits.is_empty() {
         context.show(&edits, |_, _| "no difference: nothing to request\n".to_owned())?;
         return Ok(Exit::Done);

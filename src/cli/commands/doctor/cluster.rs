@@ -110,7 +110,7 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
     });
     let open = status.todo.iter().skip(usize::from(!issues.is_empty()));
     findings.extend(open.map(|line| probe.warn(line, "see: cryptorun status")));
-    Ok(())
+    super::approvals::check(&sessions, context, findings).await
 }
 
 fn check_node(node: &NodeSeen) -> Finding {

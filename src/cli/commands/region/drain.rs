@@ -2,8 +2,10 @@
 
 use super::{drain_api_path, fetch, is_region_drained, poll_until, unmovable_scopes_note};
 use crate::commands::replication::rules;
+use crate::commands::signing::{check_key, sign_rule};
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
+use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DrainRequest, DrainStatus};
@@ -42,9 +44,14 @@ pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
             (None, _) => Exit::Done,
         });
     }
+    let is_signed = check_key(context).await?;
     let reason = context.optional_reason(args.reason);
     let body = DrainRequest { for_ms: Millis::from(args.span).0, reason };
-    let accepted = context.post(&drain_api_path(&before.region), &body).await?;
+    let mut accepted = context.post(&drain_api_path(&before.region), &body).await?;
+    if is_signed {
+        let change = RuleDiff::Drain { region: before.region.clone(), span: Millis(body.for_ms) };
+        accepted = sign_rule(accepted, change, context).await?;
+    }
     let (id, people_missing) = rules::id_and_missing_approvals(&accepted)?;
     let region = &before.region;
     if people_missing > 0 {

@@ -2,16 +2,19 @@
 //! same command.
 
 use crate::commands::replication::{follow, require_reason};
+use crate::commands::signing::{check_key, other_move, print_statement};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::controller::region_failover::{FailoverTarget, ScopeFailover};
-use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::promotion::{Promotion, PromotionId, State};
+use cryptorun_core::model::statement::Purpose;
 use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{PromotionStatus, RegionFailover, RegionFailoverRequest};
 use cryptorun_view::args::WaitArgs;
 use cryptorun_view::render::promotion::state;
+use cryptorun_view::signing::{self, Terms};
 use std::time::Instant;
 
 #[derive(Clone, Debug, Args)]
@@ -62,10 +65,22 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
         return Ok(Exit::Refused);
     }
     context.screen.print_stderr(format_moves(&plan).trim_end());
+    let is_signed = check_key(context).await?;
     let reason = require_reason(args.reason, "a region's failover", context)?;
     let request = RegionFailoverRequest { scopes: plan.scopes.clone(), reason };
     let accepted = context.post(&path, &request).await?;
-    let promotions = fetch_promotions(&plan, accepted.index, context).await?;
+    let mut promotions = fetch_promotions(&plan, accepted.index, context).await?;
+    if is_signed {
+        let mut index = accepted.index;
+        for status in promotions.iter().filter(|it| it.promotion.state == State::Waiting) {
+            // One scope's failure must not keep the others from moving. Its promotion is reported as waiting.
+            match sign(&status.promotion, &plan, &request.reason, context).await {
+                Ok(signed) => index = signed.unwrap_or(index),
+                Err(failure) => context.screen.print_failure(&failure),
+            }
+        }
+        promotions = fetch_promotions(&plan, index, context).await?;
+    }
     let missing =
         promotions.iter().filter(|it| it.promotion.is_open()).map(|it| it.people_missing).max();
     if let Some(missing) = missing.filter(|missing| *missing > 0) {
@@ -88,6 +103,37 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
         promotions.iter().filter(|it| !is_approved(it)).map(|it| Exit::of(&it.promotion.state));
     let blocked = plan.scopes.iter().any(|it| !it.blockers.is_empty()).then_some(Exit::Refused);
     Ok(exits.chain(blocked).max_by_key(|exit| exit.code()).unwrap_or(Exit::Done))
+}
+
+/// Shows and signs the statement of a planned move, and returns the log index of the signature. Returns `None` if the
+/// caller's signature would not count.
+async fn sign(
+    promotion: &Promotion,
+    plan: &RegionFailover,
+    reason: &str,
+    context: &mut Context,
+) -> Result<Option<u64>, Failure> {
+    let opened = (&promotion.scope, &promotion.to, promotion.kind, promotion.bound.plan);
+    if !movable_scopes(plan)
+        .any(|(it, target)| (&it.scope, &target.to, target.kind, target.plan) == opened)
+    {
+        return Err(other_move(promotion));
+    }
+    // Each signature needs its own idempotency key.
+    let client = context.client.clone().with_request(None);
+    let checked = signing::prepare(&client, &Terms::promotion(promotion), Purpose::Approve).await?;
+    let Some(checked) = checked.filter(|it| !it.status.your_keys.is_empty()) else {
+        if promotion.approvals.is_empty() {
+            context.screen.print_stderr(format_args!(
+                "your request counts as no approval of {}",
+                promotion.id
+            ));
+        }
+        return Ok(None);
+    };
+    print_statement(&checked, &mut context.screen);
+    let key = checked.key(&context.key_file()?)?;
+    Ok(Some(checked.sign(&client, &key, Some(reason.to_owned())).await?.index))
 }
 
 fn movable_scopes(
@@ -134,10 +180,12 @@ async fn fetch_promotions(
 ) -> Result<Vec<PromotionStatus>, Failure> {
     let all: Vec<PromotionStatus> =
         context.client.get(&format!("/v1/promotions?wait_index={index}")).await?;
-    let newest = |(planned, _): (&ScopeFailover, _)| {
-        all.iter()
-            .find(|it| it.promotion.scope == planned.scope && it.promotion.from == plan.region)
-            .cloned()
+    let newest = |(planned, target): (&ScopeFailover, &FailoverTarget)| {
+        let is_planned = |it: &Promotion| match target.promotion {
+            Some(id) => it.id == id,
+            None => it.scope == planned.scope && it.from == plan.region,
+        };
+        all.iter().find(|it| is_planned(&it.promotion)).cloned()
     };
     Ok(movable_scopes(plan).filter_map(newest).collect())
 }

@@ -1,19 +1,21 @@
 //! `approve`: lists the caller's pending approvals, or approves one request.
 
 use super::{follow, rules};
+use crate::commands::signing::Approval;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::promotion::{PromotionId, State};
-use cryptorun_core::wire::{PromotionStatus, ReasonRequest, RuleStatus, WhoAmI};
-use cryptorun_view::args::{ProposalId, WaitArgs};
+use cryptorun_core::model::statement::{ProposalId, Purpose};
+use cryptorun_core::wire::{PromotionStatus, RuleStatus, WhoAmI};
+use cryptorun_view::args::{WaitArgs, parse_proposal};
 use cryptorun_view::render::promotion as render;
+use cryptorun_view::signing::Terms;
 use serde::Serialize;
-use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Approve {
     /// Promotion or rule change, such as P-7 or R-7; without it, list pending approvals
-    #[arg(value_parser = ProposalId::from_str)]
+    #[arg(value_parser = parse_proposal)]
     id: Option<ProposalId>,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -88,6 +90,9 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Comma
     }
     let before = follow::fetch(id, None, context).await?;
     context.screen.print_stderr(render::format_approval_terms(&before).trim_end());
+    let purpose = if args.break_glass { Purpose::BreakGlass } else { Purpose::Approve };
+    let approval =
+        Approval::prepare(&Terms::promotion(&before.promotion), purpose, context).await?;
     let mut reason = args.reason.filter(|r| !r.trim().is_empty());
     if reason.is_none() && before.promotion.reason.is_none() {
         reason =
@@ -97,9 +102,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Comma
         context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Pending);
     }
-    let verb = if args.break_glass { "break-glass" } else { "approve" };
-    let path = format!("/v1/promotions/{id}/{verb}");
-    let accepted = context.post(&path, &ReasonRequest { reason }).await?;
+    let accepted = approval.send(reason, context).await?;
     let Some(status) = follow::fetch_after_commit(id, accepted.index, context).await? else {
         return Ok(Exit::Pending);
     };

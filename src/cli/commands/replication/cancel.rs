@@ -3,15 +3,15 @@
 use super::{follow, rules};
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::wire::ReasonRequest;
-use cryptorun_view::args::ProposalId;
+use cryptorun_view::args::parse_proposal;
 use cryptorun_view::render::promotion as render;
-use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Cancel {
     /// Promotion or rule change, such as P-7 or R-7
-    #[arg(value_parser = ProposalId::from_str)]
+    #[arg(value_parser = parse_proposal)]
     id: ProposalId,
     /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]

@@ -2,13 +2,13 @@
 
 use crate::{CommandResult, Context};
 use clap::Args;
-use cryptorun_view::args::ProposalId;
-use std::str::FromStr;
+use cryptorun_core::model::statement::ProposalId;
+use cryptorun_view::args::parse_proposal;
 
 #[derive(Clone, Debug, Args)]
 pub struct Deny {
     /// Promotion or rule change, such as P-7 or R-7
-    #[arg(value_parser = ProposalId::from_str)]
+    #[arg(value_parser = parse_proposal)]
     id: ProposalId,
     /// Reason, for the audit log; prompted for on a terminal
     #[arg(long, value_name = "TEXT")]

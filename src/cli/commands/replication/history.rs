@@ -3,15 +3,15 @@
 use super::{follow, rules};
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::wire::{PromotionStatus, Status};
-use cryptorun_view::args::{ProposalId, ScopeFilter};
+use cryptorun_view::args::{ScopeFilter, parse_proposal};
 use cryptorun_view::render::promotion as render;
-use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct History {
     /// Promotion or rule change, such as P-7 or R-7; without it, list all promotions
-    #[arg(value_parser = ProposalId::from_str)]
+    #[arg(value_parser = parse_proposal)]
     id: Option<ProposalId>,
     #[command(flatten)]
     scopes: ScopeFilter,

@@ -3,12 +3,16 @@
 //! The default is a dry run, which prints the plan's hash and the command that executes it.
 
 use super::{follow, rules};
+use crate::commands::signing::{check_key, other_move, sign_promotion, sign_rule};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::{ArgAction, Args};
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, State};
 use cryptorun_core::model::refusal::Refusal;
-use cryptorun_core::types::region::RegionName;
+use cryptorun_core::model::rules::RuleDiff;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{DryRun, Problem, PromotionRequest, ScopeStatus};
 use cryptorun_view::args::{ScopeArgs, WaitArgs};
@@ -78,26 +82,44 @@ pub async fn run(
         return show_dry_run(verb, kind, &body, context).await;
     }
     check_residency(&args, context).await?;
+    let signed_move = match check_key(context).await? {
+        true => resolve_move(&args, context).await?,
+        false => None,
+    };
     if body.reason.is_none() {
         body.reason = match kind {
             Some(Kind::Emergency) => Some(super::require_reason(None, "an emergency", context)?),
             _ => context.optional_reason(None),
         };
     }
-    let accepted = context.post("/v1/promotions", &body).await?;
+    let mut accepted = context.post("/v1/promotions", &body).await?;
     if let Some(at) = at {
+        if let Some((scope, to)) = signed_move {
+            accepted = sign_rule(accepted, RuleDiff::Switchover { scope, to, at }, context).await?;
+        }
         let description = format!("{} moves to {} at {at}", args.scope.id(), args.to);
         return rules::show_requested(&accepted, &description, context);
     }
     match accepted.outcome {
         Outcome::Promotion { id, .. } => {
-            report_opened(id, accepted.index, kind, &args, context).await
+            report_opened((id, accepted.index), kind, signed_move, &args, context).await
         }
         other => Err(Failure::check_hint(
             format!("the request was accepted as {other:?}, which is not a promotion"),
             "check with: cryptorun replication history",
         )),
     }
+}
+
+/// Returns the full names of the scope and the target, which the statement must have. Returns `None` for an unknown
+/// name, which the server then refuses.
+async fn resolve_move(
+    args: &PromotionArgs,
+    context: &Context,
+) -> Result<Option<(ScopeId, RegionName)>, Failure> {
+    let config: ClusterConfig = context.client.get("/v1/config").await?;
+    let scope = args.scope.id().resolve(config.scopes.keys()).ok();
+    Ok(scope.zip(resolve(args.to.as_str(), &config.region_aliases()).ok()))
 }
 
 /// Refuses a move that would violate the scope's residency before it is requested. If the scope cannot be read, the
@@ -137,17 +159,38 @@ async fn show_dry_run(
 }
 
 async fn report_opened(
-    id: PromotionId,
-    index: u64,
+    (id, index): (PromotionId, u64),
     kind: Option<Kind>,
+    signed_move: Option<(ScopeId, RegionName)>,
     args: &PromotionArgs,
     context: &mut Context,
 ) -> CommandResult {
-    let Some(status) = follow::fetch_after_commit(id, index, context).await? else {
+    let Some(mut status) = follow::fetch_after_commit(id, index, context).await? else {
+        if signed_move.is_some() {
+            context
+                .screen
+                .print_stderr(format_args!("   sign it: cryptorun replication approve {id}"));
+        }
         return Ok(Exit::Pending);
     };
     if kind.is_none() {
         context.screen.print_stderr(render::kind_explanation(status.promotion.kind));
+    }
+    if let Some((scope, to)) = signed_move.filter(|_| status.promotion.state == State::Waiting) {
+        let opened: &Promotion = &status.promotion;
+        let plan = args.plan.as_deref().unwrap_or_default().trim().to_ascii_lowercase();
+        let is_requested = (opened.id, &opened.scope, &opened.to) == (id, &scope, &to)
+            && kind.is_none_or(|kind| kind == opened.kind)
+            && opened.bound.plan.to_string().starts_with(&plan);
+        if !is_requested {
+            return Err(other_move(opened));
+        }
+        if let Some(signed) = sign_promotion(opened, context).await? {
+            let Some(now) = follow::fetch_after_commit(id, signed.index, context).await? else {
+                return Ok(Exit::Pending);
+            };
+            status = now;
+        }
     }
     if args.wait.should_wait(context.screen.terminal.interactive) {
         return follow::follow_until_ended(id, status, args.wait.timeout, context).await;

@@ -1,9 +1,11 @@
 //! `review`: records a second approver's review of a break-glass promotion.
 
+use crate::commands::signing::Approval;
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::model::promotion::PromotionId;
-use cryptorun_core::wire::ReasonRequest;
+use cryptorun_core::model::statement::Purpose;
+use cryptorun_view::signing::Terms;
 
 #[derive(Clone, Debug, Args)]
 pub struct Review {
@@ -18,8 +20,8 @@ pub struct Review {
 pub async fn run(args: Review, context: &mut Context) -> CommandResult {
     let id = args.id;
     let reason = Some(super::require_reason(args.reason, &format!("reviewing {id}"), context)?);
-    let path = format!("/v1/promotions/{id}/review");
-    let accepted = context.post(&path, &ReasonRequest { reason }).await?;
+    let approval = Approval::prepare(&Terms::Review(id), Purpose::Review, context).await?;
+    let accepted = approval.send(reason, context).await?;
     context.show(&accepted, |_, _| format!("{id} is reviewed\n"))?;
     Ok(Exit::Done)
 }

@@ -1,11 +1,15 @@
 //! Shows, approves, denies and cancels rule changes, through the same commands as promotions.
 
+use crate::commands::signing::{Approval, check_key, current_roster, sign_rule};
 use crate::{CommandResult, Context, Exit, Failure};
-use cryptorun_core::model::rules::{RuleId, RuleOutcome, RuleState};
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::rules::{RuleDiff, RuleId, RuleOutcome, RuleState};
+use cryptorun_core::model::statement::Purpose;
 use cryptorun_core::model::users::format_missing_approvers;
-use cryptorun_core::wire::{Accepted, ReasonRequest, RuleRequest, RuleStatus};
+use cryptorun_core::wire::{Accepted, ReasonRequest, RuleAsked, RuleRequest, RuleStatus};
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{format_time, one_line, or_none};
+use cryptorun_view::signing::Terms;
 use cryptorun_view::terminal::TerminalInfo;
 
 /// Reads one rule change, as of log index `index` or later.
@@ -21,9 +25,7 @@ pub async fn fetch(
 /// Returns the id of a requested rule change and the number of approvals that it still needs.
 pub fn id_and_missing_approvals(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
     match accepted.outcome {
-        cryptorun_core::model::command::Outcome::Rule { id, people_missing } => {
-            Ok((id, people_missing))
-        }
+        Outcome::Rule { id, people_missing } => Ok((id, people_missing)),
         ref other => Err(Failure::check_hint(
             format!("the request was accepted as {other:?}, which is not a rule change"),
             "check with: cryptorun replication approve",
@@ -43,10 +45,39 @@ pub fn requested_message(id: RuleId, missing: u32, what: &str) -> String {
     }
 }
 
-/// Requests a rule change, and prints its description and the approvals that it still needs.
-pub async fn request(request: RuleRequest, what: &str, context: &mut Context) -> CommandResult {
-    let accepted = context.post("/v1/rules", &request).await?;
+/// Requests a rule change that must result in `change`, signs it if there is a roster, and prints its description and
+/// the approvals that it still needs.
+pub async fn request(
+    request: RuleRequest,
+    change: RuleDiff,
+    what: &str,
+    context: &mut Context,
+) -> CommandResult {
+    let is_signed = check_key(context).await?;
+    let mut accepted = context.post("/v1/rules", &request).await?;
+    // An adoption can bring the earlier cluster's roster with it.
+    if is_signed
+        || (change == RuleDiff::Adopt && matches!(current_roster(context).await, Ok(Some(_))))
+    {
+        accepted = sign_rule(accepted, change, context).await?;
+    }
     show_requested(&accepted, what, context)
+}
+
+/// Requests a rule change unless the same change already waits, so that a command can be repeated.
+pub async fn open_once(
+    asked: RuleAsked,
+    change: &RuleDiff,
+    reason: Option<String>,
+    context: &mut Context,
+) -> Result<Accepted, Failure> {
+    let known: Vec<RuleStatus> = context.client.get("/v1/rules").await?;
+    if let Some(waiting) = known.iter().find(|it| it.rule.is_open() && it.rule.change == *change) {
+        let outcome = Outcome::Rule { id: waiting.rule.id, people_missing: waiting.people_missing };
+        return Ok(Accepted { index: 0, outcome });
+    }
+    let reason = context.optional_reason(reason);
+    context.post("/v1/rules", &RuleRequest { change: asked, reason }).await
 }
 
 /// Prints the response to a request for a rule change.
@@ -78,14 +109,17 @@ pub async fn approve(
     }
     let before = fetch(id, None, context).await?;
     context.screen.print_stderr(format_details(&before).trim_end());
+    let terms = Terms::Rule(id, before.rule.change);
+    let approval = Approval::prepare(&terms, Purpose::Approve, context).await?;
     if !yes && !context.screen.confirm(&format!("approve {id}?")) {
         context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Pending);
     }
-    post_action(id, "approve", reason, context).await
+    let accepted = approval.send(reason, context).await?;
+    show_state(id, &accepted, context).await
 }
 
-/// Approves, denies or cancels a rule change, as `verb` says, and prints its new state.
+/// Denies or cancels a rule change, as `verb` says, and prints its new state.
 pub async fn post_action(
     id: RuleId,
     verb: &str,
@@ -94,6 +128,10 @@ pub async fn post_action(
 ) -> CommandResult {
     let path = format!("/v1/rules/{id}/{verb}");
     let accepted = context.post(&path, &ReasonRequest { reason }).await?;
+    show_state(id, &accepted, context).await
+}
+
+async fn show_state(id: RuleId, accepted: &Accepted, context: &mut Context) -> CommandResult {
     let status = fetch(id, Some(accepted.index), context).await?;
     context.show(&status, |status, _| format!("{}\n", format_state(status)))?;
     Ok(match &status.rule.state {
