@@ -53,7 +53,7 @@ fn missing_approvers(machine: &Machine) -> Option<String> {
     });
     let remedies: Vec<String> = unable
         .map(|(id, _)| match roster.is_suspended(id) {
-            true => format!("cryptorun user reinstate {id} (once no key is in the wrong hands)"),
+            true => format!("cryptorun user reinstate {id}, once their keys are safe"),
             false => format!("cryptorun user invite {id}"),
         })
         .collect();
@@ -61,7 +61,7 @@ fn missing_approvers(machine: &Machine) -> Option<String> {
         true => {
             "add an approver to the configuration, then run: cryptorun user invite NAME".to_owned()
         }
-        false => format!("run: {}", remedies.join(", or ")),
+        false => format!("run: {}", remedies.join("; or: ")),
     };
     Some(format!(
         "only {} of the {needs} approvers that a request needs can sign; {remedy}",
