@@ -100,7 +100,7 @@ fn commands_keep_their_bytes() {
         (tagged.expect("has a tag").1, command)
     });
     let encode = |command| command::encode(&samples::entry(command)).expect("encodes");
-    let all = named.chain(samples::restores());
+    let all = named.chain(samples::restores()).chain(samples::signed_changes());
     let samples = all.map(|(name, command)| (name.to_owned(), encode(command))).collect();
     let names = check_golden_file("commands.v1.txt", samples, |bytes| {
         let entry = command::decode(bytes)?;
@@ -131,9 +131,10 @@ fn commands_are_forwarded_under_their_released_json() {
         command::tag(&command)
     };
     let known: BTreeSet<u16> = lines.map(read).collect();
-    for command in samples::commands().into_iter().filter(|it| !is_internal(it)) {
-        assert!(known.contains(&command::tag(&command)), "no golden line: {}", json(&command));
-    }
+    let is_missing = |it: &Command| !is_internal(it) && !known.contains(&command::tag(it));
+    let missing: Vec<String> =
+        samples::commands().into_iter().filter(is_missing).map(|it| json(&it)).collect();
+    assert!(missing.is_empty(), "no golden lines:\n{}", missing.join("\n"));
 }
 
 /// Returns whether only the leader proposes the command, in which case it is never sent as JSON.

@@ -3,12 +3,17 @@
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::{AuditHead, Mark};
 use cryptorun_core::model::break_glass::BrokenGlass;
+use cryptorun_core::model::command::signing::{
+    DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, Revoke, Sign,
+};
 use cryptorun_core::model::command::*;
 use cryptorun_core::model::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::drain::{Drain, Stage};
+use cryptorun_core::model::enrollment::{Enrollment, Invitation, Invite, Join};
 use cryptorun_core::model::incident::{CloseIncident, IncidentRecord, OpenIncident};
 use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::membership::MemberChange;
 use cryptorun_core::model::notify::OnSilence;
 use cryptorun_core::model::notify::{
     CallKey, Driver, EscalationLevel, NoticeEvent, NoticeKey, Notify, Receipt, Way,
@@ -23,19 +28,28 @@ use cryptorun_core::model::report::{Answers, RegionReport, ScopeReport, Sealed, 
 use cryptorun_core::model::restore::{
     Act, Begin, Finish, NodeAddress, Progress, Restore, Restored,
 };
+use cryptorun_core::model::revocation::RevokedCertificate;
+use cryptorun_core::model::roster::chain::RosterRecord;
+use cryptorun_core::model::roster::change::RosterChange;
+use cryptorun_core::model::roster::moves::MoveProof;
+use cryptorun_core::model::roster::{Roster, RosterSettings, RosterUser, StandingRule};
 use cryptorun_core::model::rules::{self, RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::schedule::Scheduled;
 use cryptorun_core::model::scope::{self, Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::statement::{
+    ProposalId, Purpose, RequestStatement, SignedStatement, Statement, action,
+};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::model::users::{Actor, Grant as RoleGrant, OperatorId, Person, Role};
 use cryptorun_core::types::clock_offset::Offset;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::{Link, RegionName};
+use cryptorun_core::types::ssh::{PrivateKey, PublicKey};
 use cryptorun_core::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
 use cryptorun_core::types::token::Token;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 fn east() -> RegionName {
     "us-east-1".into()
@@ -265,6 +279,29 @@ pub fn commands() -> Vec<Command> {
                 named: vec!["7".to_owned()],
             },
         }),
+        Command::Sign(Sign {
+            request: ProposalId::Promotion(promotion),
+            purpose: Purpose::BreakGlass,
+            signature: private_key().sign("a statement"),
+            reason: Some(why()),
+            certificate: Some("0a".to_owned()),
+        }),
+        Command::InitializeSigned(InitializeSigned {
+            init: Initialize {
+                cluster: Found { id: ClusterId(0xC0FFEE), config: config() },
+                version: 5,
+            },
+            key: key(),
+        }),
+        Command::OfferKey(OfferKey { key: key() }),
+        Command::OfferRoster(OfferRoster { entries: vec![roster_entry()] }),
+        Command::Invite(invite()),
+        Command::Join(join()),
+        Command::DeliverCertificate(DeliverCertificate {
+            guest: invite().guest,
+            certificate: "a chain".to_owned(),
+        }),
+        Command::Revoke(Revoke { certificates: revoked() }),
         Command::OpenIncident(incident()),
         Command::CloseIncident(CloseIncident { subject: "us-east-1".into(), ago: Millis(9) }),
         Command::AuditDataAct(cryptorun_core::model::command::AuditDataAct {
@@ -276,6 +313,114 @@ pub fn commands() -> Vec<Command> {
                 detail: "7 new trades".to_owned(),
             },
         }),
+    ]
+}
+
+/// Returns a request for each change of the roster and of the members, with its name.
+pub fn signed_changes() -> Vec<(&'static str, Command)> {
+    let (ana, ben) = (|| OperatorId::from("ana"), || OperatorId::from("ben"));
+    let page = Some("https://approve.example.org".to_owned());
+    let becomes =
+        RosterSettings { break_glass: false, recovery_delay: Millis(60_000), approval_page: page };
+    let of_roster = [
+        ("RosterStart", RosterChange::Start { keys: [(ana(), key())].into() }),
+        ("RosterFound", RosterChange::Found { user: ana(), key: key() }),
+        ("RosterAddKey", RosterChange::AddKey { user: ana(), key: key() }),
+        ("RosterRemoveKey", RosterChange::RemoveKey { user: ana(), key: key() }),
+        ("RosterSuspend", RosterChange::Suspend { user: ben() }),
+        ("RosterReinstate", RosterChange::Reinstate { user: ben() }),
+        (
+            "RosterRecover",
+            RosterChange::Recover { lost: ben(), user: ana(), key: key(), unsigned: true },
+        ),
+        ("RosterSettings", RosterChange::Settings { was: RosterSettings::default(), becomes }),
+    ];
+    let changes =
+        of_roster.into_iter().map(|(name, change)| (name, RuleDiff::Roster(change))).chain([
+            ("MembersSet", RuleDiff::Members(MemberChange::Set(address()))),
+            ("MembersRemove", RuleDiff::Members(MemberChange::Remove { region: west(), node: 2 })),
+        ]);
+    changes
+        .map(|(name, change)| (name, Command::ProposeRules(ProposeRules { change, reason: None })))
+        .collect()
+}
+
+fn private_key() -> PrivateKey {
+    PrivateKey::from_seed([1; 32])
+}
+
+fn key() -> PublicKey {
+    private_key().public_key()
+}
+
+/// Returns a valid first entry, because a state machine loads no other.
+fn roster_entry() -> SignedStatement {
+    let ScopePolicy { mode, people: approvals, members, on_silence, primary: first, .. } = policy();
+    let roles = Person { grants: vec![RoleGrant { role: Role::Admin, tier: None, region: None }] };
+    let roster = Roster {
+        number: 1,
+        quorum: 1,
+        users: [("ana".into(), RosterUser { roles, keys: [key()].into() })].into(),
+        rules: [(
+            warm_scope(),
+            StandingRule { mode, approvals, members, on_silence, first, since: 1 },
+        )]
+        .into(),
+        ..Roster::default()
+    };
+    let mut statement = Statement::new(action::CHANGE_ROSTER);
+    roster.write(&mut statement);
+    SignedStatement {
+        signatures: [("ana".into(), private_key().sign(&statement.0))].into(),
+        statement,
+    }
+}
+
+fn invite() -> Invite {
+    Invite {
+        guest: "invitation-0a".to_owned(),
+        user: "ben".into(),
+        recovers: Some("eve".into()),
+        unsigned: true,
+    }
+}
+
+fn join() -> Join {
+    Join { key: key(), certificate_request: "a request".to_owned() }
+}
+
+fn revoked() -> BTreeSet<RevokedCertificate> {
+    [RevokedCertificate { issuer: "c0ffee".to_owned(), serial: "0a".to_owned() }].into()
+}
+
+fn signing_records() -> [Record; 5] {
+    let invitation = Invitation {
+        invite: invite(),
+        by: "ana".into(),
+        expires: stamp_at(90),
+        joined: Some(join()),
+        rule: Some(RuleId(2)),
+        certificate: Some("a chain".to_owned()),
+    };
+    [
+        Record::Roster(RosterRecord { number: 1, signed: roster_entry() }),
+        Record::Statement(RequestStatement {
+            request: ProposalId::Rule(RuleId(2)),
+            signed: roster_entry(),
+        }),
+        Record::Proof(MoveProof {
+            scope: warm_scope(),
+            to: west(),
+            token: token(),
+            roster: 1,
+            signed: Some(roster_entry()),
+        }),
+        Record::Enrollment(Enrollment {
+            offered_keys: [("ana".into(), key())].into(),
+            invitations: [(invite().guest, invitation)].into(),
+            offered_roster: vec![roster_entry()],
+        }),
+        Record::Revocations(revoked()),
     ]
 }
 
@@ -517,5 +662,6 @@ pub fn records() -> Vec<Record> {
         at,
         ended: Some((End::Settled { fates, trades: 7, at: position() }, at)),
     }));
+    kept.extend(signing_records());
     kept
 }
