@@ -16,5 +16,6 @@ mod roles;
 mod routes;
 mod scenario;
 mod sessions;
+mod signed_approvals;
 mod solo_log;
 pub(crate) mod world;

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Returns a leader and a follower that forwards to it and has the same state.
-async fn leader_and_follower() -> (World, World) {
+pub(super) async fn leader_and_follower() -> (World, World) {
     let leader = World::initialized().await;
     let follower = World::node(2, WEST, leader.clock.clone(), 10_000);
     follower.log.connect(&leader.log, true);
@@ -30,7 +30,7 @@ async fn leader_and_follower() -> (World, World) {
     (leader, follower)
 }
 
-fn catch_up(leader: &World, follower: &World) {
+pub(super) fn catch_up(leader: &World, follower: &World) {
     let (machine, index) = leader.log.machine();
     follower.log.install_state(machine, index);
 }
