@@ -1,16 +1,20 @@
 //! `cryptorun audit`: lists, exports and verifies the audit log.
 
+mod approvals;
 mod checkpoint;
 mod export;
 pub mod file;
 mod list;
 mod prove;
 mod report;
+mod roster;
 mod verify;
 mod who;
 
+pub use approvals::{ApprovalsVerdict, Unproven};
 pub use prove::ExportProof;
 pub use report::{PhaseDuration, PromotionAudit};
+pub use roster::{RosterSpan, WeakEntry};
 pub use verify::FileVerdict;
 pub use who::ActorHistory;
 
@@ -24,7 +28,7 @@ use cryptorun_view::audit::AuditGap;
 pub enum Verb {
     /// List entries, oldest first
     List(list::List),
-    /// Verify the hash chain of the cluster's log or of an export; exits 1 if it is broken
+    /// Verify the hash chain and the signed approvals of the cluster's log or of an export; exits 1 if they fail
     Verify(verify::Verify),
     /// Show one promotion from request to outcome
     Report(report::ReportArgs),

@@ -2,16 +2,18 @@
 
 use crate::commands::audit::file::DamagedLine;
 use crate::commands::audit::{
-    ActorHistory, ExportProof, FileVerdict, PhaseDuration, PromotionAudit,
+    ActorHistory, ApprovalsVerdict, ExportProof, FileVerdict, PhaseDuration, PromotionAudit,
+    RosterSpan, Unproven, WeakEntry,
 };
 use cryptorun_core::model::audit::sentence::parse_conditions;
 use cryptorun_core::model::audit::{AuditEntry, Proof as ShortProof};
+use cryptorun_core::model::statement::{AUDIT_SIGNED, split_audit_detail};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{AuditPage, PromotionStatus};
 use cryptorun_platform::identity::SpiffeId;
 use cryptorun_view::render::promotion::{actual_loss, state, step};
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{format_measured_ms, format_time, list};
+use cryptorun_view::render::text::{format_measured_ms, format_time, list, one_line};
 use cryptorun_view::terminal::TerminalInfo;
 use std::fmt::Display;
 
@@ -33,21 +35,29 @@ fn entries<'e>(
     let mut table = Table::new(&["SEQ", "AT", "WHO", "ACTION", "SUBJECT"]).text_column("DETAIL");
     for entry in entries {
         let tone = if entry.action == "refused" { Tone::Warn } else { Tone::Plain };
-        // The detail of an "evidence" entry is too long for a table cell; `audit report` prints it in full.
-        let detail = match entry.action == "evidence" {
-            true => format!("{} conditions", parse_conditions(&entry.detail).count()),
-            false => entry.detail.clone(),
-        };
         table.row(&[
             &entry.seq,
             &format_at(entry.at.wall),
             &entry.actor,
             &Cell::toned(&entry.action, tone),
             &entry.subject,
-            &detail,
+            &short_detail(entry),
         ]);
     }
     table.draw(terminal)
+}
+
+/// Returns an entry's detail, or a summary if it is too long for a table cell. JSON output has it in full.
+fn short_detail(entry: &AuditEntry) -> String {
+    let summary = match entry.action.as_str() {
+        "evidence" => Some(format!("{} conditions", parse_conditions(&entry.detail).count())),
+        AUDIT_SIGNED => split_audit_detail(&entry.detail).and_then(|(statement, signature)| {
+            let key = signature.claimed_key().ok()?.fingerprint();
+            Some(format!("\"{}\" with the key {key}", statement.action()))
+        }),
+        _ => None,
+    };
+    summary.unwrap_or_else(|| entry.detail.clone())
 }
 
 /// Renders the output of `audit who`.
@@ -175,14 +185,19 @@ fn append_field(text: &mut String, name: &str, value: impl Display) {
 /// Renders the output of `audit verify FILE`.
 pub fn format_file_verdict(verdict: &FileVerdict) -> String {
     let file = verdict.file.display();
+    let approvals_text = verdict.approvals.as_ref().map(approvals).unwrap_or_default();
     let mut text = match (&verdict.damage, &verdict.of) {
         (Some(damage), _) => damage_report(&verdict.file.display(), damage),
+        // A script or a reader may look no further than the word "ok".
+        (None, Some(_)) if verdict.approvals.iter().any(|it| !it.failures.is_empty()) => {
+            return format!("{file} has an intact hash chain, but:\n") + &approvals_text;
+        }
         (None, Some(of)) => format!(
             "{file} ok: {} entries, {} to {}, of {} ({}), taken {} · ends with {}\n",
             verdict.checked,
             of.first(),
             of.last.seq,
-            of.cluster,
+            one_line(&of.cluster),
             of.id,
             of.taken,
             of.last.hash
@@ -205,7 +220,51 @@ pub fn format_file_verdict(verdict: &FileVerdict) -> String {
         ),
         (None, _) => {}
     }
-    text
+    text + &approvals_text
+}
+
+/// Renders the part of `audit verify` that concerns signed approvals.
+pub fn approvals(verdict: &ApprovalsVerdict) -> String {
+    let ApprovalsVerdict { signatures, rule_changes, moves, .. } = verdict;
+    let RosterSpan { entries, before, last } = verdict.roster;
+    let mut lines = Vec::new();
+    for Unproven { entry, why } in &verdict.failures {
+        let place = entry.map(|seq| format!(" at entry {seq}")).unwrap_or_default();
+        lines.push(format!("APPROVALS NOT PROVEN{place}: {why}"));
+    }
+    if lines.is_empty() {
+        let since = verdict.began_at.map(|seq| format!(" since entry {seq}")).unwrap_or_default();
+        lines.push(match last {
+            0 => "no approval is signed: the roster began after these entries".to_owned(),
+            _ => format!(
+                "approvals ok{since} · signatures: {signatures}, rule changes: {rule_changes}, moves: {moves} · under \
+                 roster entries {} to {last} of {entries}",
+                before.max(1)
+            ),
+        });
+    }
+    match (verdict.first_hash, verdict.trusted) {
+        (Some(first), None) => lines.push(format!(
+            "the roster begins with {first}, which was not compared; pass --roster with a hash from its users"
+        )),
+        (Some(_), Some(trusted)) if verdict.failures.is_empty() => {
+            lines.push(format!("the roster contains the trusted entry {}", trusted.short()));
+        }
+        _ => {}
+    }
+    for WeakEntry { number, basis, change, signed_by } in &verdict.without_quorum {
+        let signers = if signed_by.is_empty() { "no user".to_owned() } else { list(signed_by) };
+        lines.push(format!(
+            "note: roster entry {number} has no quorum ({basis}): {change}; signed by {signers}"
+        ));
+    }
+    if !verdict.unchecked.is_empty() {
+        let seqs = list(&verdict.unchecked);
+        lines.push(format!(
+            "NOT CHECKED, because signatures may precede this range: entries {seqs}"
+        ));
+    }
+    lines.iter().map(|line| one_line(line) + "\n").collect()
 }
 
 fn damage_report(file: &impl Display, damage: &DamagedLine) -> String {

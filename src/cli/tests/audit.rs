@@ -12,9 +12,10 @@ use cryptorun_core::model::audit::sentence::{RequestSummary, format_approval};
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter, AuditHead};
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::promotion::Promotion;
+use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::{Timing, WallTime};
-use cryptorun_core::wire::{AuditPage, ClusterStatus};
+use cryptorun_core::wire::{AuditPage, AuditVerdict, ClusterStatus, RosterStatus};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::terminal::TerminalInfo;
 use insta::assert_snapshot;
@@ -62,7 +63,27 @@ fn sample_log() -> (Vec<AuditEntry>, AuditHead) {
 
 /// Returns a mock node that serves these entries and, optionally, a promotion's record.
 fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> MockCluster {
+    node_with(entries, head, kept, Vec::new(), SCAN_LIMIT)
+}
+
+/// Returns a mock node that serves these entries in full pages, and a roster.
+pub fn node_with_roster(
+    entries: Vec<AuditEntry>,
+    head: AuditHead,
+    roster: Vec<SignedStatement>,
+) -> MockCluster {
+    node_with(entries, head, None, roster, u64::MAX)
+}
+
+fn node_with(
+    entries: Vec<AuditEntry>,
+    head: AuditHead,
+    kept: Option<Promotion>,
+    roster: Vec<SignedStatement>,
+    scan_limit: u64,
+) -> MockCluster {
     let end = head.end;
+    let verdict = AuditVerdict { checked: end.seq, start: Position::START, end, broken_at: None };
     let page = async move |Query(query): Query<BTreeMap<String, String>>| {
         let number = |name: &str| query.get(name).map(|text| text.parse::<u64>().unwrap());
         let time = |name: &str| query.get(name).map(|text| WallTime::parse(text).unwrap());
@@ -74,7 +95,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> M
             until: time("until"),
         };
         let from = number("from").unwrap_or(end.seq);
-        let limit = number("limit").unwrap().min(SCAN_LIMIT) as usize;
+        let limit = number("limit").unwrap().min(scan_limit) as usize;
         let some = entries.iter().filter(|e| e.seq >= from).take(limit).cloned();
         if filter.is_empty() {
             let entries = some.collect();
@@ -107,6 +128,8 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> M
     };
     MockCluster::with_routes([
         ("/v1/audit", get(page)),
+        ("/v1/audit/verify", serve(verdict)),
+        ("/v1/roster", serve(RosterStatus { entries: roster, ..RosterStatus::default() })),
         ("/v1/cluster", serve(status)),
         ("/v1/promotions/{id}", get(record)),
     ])

@@ -1,5 +1,7 @@
 //! Tests of signed checkpoints and short proofs, which are verified with the CA certificate.
 
+mod approvals;
+
 use super::audit::entry;
 use super::harness::{assert_contains, run, run_offline};
 use cryptorun_core::model::audit::{

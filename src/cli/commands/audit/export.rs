@@ -1,12 +1,13 @@
 //! `audit export`: writes a range of the audit log to a file that can be verified offline.
 
-use super::file::{ExportHeader, ExportLine, FORMAT};
+use super::file::{ExportHeader, ExportLine, FORMAT, FORMAT_WITH_ROSTER};
+use super::roster;
 use crate::output::line_file::LineFileWriter;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::audit::{AuditEntry, verify};
 use cryptorun_core::model::config::ClusterId;
-use cryptorun_core::types::position::Position;
+use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::wire::{AuditPage, ClusterStatus};
 use cryptorun_view::audit::PAGE_MAX;
 use serde::Serialize;
@@ -38,30 +39,46 @@ struct ExportSummary {
     first: u64,
     /// The last entry, with the hash of the chain up to it.
     last: Position,
+    /// The hash of the roster's first entry, if there is a roster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    roster: Option<Hash>,
 }
 
 pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     let mut writer = LineFileWriter::create(&args.out)?; // Fail on a bad path before sending any request.
-    let header = build_export_header(&args, context).await?;
-    writer.write_line(&ExportLine::CryptorunAudit(header.clone()))?;
-    let reached = copy_entries(&header, &mut writer, context).await?;
-    if reached != header.last {
-        return Err(broken_chain_error(header.last.seq));
+    let mut header = build_export_header(&args, context).await?;
+    let mut roster_entries = Vec::new();
+    if let Some(roster) = roster::fetch(header.before.seq, header.last.seq, context).await? {
+        (header.format, header.roster) = (FORMAT_WITH_ROSTER, Some(roster.span));
+        roster_entries = roster.entries;
     }
+    let roster = roster_entries.first().map(|signed| signed.statement.hash());
+    writer.write_line(&ExportLine::CryptorunAudit(header.clone()))?;
+    roster_entries
+        .into_iter()
+        .try_for_each(|signed| writer.write_line(&ExportLine::Roster(signed)))?;
+    let write = |entry| writer.write_line(&ExportLine::Entry(entry));
+    for_each_entry(header.before, header.last, context, write).await?;
     writer.finish()?;
+    let is_under_roster = header.roster.is_some_and(|span| span.last > 0);
     let written = ExportSummary {
         file: args.out,
         first: header.first(),
         cluster: header.cluster,
         id: header.id,
         last: header.last,
+        roster,
     };
     context.show(&written, |written, _| {
-        let ExportSummary { file, cluster, id, first, last } = written;
+        let ExportSummary { file, cluster, id, first, last, roster } = written;
+        let roster = roster
+            .filter(|_| is_under_roster)
+            .map(|hash| format!(" --roster {hash}"))
+            .unwrap_or_default();
         let file = file.display();
         format!(
             "audit of {cluster} ({id}), entries {first} to {}, ends with {}\nin {file}\n\
-             check it anywhere with: cryptorun audit verify {file} --head {}\n",
+             check it anywhere with: cryptorun audit verify {file} --head {}{roster}\n",
             last.seq, last.hash, last.hash
         )
     })?;
@@ -92,7 +109,7 @@ async fn build_export_header(args: &Export, context: &Context) -> Result<ExportH
     };
     let last = fetch_position(to, context).await?;
     let (cluster, taken) = (cluster.at.cluster, cluster.at.wall);
-    Ok(ExportHeader { format: FORMAT, cluster, id, taken, before, last })
+    Ok(ExportHeader { format: FORMAT, cluster, id, taken, before, last, roster: None })
 }
 
 /// Fetches audit entry `seq` and returns its position in the hash chain (sequence number and hash), without verifying
@@ -105,31 +122,29 @@ async fn fetch_position(seq: u64, context: &Context) -> Result<Position, Failure
     }
 }
 
-/// Copies the entries page by page, verifying each page's hash chain before writing it.
-async fn copy_entries(
-    header: &ExportHeader,
-    writer: &mut LineFileWriter,
+/// Fetches the entries after `before` up to `last` page by page, and passes each to `take` once its page is verified.
+pub(super) async fn for_each_entry(
+    before: Position,
+    last: Position,
     context: &mut Context,
-) -> Result<Position, Failure> {
-    let (mut at, all) = (header.before, header.last.seq - header.before.seq);
-    let mut reported_step = 0;
-    while at.seq < header.last.seq {
-        let (next, limit) = (at.seq + 1, PAGE_MAX.min(header.last.seq - at.seq));
+    mut take: impl FnMut(AuditEntry) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (mut at, mut reported_step) = (before, 0);
+    while at.seq < last.seq {
+        let (next, limit) = (at.seq + 1, PAGE_MAX.min(last.seq - at.seq));
         let path = format!("/v1/audit?from={next}&limit={limit}");
         let page: AuditPage = context.client.get(&path).await?;
         check_contiguous(next, &page.entries)?;
         at = verify(at, &page.entries).map_err(broken_chain_error)?;
-        for entry in page.entries {
-            writer.write_line(&ExportLine::Entry(entry))?;
-        }
-        let tenth = (at.seq - header.before.seq) * PROGRESS_STEPS / all;
+        page.entries.into_iter().try_for_each(&mut take)?;
+        let tenth = (at.seq - before.seq) * PROGRESS_STEPS / (last.seq - before.seq);
         if tenth > reported_step && context.screen.terminal.stderr_terminal {
             reported_step = tenth;
-            let (first, last) = (header.first(), header.last.seq);
+            let (first, last) = (before.seq + 1, last.seq);
             context.screen.print_stderr(format_args!("entry {} of {first} to {last}", at.seq));
         }
     }
-    Ok(at)
+    if at == last { Ok(()) } else { Err(broken_chain_error(last.seq)) }
 }
 
 /// Checks that a page is not empty, starts at entry `next` and has no gaps.

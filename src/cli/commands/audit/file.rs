@@ -1,15 +1,17 @@
-//! The audit export file: a header line, one line per entry, and a trailer line (`docs/formats.md`).
+//! The audit export file: a header line, one line per roster entry, one line per audit entry, and a trailer line (`docs/formats.md`).
 //!
 //! The reader verifies the hash chain as it goes and keeps one line in memory. It returns an entry only after verifying
 //! it, and reports the first damaged line along with the expected content.
 //!
 //! A file cannot prove its own origin, because a forger can recompute the whole chain. Proving the origin requires the
-//! hash of a later entry from a trusted source.
+//! hash of a later entry from a trusted source. Only the signatures in it cannot be forged.
 
+use super::roster::{RosterHistory, RosterSpan};
 use crate::Failure;
 use crate::output::line_file::{LineHashChain, file_error};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::chain;
 use cryptorun_core::types::position::{Hash, Position};
@@ -20,8 +22,10 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// Version of the export file format.
+/// The format of an export without a roster, which earlier releases also read.
 pub const FORMAT: u32 = 1;
+/// The format of an export with a roster.
+pub const FORMAT_WITH_ROSTER: u32 = 2;
 /// Maximum line length in bytes. A log entry is at most 2 MiB, and JSON escaping can expand one byte to six.
 const LINE_MAX: u64 = 16 << 20;
 
@@ -29,7 +33,7 @@ const LINE_MAX: u64 = 16 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExportHeader {
-    /// Format version; see [`FORMAT`].
+    /// Format version; see [`FORMAT`] and [`FORMAT_WITH_ROSTER`].
     pub format: u32,
     pub cluster: String,
     pub id: ClusterId,
@@ -39,6 +43,9 @@ pub struct ExportHeader {
     pub before: Position,
     /// The last exported entry, and the hash of the chain up to it.
     pub last: Position,
+    /// The roster's entries, which follow this line; absent in format 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roster: Option<RosterSpan>,
 }
 
 impl ExportHeader {
@@ -54,6 +61,7 @@ impl ExportHeader {
 pub enum ExportLine {
     /// The header line.
     CryptorunAudit(ExportHeader),
+    Roster(SignedStatement),
     Entry(AuditEntry),
     /// The trailer line, written by [`crate::output::line_file`].
     End {
@@ -104,11 +112,12 @@ pub struct ExportReader<R> {
     input: R,
     path: PathBuf,
     header: ExportHeader,
+    roster: Option<RosterHistory>,
     line_hashes: LineHashChain,
     chain_position: Position,
 }
 
-/// Opens an export and reads its header.
+/// Opens an export and reads its header and its roster.
 pub fn open(path: &Path) -> Result<ExportReader<BufReader<File>>, ExportReadError> {
     match File::open(path) {
         Ok(file) => ExportReader::new(BufReader::new(file), path),
@@ -117,18 +126,19 @@ pub fn open(path: &Path) -> Result<ExportReader<BufReader<File>>, ExportReadErro
 }
 
 impl<R: BufRead> ExportReader<R> {
-    /// Reads the header from `from`. `path` is used only in error messages.
+    /// Reads the header and the roster from `input`. `path` is used only in error messages.
     pub fn new(mut input: R, path: &Path) -> Result<Self, ExportReadError> {
         let mut chain = LineHashChain::default();
         let expected = "the header line, {\"cryptorun_audit\":…}";
         let damage = |found: String| damaged_line_error(None, 1, expected, found);
         let text = line(&mut input, path)?.map_err(|bad| damage(bad.to_string()))?;
-        if let Some(format) =
-            parse_format_version(&text).filter(|format| *format != u64::from(FORMAT))
-        {
+        let known = u64::from(FORMAT)..=u64::from(FORMAT_WITH_ROSTER);
+        if let Some(format) = parse_format_version(&text).filter(|format| !known.contains(format)) {
             let path = path.display();
             return Err(ExportReadError::Unreadable(Failure::usage_hint(
-                format!("{path} has format {format}; this program reads format {FORMAT}"),
+                format!(
+                    "{path} has format {format}; this program reads format {FORMAT} or {FORMAT_WITH_ROSTER}"
+                ),
                 "read it with the cryptorun that wrote it, or a later one",
             )));
         }
@@ -142,8 +152,16 @@ impl<R: BufRead> ExportReader<R> {
         if !is_valid_range {
             return Err(damage("an invalid range".to_owned()));
         }
+        if header.roster.is_some() != (header.format == FORMAT_WITH_ROSTER) {
+            return Err(damage("the fields of another format".to_owned()));
+        }
         chain.add(&text);
+        let roster = header
+            .roster
+            .map(|span| read_roster(&mut input, path, span, &mut chain))
+            .transpose()?;
         Ok(Self {
+            roster,
             input,
             path: path.to_owned(),
             chain_position: header.before,
@@ -154,6 +172,11 @@ impl<R: BufRead> ExportReader<R> {
 
     pub fn header(&self) -> &ExportHeader {
         &self.header
+    }
+
+    /// Returns the roster, whose signatures have not been verified.
+    pub fn roster(&self) -> Option<&RosterHistory> {
+        self.roster.as_ref()
     }
 
     /// Returns the next verified entry, or `None` after a valid trailer.
@@ -169,6 +192,7 @@ impl<R: BufRead> ExportReader<R> {
         let text = line(&mut self.input, &self.path)?.map_err(|bad| damage(bad.to_string()))?;
         match parse_canonical(&text).map_err(|bad| damage(bad.to_string()))? {
             ExportLine::CryptorunAudit(_) => Err(damage("another beginning".to_owned())),
+            ExportLine::Roster(_) => Err(damage("a roster entry".to_owned())),
             ExportLine::Entry(entry) if is_past_last || entry.seq != next => {
                 Err(damage(format!("entry {}", entry.seq)))
             }
@@ -227,6 +251,27 @@ impl<R: BufRead> ExportReader<R> {
     fn is_at_end(&mut self) -> bool {
         self.input.fill_buf().is_ok_and(<[u8]>::is_empty)
     }
+}
+
+fn read_roster(
+    input: &mut impl BufRead,
+    path: &Path,
+    span: RosterSpan,
+    line_hashes: &mut LineHashChain,
+) -> Result<RosterHistory, ExportReadError> {
+    let mut entries = Vec::new();
+    for number in 1..=span.entries {
+        let damage = |found: String| {
+            damaged_line_error(None, number + 1, &format!("roster entry {number}"), found)
+        };
+        let text = line(input, path)?.map_err(|bad| damage(bad.to_string()))?;
+        match parse_canonical(&text).map_err(|bad| damage(bad.to_string()))? {
+            ExportLine::Roster(signed) => entries.push(signed),
+            _ => return Err(damage("another line".to_owned())),
+        }
+        line_hashes.add(&text);
+    }
+    Ok(RosterHistory { span, entries })
 }
 
 fn damaged_line_error(

@@ -1,7 +1,9 @@
-//! `audit verify`: verifies the hash chain, first on the node and then locally, or verifies an export offline.
+//! `audit verify`: verifies the hash chain and the signed approvals, of the cluster's audit log or of an export.
 
+use super::approvals::{ApprovalCheck, ApprovalsVerdict};
+use super::export::for_each_entry;
 use super::file::{DamagedLine, ExportHeader, ExportReadError, open};
-use super::prove;
+use super::{prove, roster};
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
@@ -27,6 +29,18 @@ pub struct Verify {
     /// Saved checkpoint that the cluster's audit log must extend
     #[arg(long, value_name = "FILE", conflicts_with = "file")]
     checkpoint: Option<PathBuf>,
+    /// Hash of a roster entry, from a trusted source, that the roster must contain
+    #[arg(long, value_name = "HASH", value_parser = Hash::from_str)]
+    roster: Option<Hash>,
+}
+
+/// Result of verifying the cluster's audit log.
+#[derive(Serialize)]
+struct ClusterVerdict {
+    #[serde(flatten)]
+    chain: AuditVerdict,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    approvals: Option<ApprovalsVerdict>,
 }
 
 pub async fn run(args: Verify, context: &mut Context) -> CommandResult {
@@ -40,7 +54,40 @@ pub async fn run(args: Verify, context: &mut Context) -> CommandResult {
         context.screen.print_stderr(line);
         verdict.broken_at = seq;
     }
-    context.show(&verdict, |verdict, _| match verdict.broken_at {
+    let approvals = match verdict.broken_at {
+        None => verify_approvals(&verdict, args.roster, context).await?,
+        Some(_) => None,
+    };
+    let is_valid = verdict.broken_at.is_none() && approvals.iter().all(|it| it.failures.is_empty());
+    context.show(
+        &ClusterVerdict { chain: verdict, approvals },
+        |ClusterVerdict { chain, approvals }, _| {
+            format_chain_verdict(chain)
+                + &approvals.as_ref().map(render::approvals).unwrap_or_default()
+        },
+    )?;
+    Ok(if is_valid { Exit::Done } else { Exit::CheckFailed })
+}
+
+async fn verify_approvals(
+    AuditVerdict { start, end, .. }: &AuditVerdict,
+    trusted: Option<Hash>,
+    context: &mut Context,
+) -> Result<Option<ApprovalsVerdict>, Failure> {
+    let roster = roster::fetch(start.seq, end.seq, context).await?;
+    let Some(mut check) = ApprovalCheck::new(roster.as_ref(), trusted, start.seq + 1) else {
+        return Ok(None);
+    };
+    let add = |entry| {
+        check.add(&entry);
+        Ok(())
+    };
+    for_each_entry(*start, *end, context, add).await?;
+    Ok(Some(check.finish()))
+}
+
+fn format_chain_verdict(verdict: &AuditVerdict) -> String {
+    match verdict.broken_at {
         None => {
             let AuditVerdict { checked, start, end, .. } = verdict;
             let begins = match start.seq {
@@ -56,8 +103,7 @@ pub async fn run(args: Verify, context: &mut Context) -> CommandResult {
         Some(seq) => format!(
             "AUDIT CHAIN BROKEN at entry {seq}: it was edited, is missing or out of order\n"
         ),
-    })?;
-    Ok(if verdict.broken_at.is_some() { Exit::CheckFailed } else { Exit::Done })
+    }
 }
 
 /// Checks that the cluster's audit log extends a saved checkpoint. Returns the checkpoint's sequence number if the
@@ -107,31 +153,43 @@ pub struct FileVerdict {
     pub head_at: Option<u64>,
     /// The first damaged line, if any.
     pub damage: Option<Box<DamagedLine>>,
+    /// The result for the signed approvals, if the file is intact and has or should have a roster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approvals: Option<ApprovalsVerdict>,
 }
 
 /// Verifies an export file.
 pub fn run_offline(args: Verify, format: Format, screen: &mut Screen) -> CommandResult {
     let file = args.file.unwrap_or_default();
     let mut verdict = FileVerdict { head: args.head, ..FileVerdict::default() };
-    match verify_export_file(&file, &mut verdict) {
+    match verify_export_file(&file, args.roster, &mut verdict) {
         Ok(()) => {}
         Err(ExportReadError::Damaged(damage)) => verdict.damage = Some(damage),
         Err(ExportReadError::Unreadable(failure)) => return Err(failure),
     }
     verdict.file = file;
-    let is_valid = verdict.damage.is_none() && verdict.head.is_some() == verdict.head_at.is_some();
+    let is_valid = verdict.damage.is_none()
+        && verdict.head.is_some() == verdict.head_at.is_some()
+        && verdict.approvals.iter().all(|it| it.failures.is_empty());
     show(format, screen, &verdict, |verdict, _| render::format_file_verdict(verdict))?;
     Ok(if is_valid { Exit::Done } else { Exit::CheckFailed })
 }
 
-fn verify_export_file(file: &Path, verdict: &mut FileVerdict) -> Result<(), ExportReadError> {
+fn verify_export_file(
+    file: &Path,
+    trusted: Option<Hash>,
+    verdict: &mut FileVerdict,
+) -> Result<(), ExportReadError> {
     let mut reader = open(file)?;
     verdict.of = Some(reader.header().clone());
+    let mut check = ApprovalCheck::new(reader.roster(), trusted, reader.header().first());
     while let Some(entry) = reader.next_entry()? {
+        check.iter_mut().for_each(|check| check.add(&entry));
         verdict.checked += 1;
         if verdict.head == Some(entry.hash) {
             verdict.head_at = Some(entry.seq);
         }
     }
+    verdict.approvals = check.map(ApprovalCheck::finish);
     Ok(())
 }
