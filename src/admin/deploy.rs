@@ -210,7 +210,7 @@ fn render(location: &Location, issuance: IssueOptions<'_>) -> Result<Exit, Deplo
         unsigned.iter().for_each(|request| say!("  {}", request.display()));
         return Ok(Exit::Pending);
     }
-    say!("{}", bundles.summary(earlier.is_none(), user).trim_end());
+    say!("{}", bundles.summary(earlier.is_none()).trim_end());
     Ok(Exit::Done)
 }
 

@@ -8,7 +8,7 @@ use clap::{CommandFactory, Parser};
 use std::path::{Path, PathBuf};
 
 /// Sample values to try for each placeholder.
-const SAMPLES: [&str; 9] = [
+const SAMPLES: [&str; 10] = [
     "warm/global",
     "us-east-1",
     "P-1",
@@ -18,6 +18,7 @@ const SAMPLES: [&str; 9] = [
     "1h",
     "I-3f9a1c27e0",
     "2025-01-01T00:00:00Z/2025-01-01T06:00:00Z",
+    "spiffe://cryptorun/cryptorun/prod/person/any/ben",
 ];
 const PLACEHOLDER: &str = "…";
 /// Strings that follow the word `cryptorun` and so look like commands, but are really the header lines of text that is

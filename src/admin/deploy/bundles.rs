@@ -12,6 +12,7 @@ use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::pki::{self, PkiError};
 use cryptorun_view::contexts::BUNDLE_FILE;
+use cryptorun_view::signing::KEY_FILE;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -176,7 +177,7 @@ impl<'a> Bundles<'a> {
     }
 
     /// Returns one line for each bundle that changed, which tells the operator what to do with the bundle.
-    pub fn summary(&self, is_first: bool, own_user: Option<&str>) -> String {
+    pub fn summary(&self, is_first: bool) -> String {
         let is_signed = self.deployment.signed_approvals;
         let has_changed =
             |path: &Path| self.changed_files.iter().any(|file| file.starts_with(path));
@@ -197,11 +198,11 @@ impl<'a> Bundles<'a> {
                     "copy to your Prometheus server; its alerts reach nobody until `alertmanager` is set".to_owned()
                 }
                 PROMETHEUS => "copy to your Prometheus server".to_owned(),
-                _ if is_signed && own_user == Some(name) && folder.join("key.pem").exists() => {
-                    "yours; give it to no other user".to_owned()
-                }
-                _ if is_signed && !folder.join("key.pem").exists() => {
-                    format!("holds no secret; send it to {name}, for `cryptorun user renew`")
+                _ if is_signed && !name.contains(':') => {
+                    match ["key.pem", KEY_FILE].iter().any(|key| folder.join(key).exists()) {
+                        true => format!("holds {name}'s private key; give it to no other user"),
+                        false => format!("holds no secret; send it to {name}, for `cryptorun user renew`"),
+                    }
                 }
                 _ => format!("give to {name}, for `cryptorun context add`"),
             };
