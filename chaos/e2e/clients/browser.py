@@ -14,6 +14,7 @@ VIEWS = {"overview": "", "approvals": "approvals", "promotion": "promotion", "da
 AXE = REPOSITORY / "target/browser/node_modules/axe-core/axe.min.js"
 SCREENSHOTS = REPOSITORY / "target/console-screenshots"
 TAB_STOPS_MAX = 60
+PHONE_WIDTH = 390
 
 
 @contextmanager
@@ -23,20 +24,17 @@ def chromium() -> Iterator[Browser]:
         yield playwright.chromium.launch(executable_path=shutil.which("chromium"))
 
 
-class Console:
-    """One user's console and a browser tab on it."""
+class Tab:
+    """A browser tab on the pages below one address."""
 
-    def __init__(self, world: Demo, browser: Browser, user: str, **options: Any) -> None:
-        self.process: Started = world.start(["cryptorun", "console"], user)
-        self.address: str = wait_for("address", lambda: re.search(r"(http://\S+)\n", self.process.output()))[1]
-        self.page: Page = browser.new_page(viewport={"width": 1440, "height": 900}, **options)
+    def __init__(self, page: Page, address: str) -> None:
+        self.page, self.address = page, address
         self.uses_keyboard = False
         # Script errors, violations of the content security policy and requests to other servers.
         self.problems: list[str] = []
         self.page.on("pageerror", lambda error: self.problems.append(str(error)))
         self.page.on("console", lambda it: self.note(it.text, "Content Security Policy" in it.text))
         self.page.on("request", lambda it: self.note(it.url, not it.url.startswith(self.address)))
-        self.open("")
 
     def note(self, problem: str, occurred: bool) -> None:
         self.problems += [problem] * occurred
@@ -81,8 +79,9 @@ class Console:
     def inspect(self, name: str) -> None:
         """Saves screenshots of the page in both themes and widths, and checks each with axe-core."""
         self.page.evaluate(AXE.read_text())
+        size = self.page.viewport_size
         for scheme in ("light", "dark"):
-            for width in (390, 1440):
+            for width in (PHONE_WIDTH, 1440):
                 self.page.emulate_media(color_scheme=scheme)
                 self.page.set_viewport_size({"width": width, "height": 900})
                 self.page.screenshot(path=SCREENSHOTS / f"{name}-{scheme}-{width}.png", full_page=True)
@@ -94,8 +93,56 @@ class Console:
                     not found and excess <= 0,
                     (found, excess),
                 )
+        self.page.set_viewport_size(size)
+
+
+class Console(Tab):
+    """One user's console and a browser tab on it."""
+
+    def __init__(self, world: Demo, browser: Browser, user: str, **options: Any) -> None:
+        self.process: Started = world.start(["cryptorun", "console"], user)
+        address = wait_for("address", lambda: re.search(r"(http://\S+)\n", self.process.output()))[1]
+        super().__init__(browser.new_page(viewport={"width": 1440, "height": 900}, **options), address)
+        self.open("")
 
     def inspect_views(self, state: str) -> None:
         for view, path in VIEWS.items():
             self.open(path)
             self.inspect(f"{view}-{state}")
+
+
+class Phone(Tab):
+    """A phone with a virtual authenticator. It counts its user's taps: links, buttons and the authenticator's prompts."""
+
+    def __init__(self, browser: Browser, origin: str) -> None:
+        screen = {"width": PHONE_WIDTH, "height": 844}
+        page = browser.new_page(viewport=screen, has_touch=True, permissions=["clipboard-read", "clipboard-write"])
+        super().__init__(page, f"{origin}/")
+        self.taps = 0
+        self.device = page.context.new_cdp_session(page)
+        self.device.send("WebAuthn.enable")
+        features = dict.fromkeys(("hasResidentKey", "hasUserVerification", "isUserVerified"), True)
+        options = {"protocol": "ctap2", "transport": "internal", **features}
+        self.authenticator = self.device.send("WebAuthn.addVirtualAuthenticator", {"options": options})
+        self.device.on("WebAuthn.credentialAsserted", lambda _: self.count_tap())
+
+    def count_tap(self) -> None:
+        self.taps += 1
+
+    def open_link(self, link: str) -> None:
+        self.taps = 1
+        self.page.goto(link)
+
+    def tap(self, name: str) -> None:
+        button = self.page.get_by_role("button", name=name)
+        expect(button).to_be_in_viewport(ratio=1)
+        self.count_tap()
+        button.tap()
+
+    def recognize_user(self, succeeds: bool) -> None:
+        self.device.send("WebAuthn.setUserVerified", {**self.authenticator, "isUserVerified": succeeds})
+
+
+def check_no_problems(*tabs: Tab) -> None:
+    problems = [it for tab in tabs for it in tab.problems]
+    check("no script error, blocked content or foreign request", not problems, problems)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, expect
 
-from browser import Console, chromium
+from browser import Console, check_no_problems, chromium
 from world import REGIONS, REPOSITORY, Demo, check, demo, wait_for
 
 SCOPE = "warm/global"
@@ -56,6 +56,7 @@ def make_eve_a_reader(world: Demo, ben: Console) -> None:
     rule = world.propose(lambda config: config["people"].update(eve={"grants": [{"role": "reader"}]}))
     ben.open("")
     ben.press(f"Review {rule}")
+    ben.shows(f"#{rule} .statement", "user: eve reader")
     ben.press(f"Approve {rule}")
     check("a rule change is approved in the console", "reader" in world.run("whoami", by="eve"))
 
@@ -80,7 +81,8 @@ def switchover(world: Demo, browser: Browser, ana: Console, ben: Console) -> Non
     eve.shows(f"#{promotion}", "You cannot approve")
     check("a reader has no buttons", eve.page.locator("form[method=post]").count() == 0)
     ben.open("approvals")
-    form = {"id": promotion, "reason": "test", "facts": ben.page.locator("[name=facts]").input_value()}
+    shown = {name: ben.page.locator(f"[name={name}]").input_value() for name in ("facts", "statements")}
+    form = {"id": promotion, "reason": "test", **shown}
     statuses = [status_of(f"{eve.address}approvals", {**form, "action": it}) for it in ("approve", "deny", "cancel")]
     check("a reader's forms are refused", statuses == [403] * 3, statuses)
     eve.page.close()
@@ -171,11 +173,6 @@ def lost_quorum(world: Demo, console: Console) -> None:
     console.inspect("stopped")
 
 
-def check_no_problems(*consoles: Console) -> None:
-    problems = [it for console in consoles for it in console.problems]
-    check("no script error, blocked content or foreign request", not problems, problems)
-
-
 def run(program: Path) -> None:
     with demo(program, "--fast") as world, chromium() as browser:
         refuses_foreign_requests(json.loads((world.data / "demo.json").read_text())["console"])
@@ -186,7 +183,7 @@ def run(program: Path) -> None:
         incident(world, ana, ben, uses_keyboard=False)
         check_no_problems(ana, ben)
     # The controller's cooldown would delay a second failover in the same cluster.
-    with demo(program, "--fast") as world, chromium() as browser:
+    with demo(program, "--fast", "--unsigned-approvals") as world, chromium() as browser:
         ana, ben = Console(world, browser, "ana"), Console(world, browser, "ben")
         incident(world, ana, ben, uses_keyboard=True)
         lost_quorum(world, ana)

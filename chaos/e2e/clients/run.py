@@ -24,6 +24,7 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "factor-bench": ("read_bench", "factors", []),
     "bulk-bench": ("read_bench", "bulk", [30_000_000]),
     "console": ("console", "run", []),
+    "phone": ("phone", "run", []),
     "console-bench": ("console_bench", "run", [1000]),
     "screenshot": ("console", "screenshot", []),
     "dashboard": ("dashboard", "run", []),

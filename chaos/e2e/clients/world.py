@@ -154,6 +154,9 @@ class Demo:
         tls.load_cert_chain(ana["CRYPTORUN_CERT"], ana["CRYPTORUN_KEY"])
         return http.client.HTTPSConnection(address, context=tls, timeout=150)
 
+    def spiffe(self, user: str) -> str:
+        return str(json.loads(self.run("whoami", "-o", "json", by=user))["spiffe"])
+
     def processes(self) -> list[dict[str, Any]]:
         return list(json.loads(self.run("lab", "status", "-o", "json"))["processes"])
 
@@ -178,12 +181,12 @@ class Demo:
     def configure(self, edit: Callable[[dict[str, Any]], None]) -> None:
         self.approve("R", self.propose(edit))
 
-    def propose(self, edit: Callable[[dict[str, Any]], None]) -> str:
+    def propose(self, edit: Callable[[dict[str, Any]], None], reason: str = "scenario") -> str:
         """Requests a change of the configuration, and returns its id."""
         config = json.loads(self.run("config", "show", "-o", "json"))
         edit(config)
         (self.folder / "changed.json").write_text(json.dumps(config))
-        apply = ["config", "apply", "changed.json", "--execute", "--reason", "scenario"]
+        apply = ["config", "apply", "changed.json", "--execute", "--reason", reason]
         return str(re.findall(r"\bR-\d+", self.run(*apply, codes=(0, 6)))[0])
 
     def stop_started(self) -> None:

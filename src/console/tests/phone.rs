@@ -234,7 +234,7 @@ async fn passkey_approves_and_the_link_then_shows_the_outcome() {
     let outcome = page.get(&format!("/approve/{NONCE}")).await.text;
     assert!(outcome.contains("ben approved P-3") && outcome.contains("P-3 done"), "{outcome}");
     assert!(!outcome.contains("<button"));
-    wait(3600).await;
+    tokio::time::advance(std::time::Duration::from_secs(3600)).await;
     assert_eq!(page.get(&format!("/approve/{NONCE}")).await.status, 404);
 }
 
@@ -301,6 +301,7 @@ async fn link_shows_the_other_failovers_of_its_region_and_nothing_else() {
         let page = TestPage::try_start(|it| {
             it.lose_region();
             it.promotion.promotion.kind = Kind::Failover;
+            it.enrol_ben(&[], Some(ORIGIN));
             let mut other = it.promotion.clone();
             let (id, from) = (PromotionId(4), fixtures::region(from));
             (other.promotion.id, other.promotion.kind, other.promotion.from) = (id, kind, from);
