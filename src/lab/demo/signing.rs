@@ -176,6 +176,6 @@ async fn verify_export(lab: &Lab, ana: &Operator, first_hash: Hash) -> Result<St
     ensure(exported.code == 0, &exported)?;
     let verified = ana.run_cli(&["audit", "verify", &file, "--roster", &hash]).await?;
     ensure(verified.code == 0, &verified)?;
-    let line = verified.stdout.lines().find(|line| line.contains("signature"));
+    let line = verified.stdout.lines().find(|line| line.starts_with("approvals ok"));
     Ok(line.or_fail(format!("no signature was checked: {verified}"))?.trim().to_owned())
 }

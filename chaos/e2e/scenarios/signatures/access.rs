@@ -5,6 +5,7 @@ use crate::verdict::{check, check_empty, check_ok};
 use crate::world::World;
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::statement::ProposalId;
+use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Consistency;
 use cryptorun_lab::demo::operator::Operator;
@@ -55,6 +56,12 @@ async fn install_older_revocation_list(world: &World) -> Result {
     check_ok("a revocation is replicated", audited.await);
 
     install_list(world, &older)?;
+    for site in &world.lab.sites {
+        let audited = wait_for_audit(world, before, |it| {
+            it.actor == Actor::Node(site.node) && is_refusal(it, "an older revocation list")
+        });
+        check_ok("an older revocation list is refused and audited", audited.await);
+    }
     let locked_out = wait_until_locked_out(world, WAIT_TIMEOUT);
     check_ok("the certificate is refused despite an older list", locked_out.await);
     let audited = wait_for_audit(world, before, |it| is_refusal(it, "revoked"));
