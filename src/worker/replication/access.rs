@@ -183,6 +183,7 @@ pub async fn persist_user_table(
     stop: CancellationToken,
 ) {
     let mut updates = session.watch_people();
+    updates.mark_changed(); // A table may have arrived before this task started.
     while let Some(Ok(())) = stop.run_until_cancelled(updates.changed()).await {
         let Some(people) = updates.borrow_and_update().clone() else { continue };
         if let Err(error) = save_json(&platform, USER_TABLE_FILE, &*people).await {

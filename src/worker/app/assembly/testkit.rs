@@ -363,7 +363,7 @@ impl TestWorkers {
                     }
                     false => Want::Replica { upstream: Some(holder), token },
                 };
-                let want = reserved.map_or(want, |it| Want::Seal { token: it.1 });
+                let want = reserved.map_or(want, |it| state.seal_or_fetch(scope, region, it.1));
                 let peer = |other: &&str| DirectivePeer {
                     region: (*other).into(),
                     worker: "w".into(),
@@ -391,6 +391,15 @@ impl TestWorkers {
 }
 
 impl TestWorkersState {
+    /// Tells a region to seal, and then to fetch the records that other regions have beyond its own.
+    fn seal_or_fetch(&self, scope: &ScopeId, region: &str, token: Token) -> Want {
+        let end = |region: &str| self.sites[region].handle(scope).sink.view().end;
+        match self.sites.keys().copied().find(|other| end(other).seq > end(region).seq) {
+            Some(from) => Want::FetchTail { token, to: end(from), from: vec![from.into()] },
+            None => Want::Seal { token },
+        }
+    }
+
     /// Issues one trade per symbol, and sends it and the venue's progress to each connected region.
     fn issue_and_send_trades(&mut self, symbols: &[&str], at_us: u64) {
         let new: Vec<Trade> =

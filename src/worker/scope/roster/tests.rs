@@ -262,7 +262,7 @@ fn anchor_permits_nothing_until_its_chain_arrives() {
 
 #[test]
 fn refused_chain_leaves_the_pinned_one_in_force() {
-    let forged = [chain(1), vec![entry(&chain(1), &["ana", "eve"], &["ana"])]].concat();
+    let forged = [chain(1), vec![entry(&chain(1), &["ana"], &["ana"])]].concat();
     for sent in [forged, other_chain()] {
         let east = Guarded::pinned(EAST);
         east.session.set_people(table(&sent));
@@ -290,7 +290,7 @@ async fn unsigned_move_writes_nothing_until_a_signed_failover() {
     for target in [EAST, EU] {
         let lab = signed_cluster(&chain(1)).await;
         lab.state().reserved = Some((warm(), token(2)));
-        lab.run(2, &[BTC]).await;
+        lab.run(10, &[BTC]).await; // The old lease expires.
         lab.state().reserved = None;
         lab.grant(&warm(), WEST);
         lab.run(8, &[BTC]).await;
@@ -313,7 +313,7 @@ async fn unsigned_move_writes_nothing_until_a_signed_failover() {
         assert!(lab.site(EAST).shared.session.holds(&cold()).is_some(), "other scopes continue");
 
         lab.state().reserved = Some((warm(), token(3)));
-        lab.run(2, &[BTC]).await;
+        lab.run(10, &[BTC]).await;
         for region in REGIONS {
             let sealed = lab.site(region).handle(&warm()).sink.view().sealed;
             assert_eq!(sealed.map(|it| it.token), Some(token(3)), "{region}");
@@ -326,7 +326,7 @@ async fn unsigned_move_writes_nothing_until_a_signed_failover() {
             let site = lab.site(region);
             assert_eq!(last_token(&lab, region), token(3), "{region}");
             assert!(site.shared.roster.status().refused_moves.is_empty());
-            assert_eq!(site.report().await.scopes[&warm()].read_only_cause(), None);
+            assert_eq!(site.handle(&warm()).status.borrow().write_failure, None);
         }
     }
 }
@@ -359,12 +359,16 @@ async fn damaged_file_stops_the_start_unless_an_anchor_is_set() {
     let unlinked = String::from_utf8(whole.clone()).unwrap().replacen("quorum: 2", "quorum: 1", 1);
     let empty = saved_chain(0);
     for damaged in [&whole[..whole.len() / 2], b"", b"{}", &empty, unlinked.as_bytes()] {
-        let (lab, disk) = (TestWorkers::new(), disk::SimDisk::new());
-        disk::replace(&disk, ROSTER_FILE.as_ref(), damaged).unwrap();
-        let error = lab.try_open_on(EAST, BTC, disk.clone()).err().unwrap().to_string();
+        let lab = TestWorkers::new();
+        let open = || {
+            let disk = disk::SimDisk::new();
+            disk::replace(&disk, ROSTER_FILE.as_ref(), damaged).unwrap();
+            lab.try_open_on(EAST, BTC, disk)
+        };
+        let error = open().err().unwrap().to_string();
         assert!(error.contains("data/roster.json") && error.contains("set `roster:`"), "{error}");
         lab.state().yaml = format!("roster: {}\n", chain(1)[0].statement.hash());
-        let worker = lab.try_open_on(EAST, BTC, disk).unwrap();
+        let worker = open().unwrap();
         assert!(!worker.shared.session.is_permitted(&warm()));
     }
 }
