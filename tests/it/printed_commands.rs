@@ -31,6 +31,7 @@ enum Grammar {
     Client(Box<cryptorun_cli::Verb>),
     Lease(Box<cryptorun_cli::commands::lease::LeaseArgs>),
     User(Box<cryptorun_admin::users::UserArgs>),
+    Pki(Box<cryptorun_admin::pki::PkiArgs>),
 }
 
 #[test]
