@@ -294,7 +294,6 @@ impl Cluster {
             (host.disk, host.history_disk) = (SimDisk::new(), SimDisk::new());
             host.store = MemoryStore::default();
         }
-        self.world.forget_log();
     }
 
     /// Crashes a worker by aborting all of its tasks.

@@ -71,6 +71,8 @@ impl ForgedGrant {
         };
         directive.epochs.retain(|epoch| epoch.token < token);
         directive.epochs.push(self.epoch.clone());
+        // Of two directives with one revision, a worker discards that with the older roster entry without checking it.
+        directive.rev += u64::from(self.roster < directive.roster);
         (directive.roster, directive.proof) = (self.roster, self.proof.clone());
         true
     }

@@ -68,7 +68,10 @@ impl<'a> PromotionAudit<'a> {
     fn check_approvals(&self, promotion: &Promotion, is_signed: bool) -> Result<(), Violation> {
         // Without signatures, the entry of the request also records the requester's approval.
         let is_implied = |person: &Actor| !is_signed && *person == promotion.requester;
-        if is_signed && self.with_action("signed").len() != promotion.approvals.len() {
+        // The signatures of a drain or a scheduled switchover are recorded under its rule change.
+        let signatures =
+            if is_signed && !promotion.is_preapproved() { promotion.approvals.len() } else { 0 };
+        if self.with_action("signed").len() != signatures {
             return Err("the recorded signatures are not those of the approvals".to_owned());
         }
         let approved = self.with_action("approve");

@@ -8,7 +8,9 @@ use super::{Run, awaiting_approval, is_held_and_idle};
 use crate::cluster::{NODES, region, warm_scope};
 use crate::directed::other_regions;
 use crate::dishonest_leader::ForgedGrant;
+use crate::network::USER;
 use crate::signing::{ADMIN, Signing, private_key};
+use crate::workload;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::roster::moves::MoveProof;
@@ -22,11 +24,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long the leader lies before the workers restart, and again after it. A holder writes a record every 1.5 s.
-const FORGERY_SPAN: Duration = Duration::from_secs(15);
+const FORGERY_SPAN: Duration = Duration::from_secs(10);
 /// The distance of the forged token from the real ones, so that no honest grant reaches it during the story.
 const FORGED_EPOCHS_AHEAD: u64 = 1000;
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The evidence that the leader presents for its grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,10 +243,16 @@ async fn check_signed_failover(run: &Run<'_>) {
     while !run.world.has_violation() && run.query_leader(has_moved) != Some(true) {
         let promotions = run.promotions();
         if run.world.now() > end {
-            return run.fail(format_args!("no signed failover completes: {promotions:?}"));
+            let states: Vec<_> = promotions.iter().map(|it| (it.id, &it.state)).collect();
+            return run.fail(format_args!("no signed failover completes: {states:?}"));
         }
+        // Approvals are refused until the old holder's session has expired, so each attempt needs a new idempotency key.
+        let (address, key) =
+            (USER + other_regions(run.initial_holder)[0], run.world.now().as_millis().to_string());
         if let Some(waiting) = awaiting_approval(&promotions).next() {
-            run.approve_as_both(other_regions(run.initial_holder)[0], waiting).await;
+            for user in ["ana", "ben"] {
+                workload::approve_as(run.world, address, waiting.id, user, &key).await;
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

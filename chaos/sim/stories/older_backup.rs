@@ -35,6 +35,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     run.cluster.wipe_all_nodes();
     // Let the leases expire, so that all sinks end at the same record.
     tokio::time::sleep(run.world.random_ms(10_000, 20_000)).await;
+    run.world.forget_log();
     for id in NODES {
         run.cluster.start_node(id).await;
     }
