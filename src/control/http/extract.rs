@@ -12,6 +12,7 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, Uri};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::default_group;
 use cryptorun_platform::net::Peer;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
@@ -99,10 +100,6 @@ pub(super) struct ScopeQuery {
     pub tier: Tier,
     #[serde(default = "default_group")]
     pub group: String,
-}
-
-fn default_group() -> String {
-    "global".to_owned()
 }
 
 /// Returns the connection's authenticated peer, which the listener stores in the request.
