@@ -4,7 +4,7 @@ use crate::commands::signing::{current_roster, user_of};
 use crate::{CommandResult, Context, Exit, Failure};
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::users::Role;
-use cryptorun_core::wire::WhoAmI;
+use cryptorun_core::wire::{StatementStatus, WhoAmI};
 use cryptorun_view::render::text::list;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -39,7 +39,12 @@ pub async fn run(context: &mut Context) -> CommandResult {
     };
     let roster = roster.and_then(Result::ok).flatten();
     let signing_key = roster.map(|roster| key_state(&me, &roster, context)).transpose()?;
-    context.show(&Identity { me, signing_key }, |identity, _| format_identity(identity))?;
+    // Without a role, only a suspended user may list statements.
+    let is_suspended = me.grants.is_empty()
+        && context.client.get::<Vec<StatementStatus>>("/v1/statements").await.is_ok();
+    context.show(&Identity { me, signing_key }, |identity, _| {
+        format_identity(identity, is_suspended)
+    })?;
     Ok(Exit::Done)
 }
 
@@ -56,9 +61,11 @@ fn key_state(me: &WhoAmI, roster: &Roster, context: &Context) -> Result<KeyState
     Ok(KeyState { file: file.path, fingerprint, problem })
 }
 
-fn format_identity(Identity { me, signing_key }: &Identity) -> String {
+fn format_identity(Identity { me, signing_key }: &Identity, is_suspended: bool) -> String {
     let mut text = format!("{}\n", me.spiffe);
-    if me.grants.is_empty() {
+    if is_suspended {
+        text.push_str("  suspended: an admin can request your reinstatement\n");
+    } else if me.grants.is_empty() {
         text.push_str("  no role: an admin of the cluster can grant one\n");
     }
     for grant in &me.grants {

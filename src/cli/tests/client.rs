@@ -10,6 +10,7 @@ use axum::{Json, Router};
 use cryptorun_core::model::command::{CommandResult, Outcome};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::Accepted;
+use cryptorun_core::wire::RosterStatus;
 use cryptorun_view::exit::Exit;
 use std::sync::{Arc, Mutex};
 
@@ -180,6 +181,7 @@ async fn unreceived_request_is_resent_with_the_same_key() {
 async fn unknown_outcome_is_reported_with_its_idempotency_key() {
     let black_hole =
         Router::new().fallback(async || problem_response(503, "no_leader", "no leader"));
+    let black_hole = black_hole.route("/v1/roster", super::harness::serve(RosterStatus::default()));
     let cluster = MockCluster::default().node("a:1", TestNode::LosesResponses(black_hole));
     let ran = run(&cluster, &format!("{FAILOVER_COMMAND} --request my-key")).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unknown, ""));

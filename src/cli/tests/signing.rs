@@ -5,14 +5,16 @@ mod cluster;
 use super::fixtures;
 use super::harness::{MockCluster, assert_contains, run, serve};
 use super::rendering::regions;
+use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
 use cluster::SigningCluster;
+use cryptorun_core::controller::region_failover::{FailoverTarget, ScopeFailover};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::promotion::Promotion;
 use cryptorun_core::model::statement::{ProposalId, Statement, action};
 use cryptorun_core::types::ssh::PrivateKey;
-use cryptorun_core::wire::{Accepted, SignRequest, StatementStatus};
+use cryptorun_core::wire::{Accepted, RegionFailover, SignRequest, StatementStatus};
 use cryptorun_view::exit::Exit;
 use std::os::unix::fs::PermissionsExt;
 
@@ -63,7 +65,7 @@ async fn a_statement_that_differs_from_the_request_is_not_signed() {
     for (from, to, expected) in [
         ("request: R-2", "request: R-3", "its request is 'R-3', not 'R-2'"),
         ("change roster", "adopt", "its action is 'adopt'"),
-        ("→ 1h", "→ 2h", "its change is"),
+        ("→ 60m", "→ 2h", "its change is"),
         ("entry: 2", "entry: 3", "does not follow entry 1"),
         ("ms: 3600000", "ms: 10000", "+ recovery delay: 10s"),
         ("BEN", &stranger, "+ key: ben SHA256:"),
@@ -252,4 +254,33 @@ async fn only_an_approver_signs_the_own_request_and_only_for_the_typed_target() 
         assert_eq!(ran.exit, exit, "{ran:?}");
         assert_contains(&ran.err, expected);
     }
+}
+
+#[tokio::test]
+async fn region_failover_signs_promotions_that_are_already_open() {
+    let cluster = SigningCluster::signed().await;
+    let open = fixtures::promotion();
+    let target = FailoverTarget {
+        to: open.to.clone(),
+        kind: open.kind,
+        plan: open.bound.plan,
+        loss: open.loss.clone(),
+        promotion: Some(open.id),
+        approved_by: Vec::new(),
+        approvals_missing: 2,
+    };
+    let scope =
+        ScopeFailover { scope: open.scope.clone(), target: Some(target), blockers: Vec::new() };
+    let plan = serve(RegionFailover { region: open.from.clone(), scopes: vec![scope] });
+    let refuse = async || {
+        (StatusCode::FORBIDDEN, Json(fixtures::problem(403, "signature_required", "sign P-3")))
+    };
+    let router = with_promotion(&cluster, "ben", ("", ""))
+        .route("/v1/regions/us-east-1/failover", plan.post(refuse))
+        .route("/v1/promotions", serve([fixtures::promotion_status(open)]));
+    let ran = cluster
+        .run_through(router, "ben", "region failover us-east-1 --execute --reason lost")
+        .await;
+    assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
+    assert!(ran.err.contains("the statement to sign") && !ran.err.contains("error"), "{ran:?}");
 }

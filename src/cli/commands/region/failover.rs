@@ -68,10 +68,13 @@ pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     let is_signed = check_key(context).await?;
     let reason = require_reason(args.reason, "a region's failover", context)?;
     let request = RegionFailoverRequest { scopes: plan.scopes.clone(), reason };
-    let accepted = context.post(&path, &request).await?;
-    let mut promotions = fetch_promotions(&plan, accepted.index, context).await?;
+    let mut index = match context.post(&path, &request).await {
+        // Every promotion is already open, and only signatures are missing.
+        Err(Failure::Refused(problem)) if is_signed && problem.name() == "signature_required" => 0,
+        other => other?.index,
+    };
+    let mut promotions = fetch_promotions(&plan, index, context).await?;
     if is_signed {
-        let mut index = accepted.index;
         for status in promotions.iter().filter(|it| it.promotion.state == State::Waiting) {
             // One scope's failure must not keep the others from moving. Its promotion is reported as waiting.
             match sign(&status.promotion, &plan, &request.reason, context).await {

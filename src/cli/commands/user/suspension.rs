@@ -92,14 +92,18 @@ async fn sign_own_reinstatement(
     let change = RosterChange::Reinstate { user: user.clone() };
     let waiting: Vec<StatementStatus> = context.client.get("/v1/statements").await?;
     let id = waiting.iter().find_map(|it| match it.request {
-        ProposalId::Rule(id) if it.statement.says("change", &change) => Some(id),
+        ProposalId::Rule(id) if it.statement.says("change", &change) => Some((id, it)),
         _ => None,
     });
-    let id = id.ok_or_else(|| {
+    let (id, status) = id.ok_or_else(|| {
         let next =
             format!("the admin who suspended you first runs: cryptorun user reinstate {user}");
         refusal("no_rule", format!("no request to {change} waits for you; {next}"))
     })?;
+    if status.your_keys.is_empty() {
+        let why = "your signature counts only if too few others are active and the admin who suspended you has signed";
+        return Err(refusal("not_allowed", format!("{id} waits for other approvers: {why}")));
+    }
     let approval =
         Approval::prepare(&Terms::OwnReinstatement(id, user.clone()), Purpose::Approve, context)
             .await?;
