@@ -4,7 +4,6 @@ Pages go to a local receiver of PagerDuty's Events API and to a real Alertmanage
 """
 
 import json
-import re
 import threading
 import time
 import urllib.request
@@ -143,9 +142,7 @@ def run(program: Path) -> None:
             "pager": {"pagerduty": f"http://127.0.0.1:{pager.server_port}/v2/enqueue", "key_file": str(key)},
             "alerts": {"alertmanager": f"http://{ALERTMANAGER}"},
         }
-        shown = re.sub(r"(?m)^notify:.*\n(?: .*\n)*", "", world.run("config", "show"))
-        (world.folder / "paging.yaml").write_text(f"{shown}notify: {json.dumps({'drivers': drivers})}\n")
-        world.approve("R", world.run("config", "apply", "paging.yaml", "--execute", "--reason", "trial", codes=(0, 6)))
+        world.set_notify_drivers(drivers)
         stage = Stage(world, time.time())
         stage.mount_small_disk(EAST)
         try:

@@ -40,19 +40,16 @@ def link_in_notice(about: str) -> str:
 
 
 def request(world: Demo, *arguments: str, by: str = "ana") -> str:
-    return str(re.findall(r"\bR-\d+", world.run(*arguments, by=by, codes=(0, 6)))[0])
+    return str(re.findall(r"\bR-\d+", world.run(*arguments, "--reason", "scenario", by=by, codes=(0, 6)))[0])
 
 
 def start_page(world: Demo, port: int) -> Started:
     """Sets the page up as docs/phone.md says, with a webhook that receives the notices."""
     hook = ThreadingHTTPServer(("127.0.0.1", 0), Webhook)
     threading.Thread(target=hook.serve_forever, daemon=True).start()
-
-    def add_service_and_webhook(config: dict[str, Any]) -> None:
-        config["people"][f"service:{SERVICE}"] = {"grants": [{"role": "reader"}]}
-        config["notify"] = {"drivers": {"hook": {"webhook": f"http://127.0.0.1:{hook.server_port}/"}}}
-
-    world.configure(add_service_and_webhook)
+    drivers = {"hook": {"webhook": f"http://127.0.0.1:{hook.server_port}/"}}
+    world.set_notify_drivers(drivers)
+    world.configure(lambda config: config["people"].update({f"service:{SERVICE}": {"grants": [{"role": "reader"}]}}))
     identity = re.sub(r"/person/(.*)/ana$", rf"/service/\1/{SERVICE}", world.spiffe("ana"))
     world.run("pki", "issue", str(world.data / "pki/authority"), identity, SERVICE)
     public = ["console", "--public", "--listen", f"127.0.0.1:{port}"]
@@ -95,9 +92,12 @@ def enrol(world: Demo, phone: Phone) -> str:
 
 def signed_entries(world: Demo, subject: str, user: str) -> list[str]:
     """Returns each statement and signature of a user in the exported audit log."""
-    entries = [json.loads(line) for line in world.run("audit", "export").splitlines()]
+    export = world.folder / "audit.jsonl"
+    export.unlink(missing_ok=True)
+    world.run("audit", "export", "--out", str(export))
+    entries = [json.loads(line).get("entry", {}) for line in export.read_bytes().splitlines()]
     signed = [it for it in entries if (it.get("action"), it.get("subject")) == ("signed", subject)]
-    return [it["detail"] for it in signed if user in json.dumps(it["actor"])]
+    return [it["detail"] for it in signed if it["actor"] == {"person": user}]
 
 
 def verify_offline(world: Demo, subject: str, key: str) -> None:

@@ -189,6 +189,12 @@ class Demo:
         apply = ["config", "apply", "changed.json", "--execute", "--reason", reason]
         return str(re.findall(r"\bR-\d+", self.run(*apply, codes=(0, 6)))[0])
 
+    def set_notify_drivers(self, drivers: dict[str, dict[str, str]]) -> None:
+        """Replaces the drivers, which are written as in `cluster.yaml`."""
+        shown = re.sub(r"(?m)^notify:.*\n(?: .*\n)*", "", self.run("config", "show"))
+        (self.folder / "notify.yaml").write_text(f"{shown}notify: {json.dumps({'drivers': drivers})}\n")
+        self.approve("R", self.run("config", "apply", "notify.yaml", "--execute", "--reason", "trial", codes=(0, 6)))
+
     def stop_started(self) -> None:
         while self.started:
             self.started.pop().destroy()
