@@ -32,10 +32,15 @@ fn invariants_hold_in_the_first_seeds() {
 
 #[test]
 fn invariants_hold_while_the_roster_changes() {
-    for (seed, signing) in [(1, Signing::On), (2, Signing::On), (4, Signing::Later)] {
-        let outcome = run(seed, Options { signing: Some(signing), ..Options::default() });
-        assert!(outcome.violations.is_empty(), "seed {seed}: {:?}", outcome.violations);
-        assert!(outcome.tally.get("roster_changed") > 0, "seed {seed}");
+    for (seeds, signing) in [(1..3, Signing::On), (20..23, Signing::Later)] {
+        // Faults can keep the users of one seed from changing anything.
+        let mut changes = 0;
+        for seed in seeds {
+            let outcome = run(seed, Options { signing: Some(signing), ..Options::default() });
+            assert!(outcome.violations.is_empty(), "seed {seed}: {:?}", outcome.violations);
+            changes += outcome.tally.get("roster_changed");
+        }
+        assert!(changes > 0, "{signing:?}");
     }
 }
 
