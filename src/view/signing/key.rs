@@ -1,6 +1,7 @@
 //! The user's signing key: its file, and signing in this process or through `ssh-keygen`.
 
 use crate::args::{ClientArgs, shell_quote};
+use crate::contexts::{self, BUNDLE_FILE};
 use crate::failure::Failure;
 use crate::render::text::{list, one_line};
 use crate::terminal::TerminalInfo;
@@ -8,7 +9,7 @@ use cryptorun_core::model::statement::Statement;
 use cryptorun_core::types::ssh::{NAMESPACE, PrivateKey, PublicKey, Signature, SshError};
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -54,16 +55,21 @@ pub struct ExistingKey {
 }
 
 impl KeyFile {
-    /// Returns the file that `--signing-key` names, or else [`KEY_FILE`] beside the TLS key.
+    /// Returns the file that `--signing-key` names, or else [`KEY_FILE`] beside the TLS key. For a bundle inside a
+    /// deployment's folder, which admins share and back up, that file is in the user's configuration folder instead.
     ///
     /// # Errors
     /// The context is unreadable, or neither key is given.
     pub fn locate(args: &ClientArgs) -> Result<Self, Failure> {
-        let args = crate::contexts::resolve(args)?;
+        let args = contexts::resolve(args)?;
         let given = |path: Option<PathBuf>| path.filter(|path| !path.as_os_str().is_empty());
-        let beside = given(args.key).map(|key| key.with_file_name(KEY_FILE));
-        let path = given(args.signing_key).map(|path| expand_home(&path)).or(beside);
-        path.map(Self::at).ok_or_else(|| Failure::usage("neither --signing-key nor --key is given"))
+        match (given(args.signing_key), given(args.key)) {
+            (Some(path), _) => Ok(Self::at(expand_home(&path))),
+            (None, Some(key)) => {
+                Ok(Self::at(default_path(&key, contexts::user_config_folder().ok())))
+            }
+            (None, None) => Err(Failure::usage("neither --signing-key nor --key is given")),
+        }
     }
 
     /// Returns a key file that may ask for its passphrase if the process has a terminal.
@@ -162,7 +168,9 @@ impl KeyFile {
             return Ok(held);
         }
         let linked = match &key.private {
-            Some(target) => std::os::unix::fs::symlink(target, &self.path),
+            Some(target) => {
+                self.create_folder().and_then(|_| std::os::unix::fs::symlink(target, &self.path))
+            }
             None => self.write_new(&format!("{}\n", key.public)),
         };
         linked.map_err(|error| self.cannot_write(&error))?;
@@ -191,10 +199,16 @@ impl KeyFile {
         renamed.map_err(|error| self.cannot_write(&error))
     }
 
-    /// Writes the file completely or not at all, and never over another.
-    fn write_new(&self, text: &str) -> io::Result<()> {
+    /// Returns the file's folder, after creating it if it is missing.
+    fn create_folder(&self) -> io::Result<&Path> {
         let folder = self.path.parent().filter(|it| !it.as_os_str().is_empty());
         let folder = folder.unwrap_or(Path::new("."));
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map(|()| folder)
+    }
+
+    /// Writes the file completely or not at all, and never over another.
+    fn write_new(&self, text: &str) -> io::Result<()> {
+        let folder = self.create_folder()?;
         let mut file = tempfile::NamedTempFile::new_in(folder)?;
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
@@ -302,6 +316,21 @@ impl SigningKey {
             false => Err(io::Error::other("it used another key")),
         }
     }
+}
+
+/// Returns the place of the signing key that belongs to a TLS key.
+pub(super) fn default_path(tls_key: &Path, config_folder: Option<PathBuf>) -> PathBuf {
+    let beside = tls_key.with_file_name(KEY_FILE);
+    let bundle = tls_key.with_file_name("");
+    let is_in_deployment =
+        bundle.join("../../state.json").exists() && bundle.join("../../users").is_dir();
+    let config_folder =
+        config_folder.filter(|_| is_in_deployment && beside.symlink_metadata().is_err());
+    let elsewhere = config_folder.and_then(|folder| {
+        let name = contexts::read(&bundle.join(BUNDLE_FILE)).ok()?.name.replace('/', "-");
+        Some(folder.join("users").join(name).join(KEY_FILE))
+    });
+    elsewhere.unwrap_or(beside)
 }
 
 /// Replaces a leading `~`, which a shell leaves in `--option=~/file` and in quotes.

@@ -58,3 +58,17 @@ fn pasted_keys_are_read_and_other_input_is_refused() {
         assert!(refusal.contains(cause) && !refusal.contains('~'), "{refusal}");
     }
 }
+
+#[test]
+fn no_key_is_created_in_a_deployment_folder() {
+    let root = tempfile::tempdir().unwrap();
+    let (bundle, config) = (root.path().join("deploy/users/ana"), root.path().join("config"));
+    std::fs::create_dir_all(&bundle).unwrap();
+    std::fs::write(root.path().join("deploy/state.json"), "{}").unwrap();
+    let context =
+        "{ name: ana@prod, endpoints: [east:7400], ca: ca.pem, cert: cert.pem, key: key.pem }";
+    std::fs::write(bundle.join("context.yaml"), context).unwrap();
+    let path = super::key::default_path(&bundle.join("key.pem"), Some(config.clone()));
+    assert_eq!(path, config.join("users/ana@prod/signing_key"));
+    KeyFile::at(path).ensure().unwrap();
+}

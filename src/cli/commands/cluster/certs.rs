@@ -5,6 +5,7 @@
 
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
+use cryptorun_core::model::enrollment::GUEST_PREFIX;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CertificateSeen, Credentials, NodeCredentials, SessionStatus};
 use cryptorun_view::render::table::Table;
@@ -174,7 +175,10 @@ fn latest_presented_certs(
     now: WallTime,
 ) -> BTreeMap<String, PresentedCert> {
     let mut presented: BTreeMap<String, PresentedCert> = BTreeMap::new();
-    for peer in reported.iter().flat_map(|one| &one.peers) {
+    // An invitation's certificate lasts a day and is never renewed.
+    let is_guest =
+        |id: &str| id.rsplit('/').next().is_some_and(|name| name.starts_with(GUEST_PREFIX));
+    for peer in reported.iter().flat_map(|one| &one.peers).filter(|peer| !is_guest(&peer.id)) {
         let CertificateSeen { authority, until: expires_at, .. } = peer.certificate.clone();
         let seen =
             PresentedCert { seen_at: peer.at, authority, expires_at, is_self_reported: false };
@@ -392,6 +396,13 @@ mod tests {
         let mut some = seen_peers("old");
         some.push(process("b", &["new", "old"], &[]));
         assert_eq!(findings(some, 0).len(), 1);
+    }
+
+    #[test]
+    fn ignores_the_short_lived_certificate_of_an_invitation() {
+        let guest = "spiffe://cryptorun/cryptorun/prod/service/any/invitation-0a1b";
+        let report = build_report(vec![process("a", &["new"], &[(guest, "new", 5)])], Millis(0));
+        assert_eq!(report.authorities[0].presented_by, ["a"]);
     }
 
     #[test]

@@ -352,6 +352,7 @@ async fn signature_is_one_line_in_text_and_whole_in_json() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSH and jq on the PATH"]
 async fn documented_recipe_verifies_with_openssh() {
     let blocks = include_str!("../../../../docs/runbooks/proof.md").split("```sh\n").skip(1);
     let recipe: String = blocks.filter_map(|block| block.split("```").next()).collect();
