@@ -191,7 +191,11 @@ fn shells_for<'a>(
         CommandLocation::EachUser => USERS
             .map(|user| {
                 let id = spiffe_id(&format!("person/us-east-1/{user}"));
-                workstation.clone().with_identity("", &world.lab.identity_folder(user), id)
+                Shell::new(world, user, variables).with_identity(
+                    "",
+                    &world.lab.identity_folder(user),
+                    id,
+                )
             })
             .into(),
         CommandLocation::EachProcess => world

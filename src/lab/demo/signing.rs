@@ -5,13 +5,14 @@ use super::layout::{Lab, USERS};
 use super::operator::{Operator, OperatorError};
 use super::report::Invariant;
 use super::stages::DemoUsers;
-use crate::probe::{OrFail, Result, ensure, fail};
+use crate::probe::{OrFail, Result, ensure, fail, poll};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::statement::{ProposalId, Purpose, Statement};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::ssh::{PrivateKey, Signature};
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
     Accepted, ReasonRequest, RosterStatus, RuleAsked, RuleRequest, SignRequest, StatementStatus,
 };
@@ -23,6 +24,8 @@ use std::path::PathBuf;
 
 /// The folder of a second certificate in ben's name, which ben does not own.
 const FORGED_IDENTITY: &str = "forged-ben";
+/// How long a read is retried, for example during an election.
+const READ_TIMEOUT: Millis = Millis::secs(30);
 const REASON: &str = "lab";
 
 pub fn generate_key() -> PrivateKey {
@@ -113,12 +116,22 @@ impl Operator {
     }
 }
 
+/// Like [`Operator::sign`], but waits while no node can return the statement.
+async fn sign_when_readable(
+    user: &Operator,
+    request: ProposalId,
+    key: &PrivateKey,
+) -> Result<Accepted> {
+    let statement = poll(READ_TIMEOUT, async || Ok(user.statement(request).await?)).await?;
+    Ok(user.send_signature(request, key.sign(&statement.0)).await?)
+}
+
 /// Requests a change of the roster as ana, and signs it as ana and, if that does not suffice, as ben.
-#[boxed]
+#[boxed(?Send)]
 pub async fn change_roster(lab: &Lab, users: &DemoUsers, change: RosterChange) -> Result {
     let request = ProposalId::Rule(users.ana.request_roster_change(change).await?);
     for (user, name) in [(&users.ana, "ana"), (&users.ben, "ben")] {
-        let accepted = user.sign(request, &lab.signing_key(name)?).await?;
+        let accepted = sign_when_readable(user, request, &lab.signing_key(name)?).await?;
         if matches!(accepted.outcome, Outcome::Rule { people_missing: 0, .. }) {
             return Ok(());
         }
@@ -127,9 +140,16 @@ pub async fn change_roster(lab: &Lab, users: &DemoUsers, change: RosterChange) -
 }
 
 /// Enrolls the keys of the users other than ana, whose key began the roster. Returns the roster's first hash.
-#[boxed]
+#[boxed(?Send)]
 pub(super) async fn enroll_users(lab: &Lab, users: &DemoUsers) -> Result<Hash> {
-    let first = users.ana.roster().await?.first_hash.or_fail("the new cluster has no roster")?;
+    let first_hash =
+        async || poll(READ_TIMEOUT, async || Ok(users.ana.roster().await?.first_hash)).await;
+    if first_hash().await?.is_none() {
+        // An election interrupted `cluster init` before it signed the first roster.
+        let request = ProposalId::Rule(RuleId(1));
+        sign_when_readable(&users.ana, request, &lab.signing_key("ana")?).await?;
+    }
+    let first = first_hash().await?.or_fail("the new cluster has no roster")?;
     for user in USERS.into_iter().skip(1) {
         let key = lab.signing_key(user)?.public_key();
         change_roster(lab, users, RosterChange::AddKey { user: user.into(), key }).await?;

@@ -231,7 +231,12 @@ impl<'a> Scenario<'a> {
                 ensure(output.code != EXIT_UNREACHABLE, &output.stderr).map(|()| output)
             });
         let init_output = init_output.await?;
-        expect_code(STAGE, &init_output, 0)?;
+        // An attempt that lost its connection may have initialized the cluster, so that the next one is refused.
+        if init_output.code != 0 {
+            let is_initialized =
+                poll(Millis::secs(10), async || Ok(self.users.ana.status().await?));
+            is_initialized.await.map_err(|_| stage_error(STAGE, &init_output))?;
+        }
         let init_duration = now() - started;
         let status = self
             .poll_until(STAGE, "a leader with three voters", Millis::secs(30), async |ana| {
