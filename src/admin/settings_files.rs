@@ -137,8 +137,11 @@ impl Checker for SettingsChecker {
         read_cluster(path)
     }
 
-    fn wants_signed_approvals(&self, path: &Path) -> Result<bool, SettingsError> {
-        Ok(Reader::open(path)?.bool("signed_approvals").default(false))
+    fn read_with_signing(&self, path: &Path) -> Result<(ClusterConfig, bool), SettingsError> {
+        let sources = sources_beside(path).map(|beside| read_sources(&beside)).transpose()?;
+        let file = Reader::open(path)?;
+        let is_signed = file.bool("signed_approvals").default(false);
+        Ok((cluster_of(file, sources.as_ref())?, is_signed))
     }
 
     fn format_cluster_config(&self, config: &ClusterConfig) -> String {

@@ -50,9 +50,9 @@ pub trait Checker: Send + Sync {
     /// Reads a `cluster.yaml`.
     fn read_cluster_config(&self, path: &Path) -> Result<ClusterConfig, SettingsError>;
 
-    /// Returns whether a `cluster.yaml` asks for signed approvals.
-    fn wants_signed_approvals(&self, _path: &Path) -> Result<bool, SettingsError> {
-        Ok(false)
+    /// Reads a `cluster.yaml`, and whether it asks for signed approvals. It is read once, because it may be a pipe.
+    fn read_with_signing(&self, path: &Path) -> Result<(ClusterConfig, bool), SettingsError> {
+        Ok((self.read_cluster_config(path)?, false))
     }
 
     /// Renders a configuration as a `cluster.yaml`.

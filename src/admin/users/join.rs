@@ -22,6 +22,7 @@ use cryptorun_platform::pem::decode_text;
 use cryptorun_platform::pki::{self, IssuedCertificate};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
 use cryptorun_view::args::ClientArgs;
+use cryptorun_view::args::shell_quote;
 use cryptorun_view::client::{self, CliClient, HEDGE_AFTER};
 use cryptorun_view::contexts::{self, cannot_write};
 use cryptorun_view::exit::Exit;
@@ -109,11 +110,15 @@ pub async fn run(args: JoinArgs, client: ClientArgs, screen: &mut Screen) -> Res
     }
     write_context(folder, name.clone(), joining.endpoints.clone(), None)?;
     let mut text = contexts::make_current(&contexts::add_from_bundle(folder, None)?)?;
+    let has_expired = invitation.is_none();
     let is_enrolled = chain.current().is_some_and(|it| it.owner(&join.key).is_some());
     if is_enrolled {
         text.insert_str(0, "your key is in the roster\n");
     } else if let Some(id) = invitation.and_then(|it| it.rule) {
         text += &format!("\nyour key counts once {id} is applied; check with: cryptorun user list");
+    } else if has_expired && chain.current().is_some() {
+        text +=
+            "\nyour key is not in the roster; if you are an approver, run: cryptorun user add-key";
     }
     if client.cert.is_some() || client.context.as_ref().is_some_and(|it| *it != name) {
         screen.print_stderr(
@@ -191,7 +196,11 @@ impl Joining {
         let until = wall_time(guest.until_unix_s);
         let name = guest.id.filter(|_| SystemClock.wall() < until).map(|id| id.id);
         let name = name.ok_or_else(|| {
-            refused(format!("the invitation expired at {until}"), "ask for a new one")
+            // The roster may already have this key, and a new invitation would otherwise get another.
+            let key = shell_quote(&self.folder.join(KEY_FILE).to_string_lossy());
+            let hint =
+                format!("ask for a new one, and keep your key by joining with: --ssh-key {key}");
+            refused(format!("the invitation expired at {until}"), &hint)
         })?;
         Ok((self.connect(&folder)?, name))
     }

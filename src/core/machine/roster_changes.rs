@@ -14,7 +14,7 @@ use crate::model::restore::Restored;
 use crate::model::roster::chain::{ChainError, EntryBasis, RosterChain};
 use crate::model::roster::change::{RosterChange, refusal, require};
 use crate::model::roster::{QUORUM_MIN, Roster, count};
-use crate::model::rules::{RuleChange, RuleDiff, RuleOutcome};
+use crate::model::rules::{RuleChange, RuleDiff, RuleOutcome, RuleState};
 use crate::model::statement::{ProposalId, Statement};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::SIGNED_APPROVALS_SINCE;
@@ -189,6 +189,7 @@ impl Machine {
         });
         self.announce_users(context);
         context.mark_directives_changed();
+        self.void_requests_of_suspended_users(context);
         self.drop_invalid_signatures(context);
         let statements = self.signing.statements.clone();
         let first = chain.first_hash();
@@ -288,6 +289,9 @@ impl Machine {
                     "a recovery is taken from a worker only while a restore waits",
                 ));
             }
+            Some(Ok(_)) if offer.entries.iter().any(|it| self.has_rejected(&it.statement)) => {
+                return Err(refusal("an offered entry is from a request that was not applied"));
+            }
             Some(Ok(_)) => {
                 self.install_chain(context, chain);
                 return Ok(Outcome::Done);
@@ -312,6 +316,31 @@ impl Machine {
             self.change_enrollment(context, |it| it.offered_roster = offered.statements());
         }
         Ok(Outcome::Done)
+    }
+
+    /// Returns whether a statement is that of one of this cluster's rule changes that ended without being applied. Its
+    /// signatures are in the audit log, where a user could add the missing one.
+    fn has_rejected(&self, statement: &Statement) -> bool {
+        let own_id = self.cluster.as_ref().map(|cluster| cluster.id.to_string());
+        let is_own =
+            statement.get("cluster").zip(own_id).is_some_and(|(named, own)| named.ends_with(&own));
+        let rule = statement.parse("request").and_then(|id| self.rules.get(&id)).filter(|_| is_own);
+        rule.is_some_and(|rule| {
+            !rule.is_open() && rule.state != RuleState::Ended(RuleOutcome::Applied)
+        })
+    }
+
+    /// Ends the changes of the roster that a suspended user has requested, because a thief may have.
+    fn void_requests_of_suspended_users(&mut self, context: &mut ApplyContext) {
+        let is_suspect = |rule: &&RuleChange| matches!((&rule.change, &rule.requester), (RuleDiff::Roster(_), Actor::Person(user)) if self.is_suspended(user));
+        let waiting = self.rules.values().filter(|rule| rule.is_open()).filter(is_suspect);
+        for id in waiting.map(|rule| rule.id).collect::<Vec<_>>() {
+            self.end_rule(
+                context,
+                id,
+                RuleOutcome::Void { why: "its requester is suspended".to_owned() },
+            );
+        }
     }
 
     /// Returns whether the cluster has no roster, or only the one-user entry of a new cluster.

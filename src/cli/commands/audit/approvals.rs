@@ -8,6 +8,7 @@ use cryptorun_core::machine::AUDIT_ROSTER;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::roster::chain::{ChainError, RosterChain};
 use cryptorun_core::model::roster::moves::{AUDIT_AUTHORIZED, MoveError, MoveProof};
+use cryptorun_core::model::roster::pinned::use_of;
 use cryptorun_core::model::roster::{QUORUM_MIN, Roster};
 use cryptorun_core::model::rules::RuleOutcome;
 use cryptorun_core::model::scope::ScopeId;
@@ -395,12 +396,7 @@ impl ScopeHistory {
     fn use_statement(&mut self, proof: &MoveProof) -> Result<(), Doubt> {
         let Some(SignedStatement { statement, .. }) = &proof.signed else { return Ok(()) };
         let is_outdated = statement.parse::<Token>("epoch").is_some_and(|it| it < self.moved_at);
-        require(!is_outdated && !self.used.contains(&statement.hash()), MoveError::Replayed)?;
-        // A drain's statement also covers the way back.
-        if statement.action() != action::DRAIN || statement.says("region", &proof.to) {
-            self.used.insert(statement.hash());
-        }
-        Ok(())
+        require(!is_outdated && self.used.insert(use_of(statement, &proof.to)), MoveError::Replayed)
     }
 }
 

@@ -1,15 +1,17 @@
 //! `cluster init`: initializes the cluster through any one node, which waits for the others.
 
+use crate::commands::replication::rules;
 use crate::commands::signing::{caller, sign_rule};
 use crate::{CommandResult, Context, Exit, Failure, Host};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::roster::change::RosterChange;
-use cryptorun_core::model::rules::RuleDiff;
+use cryptorun_core::model::rules::{RuleDiff, RuleId};
 use cryptorun_core::model::users::Role;
 use cryptorun_core::types::ssh::PublicKey;
-use cryptorun_core::wire::{Accepted, InitRequest, Status};
+use cryptorun_core::wire::{Accepted, InitRequest, RuleStatus, Status};
 use cryptorun_view::failure::settings_failure;
 use cryptorun_view::render::status::problems;
 use cryptorun_view::render::text::or_none;
@@ -35,10 +37,14 @@ pub struct Init {
     /// Wait until every scope is held and replicated, for 5m or the given time
     #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::parse_span, num_args = 0..=1, default_missing_value = "5m")]
     wait: Option<Duration>,
+    /// Sign approvals with this SSH key, or ssh-agent's only key, instead of a generated one
+    #[arg(long, value_name = "FILE|agent")]
+    ssh_key: Option<String>,
 }
 
 pub async fn run(args: Init, host: &Host, context: &mut Context) -> CommandResult {
-    let config = host.checker.read_cluster_config(&args.config).map_err(settings_failure)?;
+    let (config, is_signed) =
+        host.checker.read_with_signing(&args.config).map_err(settings_failure)?;
     if let Some(driver) = config.first_redacted_driver() {
         return Err(Failure::usage_hint(
             format!("the address of {driver} is hidden by ***, as config show prints it"),
@@ -47,18 +53,27 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> CommandResul
     }
     let name = config.name.clone();
     let expect = args.expect.unwrap_or(u32::try_from(config.regions.len()).unwrap_or(u32::MAX));
-    let signing_key =
-        match host.checker.wants_signed_approvals(&args.config).map_err(settings_failure)? {
-            true => {
-                let file = context.key_file()?;
-                file.ensure()?;
-                Some(file.load()?.public)
-            }
-            false => None,
-        };
+    let signing_key = match (is_signed, args.ssh_key.as_deref()) {
+        (true, ssh_key) => {
+            let file = context.key_file()?;
+            file.set_up(ssh_key)?;
+            Some(file.load()?.public)
+        }
+        (false, Some(_)) => {
+            return Err(Failure::usage(
+                "--ssh-key needs `signed_approvals: true` in the configuration",
+            ));
+        }
+        (false, None) => None,
+    };
     let body = InitRequest { expect, config, signing_key };
     let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
-    let accepted = client.change(Method::Post, "/v1/cluster/init", &body).await?;
+    let accepted = match client.change(Method::Post, "/v1/cluster/init", &body).await {
+        Err(refusal @ Failure::Refused(_)) => {
+            unfinished_init(body.signing_key.as_ref(), context).await.ok_or(refusal)?
+        }
+        other => other?,
+    };
     context.show(&accepted, |accepted, _| {
         format!("cluster {name} is initialized at index {}\n", accepted.index)
     })?;
@@ -72,6 +87,18 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> CommandResul
             Ok(Exit::Done)
         }
     }
+}
+
+/// Returns the response to an earlier attempt with this key that was interrupted before it signed the first roster.
+async fn unfinished_init(key: Option<&PublicKey>, context: &Context) -> Option<Accepted> {
+    let key = key?;
+    let RuleStatus { rule, people_missing, .. } =
+        rules::fetch(RuleId(1), None, context).await.ok()?;
+    let is_own =
+        matches!(&rule.change, RuleDiff::Roster(RosterChange::Found { key: it, .. }) if it == key);
+    let status: Status = context.client.get("/v1/status").await.ok()?;
+    let outcome = Outcome::Rule { id: rule.id, people_missing };
+    (is_own && rule.is_open()).then_some(Accepted { index: status.at.index, outcome })
 }
 
 async fn sign_first_roster(

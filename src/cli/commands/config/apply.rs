@@ -22,8 +22,8 @@ pub struct Apply {
 pub async fn run(args: Apply, host: &Host, context: &mut Context) -> CommandResult {
     let edits = diff_file(&args.file, host, context).await?;
     // Standard input cannot be read a second time.
-    let wants_signed =
-        args.file.is_file() && host.checker.wants_signed_approvals(&args.file).unwrap_or(false);
+    let wants_signed = args.file.is_file()
+        && host.checker.read_with_signing(&args.file).is_ok_and(|(_, signed)| signed);
     if wants_signed && current_roster(context).await?.is_none() {
         context.screen.print_stderr(format_args!(
             "note: signed_approvals has no effect on a running cluster; to turn them on, {ENABLE_HINT}"

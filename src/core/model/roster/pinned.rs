@@ -8,7 +8,7 @@
 use super::chain::{ChainError, RosterChain};
 use super::moves::{MoveError, MoveProof};
 use crate::model::scope::{Epoch, ScopeId};
-use crate::model::statement::{SignedStatement, action};
+use crate::model::statement::{SignedStatement, Statement, action};
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::token::Token;
@@ -34,7 +34,7 @@ pub struct VerifiedHolder {
     roster: u64,
     /// A promotion that was signed at a lower token is out of date.
     moved_at: Token,
-    /// The hashes of the statements that name no token and have been carried out, oldest first.
+    /// The [`use_of`] each statement that names no token and has been carried out, oldest first.
     used: VecDeque<Hash>,
 }
 
@@ -122,7 +122,7 @@ impl VerifiedHolder {
         let is_replayed =
             proof.signed.as_ref().is_some_and(|SignedStatement { statement, .. }| {
                 statement.parse::<Token>("epoch").is_some_and(|signed_at| signed_at < self.moved_at)
-                    || self.used.contains(&statement.hash())
+                    || self.used.contains(&use_of(statement, &proof.to))
             });
         if is_replayed && !proof.is_automatic(chain) { Err(MoveError::Replayed) } else { Ok(()) }
     }
@@ -130,14 +130,19 @@ impl VerifiedHolder {
     fn mark_used(&mut self, proof: &MoveProof) {
         self.moved_at = self.moved_at.max(proof.token);
         let Some(SignedStatement { statement, .. }) = &proof.signed else { return };
-        // A drain's statement also covers the way back.
-        let is_away = statement.action() == action::DRAIN && !statement.says("region", &proof.to);
+        let used = use_of(statement, &proof.to);
         if let Some(Token { incarnation, epoch }) = statement.parse("epoch") {
             self.moved_at =
                 self.moved_at.max(Token { incarnation, epoch: epoch.saturating_add(1) });
-        } else if !is_away && !self.used.contains(&statement.hash()) {
-            self.used.push_back(statement.hash());
+        } else if !self.used.contains(&used) {
+            self.used.push_back(used);
             self.used.drain(..self.used.len().saturating_sub(USED_STATEMENTS_MAX));
         }
     }
+}
+
+/// Identifies the use of a statement for a move. A drain's statement has two uses: the way out, and the way back.
+pub fn use_of(statement: &Statement, to: &RegionName) -> Hash {
+    let is_away = statement.action() == action::DRAIN && !statement.says("region", to);
+    if is_away { Hash::of(&statement.hash().0) } else { statement.hash() }
 }

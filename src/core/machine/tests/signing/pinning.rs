@@ -74,6 +74,19 @@ fn proof_of_an_earlier_move_is_not_accepted_again() {
 }
 
 #[test]
+fn drain_covers_one_move_out_and_one_back() {
+    let mut world = World::signed(&["root", "ben"]);
+    world.agree(RuleDiff::Drain { region: EAST.into(), span: Millis::mins(60) }, &["root", "ben"]);
+    world.advance(Millis::secs(20));
+    let out = world.machine.move_proof(&warm()).cloned().unwrap();
+    let forged = |to: &str| forge(&world, to, Some(&MoveProof { to: to.into(), ..out.clone() }));
+    assert_eq!(
+        (out.to.as_str(), forged(EU), forged(EAST)),
+        (WEST, Err(MoveError::Replayed), Ok(()))
+    );
+}
+
+#[test]
 fn older_roster_entry_does_not_revive_a_removed_user() {
     let mut world = World::signed(&["root", "ben", "eve"]);
     let request = world.request_switchover(WEST);

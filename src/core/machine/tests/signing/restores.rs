@@ -3,8 +3,10 @@
 use super::*;
 use crate::machine::tests::administration::{restore, take_backup};
 use crate::machine::tests::world::{EAST, EU, WEST, assert_refused};
+use crate::model::command::CancelRules;
 use crate::model::command::signing::OfferRoster;
 use crate::model::roster::chain::RosterChain;
+use crate::model::rules::RuleId;
 use crate::model::users::Actor;
 
 /// Restarts the workers, and lets one offer the roster that it has pinned.
@@ -84,6 +86,19 @@ fn certificate_of_a_worker_does_not_skip_the_delay_of_a_recovery() {
         world.propose(Actor::Worker("w".to_owned()), Command::OfferRoster(OfferRoster { entries }));
     assert_refused(response.answer, "only while a restore waits");
     assert_eq!(world.machine.roster().unwrap().number, 1);
+}
+
+#[test]
+fn signature_of_a_request_that_has_ended_cannot_be_completed_and_offered() {
+    let mut world = World::signed(&["root", "ben"]);
+    let change = RosterChange::AddKey { user: "eve".into(), key: public("eve") };
+    let request = id_of(world.propose_rule("root", RuleDiff::Roster(change)));
+    world.sign("ben", request).unwrap();
+    let mut signed = world.machine.signed_statement(request).unwrap().clone();
+    signed.signatures.insert("root".into(), world.signature("root", request));
+    world.run_as_user("ben", Command::CancelRules(CancelRules { rule: RuleId(2) })).unwrap();
+    let offer = Command::OfferRoster(OfferRoster { entries: vec![signed] });
+    assert_refused(world.propose(Actor::Worker("w".to_owned()), offer).answer, "was not applied");
 }
 
 #[test]

@@ -197,6 +197,16 @@ fn recovery_waits_for_its_delay_and_can_be_denied() {
 }
 
 #[test]
+fn suspension_ends_the_recovery_that_a_thief_has_requested() {
+    let mut world = World::signed(&["root", "ben", "eve"]);
+    let (lost, user) = ("ben".into(), "ben".into());
+    let recovery = RosterChange::Recover { lost, user, key: public("thief"), unsigned: true };
+    let request = id_of(world.propose_rule("ben", RuleDiff::Roster(recovery)));
+    world.agree(suspension("ben"), &["root"]);
+    assert_eq!(world.outcome(request), "void: its requester is suspended");
+}
+
+#[test]
 fn voter_is_removed_only_with_a_recent_permit_for_that_voter() {
     let mut world = World::signed(&["root", "ben"]);
     let remove = |node| Command::RemoveNode(RemoveNode { region: WEST.into(), node });
