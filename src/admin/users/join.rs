@@ -21,8 +21,7 @@ use cryptorun_platform::identity::SpiffeId;
 use cryptorun_platform::pem::decode_text;
 use cryptorun_platform::pki::{self, IssuedCertificate};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
-use cryptorun_view::args::ClientArgs;
-use cryptorun_view::args::shell_quote;
+use cryptorun_view::args::{ClientArgs, shell_quote};
 use cryptorun_view::client::{self, CliClient, HEDGE_AFTER};
 use cryptorun_view::contexts::{self, cannot_write};
 use cryptorun_view::exit::Exit;
@@ -200,7 +199,7 @@ impl Joining {
             let key = shell_quote(&self.folder.join(KEY_FILE).to_string_lossy());
             let hint =
                 format!("ask for a new one, and keep your key by joining with: --ssh-key {key}");
-            refused(format!("the invitation expired at {until}"), &hint)
+            refused(format!("the invitation expired at {until}"), hint)
         })?;
         Ok((self.connect(&folder)?, name))
     }
