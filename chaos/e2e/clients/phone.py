@@ -1,4 +1,4 @@
-"""Approval from a phone, against a real demo: enrolment, a rule change, a lost region, and the page's refusals."""
+"""Approval from a phone, against a real demo: enrollment, a rule change, a lost region, and the page's refusals."""
 
 import json
 import re
@@ -78,9 +78,9 @@ def create_passkey(phone: Phone) -> str:
     return str(re.findall(r"^cryptorun user add-key --public-key '([^']+)'$", command)[0])
 
 
-def enrol(world: Demo, phone: Phone) -> str:
+def enroll(world: Demo, phone: Phone) -> str:
     phone.open("enroll")
-    phone.inspect("phone-enrol")
+    phone.inspect("phone-enroll")
     key = create_passkey(phone)
     phone.inspect("phone-enrolled")
     listed = subprocess.check_output(["ssh-keygen", "-lf", "-"], input=key, text=True)
@@ -207,7 +207,7 @@ def run(program: Path) -> None:
         page = start_page(world, port)
         ben, stranger = (Phone(browser, f"http://localhost:{port}") for _ in range(2))
         refuses_foreign_requests(stranger)
-        key = enrol(world, ben)
+        key = enroll(world, ben)
         rule_change(world, ben, stranger, key)
         lost_region(world, ben, key)
         check_no_problems(ben, stranger)

@@ -78,7 +78,8 @@ class Scenario:
             self.operator.follow(page, step)
         print(f"note  the installation took {time.monotonic() - started:.0f} s")
         keys = self.desk("grep -rl 'PRIVATE KEY' deploy/users .config").split()
-        check("the admin holds no key of another user", all("/ana/" in path for path in keys), keys)
+        check("the admin holds no key of another user", all(re.search("/ana[/@]", it) for it in keys), keys)
+        check("the deployment's folder holds no signing key", not self.desk("find deploy -name signing_key"))
 
     def add_user(self, name: str) -> None:
         self.operator.edit("  ana: admin\n", f"  ana: admin\n  {name}: approver\n")

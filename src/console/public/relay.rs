@@ -52,7 +52,7 @@ pub enum RelayError {
     #[error("The facts have changed: {0}. Nothing was approved. Reload the page and decide again.")]
     FactsChanged(String),
     #[error(
-        "This passkey is not enrolled in the roster. Choose another passkey, or finish its enrolment with `cryptorun user add-key`."
+        "This passkey is not enrolled in the roster. Choose another passkey, or finish its enrollment with `cryptorun user add-key`."
     )]
     NotEnrolled,
     #[error("The passkey's signature cannot be used: {0}.")]

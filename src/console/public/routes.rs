@@ -35,7 +35,7 @@ type Shared = State<Arc<ApprovalSite>>;
 pub fn router(site: Arc<ApprovalSite>) -> Router {
     let router = Router::new()
         .route("/", get(Html(phone::home())))
-        .route("/enroll", get(Html(phone::enrolment())))
+        .route("/enroll", get(Html(phone::enrollment())))
         .route("/approve/{nonce}", get(show).post(approve));
     assets::serve(router, "/", &assets::PHONE)
         .fallback((StatusCode::NOT_FOUND, Html(phone::unknown_link())))

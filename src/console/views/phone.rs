@@ -50,12 +50,12 @@ pub async fn approval(
 pub fn home() -> String {
     let content = html! {
         p { "To approve a request, open the link in its notice." }
-        a.button href="/enroll" { "Enrol a passkey" }
+        a.button href="/enroll" { "Enroll a passkey" }
     };
     document(None, "Approvals", &content)
 }
 
-pub fn enrolment() -> String {
+pub fn enrollment() -> String {
     let content = html! {
         section.panel #create {
             p { "A passkey on this device lets you approve requests from the link in a notice." }
@@ -75,7 +75,7 @@ pub fn enrolment() -> String {
             button #share hidden { "Share" }
         }))
     };
-    document(None, "Enrol a passkey", &content)
+    document(None, "Enroll a passkey", &content)
 }
 
 pub fn unknown_link() -> String {
