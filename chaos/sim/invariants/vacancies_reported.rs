@@ -23,6 +23,8 @@ pub struct VacanciesReported {
     latest_entry_times: Option<(LogTime, Duration)>,
     /// For each scope without a holder, how long a promotion request or a notification has been overdue.
     unreported: BTreeMap<ScopeId, Millis>,
+    /// For each scope without a holder, how long the promotion that granted its last lease has stayed open.
+    unfinished: BTreeMap<ScopeId, Millis>,
 }
 
 impl VacanciesReported {
@@ -39,21 +41,21 @@ impl VacanciesReported {
         let vacant_for = if is_vacant { now.since(scope.phase_since) } else { Millis::ZERO };
         let mut open = machine.open_promotions().filter(|it| it.scope == scope.id).peekable();
         let has_request = open.peek().is_some();
-        if let Some(stuck) = open.find(|it| it.is_past_grant() && vacant_for > REACTION_TIME) {
+        let granted = open.find(|it| it.is_past_grant() && is_vacant);
+        let is_stuck =
+            is_overdue_for_leader(&mut self.unfinished, &scope.id, granted.is_some(), passed);
+        if let Some(stuck) = granted.filter(|_| is_stuck) {
             return Err(format!("{} is open {vacant_for} after its grant ended", stuck.id));
         }
         let is_planned = scope.kept_until.is_some_and(|until| now < until)
             || machine.silencing_drain(&scope.assigned).is_some();
         let is_overdue = vacant_for > machine.detection_time(&scope.id) && !is_planned;
         let is_reported = has_request || is_vacancy_notified(machine, scope);
-        if !is_overdue || is_reported {
+        let is_unreported = is_overdue && !is_reported;
+        if !is_unreported {
             tally.add("vacancy_reported", u64::from(is_overdue));
-            self.unreported.remove(&scope.id);
-            return Ok(());
         }
-        let unreported = self.unreported.entry(scope.id.clone());
-        match *unreported.and_modify(|it| it.0 += passed.0).or_insert(Millis::ZERO) > REACTION_TIME
-        {
+        match is_overdue_for_leader(&mut self.unreported, &scope.id, is_unreported, passed) {
             true => Err(format!(
                 "{} has been vacant for {vacant_for} without a request or a notice",
                 scope.id
@@ -61,6 +63,22 @@ impl VacanciesReported {
             false => Ok(()),
         }
     }
+}
+
+/// Adds `passed` to the time for which a scope has been in a state that a leader must end, and returns whether that
+/// exceeds [`REACTION_TIME`].
+fn is_overdue_for_leader(
+    waited: &mut BTreeMap<ScopeId, Millis>,
+    scope: &ScopeId,
+    is_in_state: bool,
+    passed: Millis,
+) -> bool {
+    if !is_in_state {
+        waited.remove(scope);
+        return false;
+    }
+    *waited.entry(scope.clone()).and_modify(|it| it.0 += passed.0).or_insert(Millis::ZERO)
+        > REACTION_TIME
 }
 
 fn is_vacancy_notified(machine: &Machine, scope: &Scope) -> bool {
@@ -84,5 +102,22 @@ impl Invariant for VacanciesReported {
         let passed = now.since(log_before).min(Millis::from(at - at_before));
         let mut scopes = machine.scopes().values();
         scopes.try_for_each(|scope| self.check_scope(machine, context.tally, scope, passed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::warm_scope;
+
+    #[test]
+    fn state_is_overdue_after_the_reaction_time_of_a_working_leader() {
+        let mut waited = BTreeMap::new();
+        let mut observe = |is_in_state, secs| {
+            is_overdue_for_leader(&mut waited, &warm_scope(), is_in_state, Millis::secs(secs))
+        };
+        let seen = [(true, 16), (true, 6), (true, 4), (true, 1), (false, 1), (true, 1)]
+            .map(|(is_in_state, secs)| observe(is_in_state, secs));
+        assert_eq!(seen, [false, false, false, true, false, false]);
     }
 }

@@ -57,7 +57,7 @@ fn choose(machine: &Machine, (kind, user, bits): (u64, &str, u64)) -> Option<Act
     }
     let Some(roster) = machine.roster() else { return Some(Action::EnableRoster) };
     let change = match (kind, machine.unreviewed_break_glass().keys().next()) {
-        (0, Some(id)) => return Some(Action::Review(*id)),
+        (0..4, Some(id)) => return Some(Action::Review(*id)),
         (0..4, _) => RuleAsked::Roster(toggle_key(roster, user, bits % KEYS_PER_USER)),
         (4..6, _) => RuleAsked::Roster(toggle_suspension(roster)),
         _ => toggle_standing_rule(machine, bits)?,
