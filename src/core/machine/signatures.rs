@@ -12,9 +12,9 @@ use crate::model::promotion::{Difference, Promotion, State};
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
 use crate::model::revocation::RevokedCertificate;
-use crate::model::roster::Roster;
 use crate::model::roster::chain::RosterChain;
-use crate::model::roster::moves::{AUDIT_AUTHORIZED, MoveProof};
+use crate::model::roster::moves::{AUDIT_AUTHORIZED, MoveError, MoveProof};
+use crate::model::roster::{Roster, count};
 use crate::model::rules::RuleId;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::statement::{
@@ -304,12 +304,19 @@ impl Machine {
         Ok(proof.signed)
     }
 
-    /// Returns the change that voids a running promotion, if workers would not accept its signatures.
+    /// Returns the change that voids a running promotion, if workers would not accept its signatures, or if too few of
+    /// its signers are left. Workers ask for no signers in mode `auto`.
     pub(super) fn insufficient_signatures(&self, promotion: &Promotion) -> Option<Difference> {
-        self.roster().filter(|_| promotion.state == State::Running)?;
+        let roster = self.roster().filter(|_| promotion.state == State::Running)?;
         let scope = self.scopes.get(&promotion.scope)?;
         let proof = self.proof_from(ProposalId::Promotion(promotion.id), scope, &promotion.to);
-        let now = format!("not: {}", proof.check_signers(&self.signing.chain).err()?);
+        let too_few = proof.signed.as_ref().and_then(|signed| {
+            // A break-glass statement has only its own signature.
+            let needs = promotion.people_needed.min(count(signed.signatures.keys()));
+            let has = roster.count_signers(signed, |_| true);
+            (has < needs).then_some(MoveError::TooFewSigners { has, needs })
+        });
+        let now = format!("not: {}", proof.check_signers(&self.signing.chain).err().or(too_few)?);
         Some(Difference { field: "signing".to_owned(), bound: "sufficient".to_owned(), now })
     }
 

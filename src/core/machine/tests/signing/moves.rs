@@ -121,6 +121,30 @@ fn removed_key_takes_its_signature_with_it() {
 }
 
 #[test]
+fn running_move_stops_when_a_key_that_signed_it_is_removed() {
+    for mode in [Mode::Approve, Mode::Auto] {
+        let mut world = World::at_latest_version(mode);
+        world.enable_signing(&["root", "ben", "eve"]);
+        let request = world.request_switchover(WEST);
+        world.hung_regions.insert(EAST.into()); // The holder delays its barrier.
+        world.sign("root", request).unwrap();
+        world.sign("eve", request).unwrap();
+        assert!(world.last_promotion().agreed.is_some());
+        world.agree(
+            RuleDiff::Roster(RosterChange::RemoveKey { user: "eve".into(), key: public("eve") }),
+            &["root", "ben"],
+        );
+        world.hung_regions.clear();
+        world.advance(Millis::secs(45));
+        assert_eq!(
+            (world.holder(), world.last_promotion().is_open()),
+            (Some(EAST.into()), false),
+            "{mode}"
+        );
+    }
+}
+
+#[test]
 fn break_glass_and_its_review_have_their_own_statements() {
     let mut world = World::signed(&["root", "ben"]);
     let promotion = world.lose_holder_region();
