@@ -10,6 +10,7 @@ use crate::merge::{self, Column};
 use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::{BoolType, Int32Type};
 use parquet::file::reader::ChunkReader;
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 pub const TABLE: &str = "candles";
@@ -27,15 +28,46 @@ pub(crate) const VALUE_COLUMNS: Columns = &[
     ("revision", ColumnType::Int),
 ];
 
+/// The last column of both tables. A file has it only if one of its rows has a value, so that older releases can
+/// rewrite the files of a cluster whose upgrade is not finalized.
+pub(crate) const TAKER_COLUMN: Columns = &[("taker_buy_volume", ColumnType::OptionalDecimal)];
+
 pub(crate) const LAYOUT: Layout = Layout {
     row_name: "candle",
     columns: &[
         &[("venue", ColumnType::Text), ("symbol", ColumnType::Text), ("time", ColumnType::Time)],
         VALUE_COLUMNS,
+        TAKER_COLUMN,
     ],
     increasing_columns: &["time"],
     sorted_by: &[0, 1, 2, 11],
 };
+
+/// Where a candle came from, in descending order of authority.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum CandleOrigin {
+    /// Computed from live, fetched or imported trades.
+    #[default]
+    Trades,
+    /// Fetched from the venue.
+    Venue,
+    /// Imported from a file of candles.
+    File,
+}
+
+impl CandleOrigin {
+    pub const ALL: [Self; 3] = [Self::Trades, Self::Venue, Self::File];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Trades => "trades",
+            Self::Venue => "venue",
+            Self::File => "file",
+        }
+    }
+}
 
 /// A candle of any interval, as stored in a table. Prices and volumes are in units of 10^-18.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,9 +81,14 @@ pub struct TableCandle {
     pub low: i128,
     pub close: i128,
     pub volume: i128,
-    /// The sum of price times quantity, in the quote currency.
-    pub quote_volume: i128,
-    pub trades: u64,
+    /// The sum of price times quantity, in the quote currency. Like `trades`, it is always known for a candle that was
+    /// computed from trades.
+    pub quote_volume: Option<i128>,
+    pub trades: Option<u64>,
+    /// The part of `volume` that takers bought.
+    pub taker_buy_volume: Option<i128>,
+    /// For a sum of candles, the origin with the least authority.
+    pub origin: CandleOrigin,
     /// Whether the candle includes every trade of its interval.
     pub complete: bool,
     pub revision: u32,
@@ -75,7 +112,7 @@ impl TableCandle {
 
 /// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[TableCandle]) -> Result<Vec<u8>, FileError> {
-    file::write(&LAYOUT, |group| {
+    file::write(&layout_for(&LAYOUT, rows.iter()), |group| {
         put_texts(group, rows.iter().map(|it| &*it.venue))?;
         put_texts(group, rows.iter().map(|it| it.symbol.as_str()))?;
         put_longs(group, rows.iter().map(|it| it.open_us))?;
@@ -83,7 +120,16 @@ pub fn write(rows: &[TableCandle]) -> Result<Vec<u8>, FileError> {
     })
 }
 
-/// Writes the columns of [`VALUE_COLUMNS`].
+/// Returns `layout`, without [`TAKER_COLUMN`] if no row has a value for it.
+pub(crate) fn layout_for<'a>(
+    layout: &Layout,
+    mut rows: impl Iterator<Item = &'a TableCandle>,
+) -> Layout {
+    let unused = usize::from(rows.all(|it| it.taker_buy_volume.is_none()));
+    Layout { columns: &layout.columns[..layout.columns.len() - unused], ..*layout }
+}
+
+/// Writes the columns of [`VALUE_COLUMNS`], and [`TAKER_COLUMN`] if the file has it.
 pub(crate) fn put_value_columns<'a>(
     group: &mut RowGroupWriter<'_>,
     rows: impl Iterator<Item = &'a TableCandle> + Clone,
@@ -93,10 +139,11 @@ pub(crate) fn put_value_columns<'a>(
     put_decimals(group, rows.clone().map(|it| it.low))?;
     put_decimals(group, rows.clone().map(|it| it.close))?;
     put_decimals(group, rows.clone().map(|it| it.volume))?;
-    put_decimals(group, rows.clone().map(|it| it.quote_volume))?;
-    put_longs(group, rows.clone().map(|it| it.trades))?;
+    put_decimals(group, rows.clone().map(|it| it.quote_volume.unwrap_or(0)))?;
+    put_longs(group, rows.clone().map(|it| it.trades.unwrap_or(0)))?;
     file::put_values::<BoolType>(group, rows.clone().map(|it| it.complete).collect(), None)?;
-    file::put_values::<Int32Type>(group, rows.map(|it| it.revision.cast_signed()).collect(), None)
+    file::put_values::<Int32Type>(group, rows.clone().map(|it| it.revision.cast_signed()).collect(), None)?;
+    file::put_optional_decimals(group, rows.map(|it| it.taker_buy_volume))
 }
 
 /// Calls `visit` for every row of these files, ordered by source, time and revision.
@@ -126,8 +173,10 @@ fn read_candle(columns: &[Column], row: usize) -> Option<TableCandle> {
         low: columns[5].decimal(row)?,
         close: columns[6].decimal(row)?,
         volume: columns[7].decimal(row)?,
-        quote_volume: columns[8].decimal(row)?,
-        trades: columns[9].long(row)?.cast_unsigned(),
+        quote_volume: Some(columns[8].decimal(row)?),
+        trades: Some(columns[9].long(row)?.cast_unsigned()),
+        taker_buy_volume: columns[12].decimal(row),
+        origin: CandleOrigin::Trades,
         complete: columns[10].boolean(row)?,
         revision: columns[11].int(row)?.cast_unsigned(),
     })
@@ -151,8 +200,11 @@ mod tests {
             low: 2,
             close: i128::from(minute),
             volume: 10_i128.pow(30),
-            quote_volume: -1,
-            trades: minute,
+            quote_volume: Some(-1),
+            trades: Some(minute),
+            // The first file has no such column.
+            taker_buy_volume: (minute >= 60).then_some(7),
+            origin: CandleOrigin::Trades,
             complete: minute.is_multiple_of(2),
             revision: 3,
         };

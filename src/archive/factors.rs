@@ -172,7 +172,7 @@ impl FactorInput<'_> {
             self.hours.iter().enumerate()
         {
             let [high, low, close, volume, quote_volume] =
-                [hour.high, hour.low, hour.close, hour.volume, hour.quote_volume].map(to_f64);
+                [hour.high, hour.low, hour.close, hour.volume, hour.quote_volume.unwrap_or(0)].map(to_f64);
             bars.push(Bar {
                 high,
                 low,

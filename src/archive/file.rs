@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
-use parquet::data_type::{ByteArray, ByteArrayType, DataType, FixedLenByteArrayType, Int64Type};
+use parquet::data_type::{ByteArray, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int64Type};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
@@ -44,7 +44,11 @@ pub(crate) enum ColumnType {
     Text,
     Time,
     Decimal,
+    /// A decimal that may be null.
+    OptionalDecimal,
     Long,
+    /// A long that may be null.
+    OptionalLong,
     Int,
     Boolean,
 }
@@ -54,25 +58,27 @@ impl ColumnType {
         match self {
             Self::Text => ("BYTE_ARRAY", "(STRING)"),
             Self::Time => ("INT64", "(TIMESTAMP(MICROS,true))"),
-            Self::Decimal => ("FIXED_LEN_BYTE_ARRAY(16)", "(DECIMAL(38,18))"),
-            Self::Long => ("INT64", ""),
+            Self::Decimal | Self::OptionalDecimal => ("FIXED_LEN_BYTE_ARRAY(16)", "(DECIMAL(38,18))"),
+            Self::Long | Self::OptionalLong => ("INT64", ""),
             Self::Int => ("INT32", ""),
             Self::Boolean => ("BOOLEAN", ""),
         }
     }
 
-    /// Returns the definition of a required column in Parquet's schema language.
+    /// Returns the definition of a column in Parquet's schema language.
     pub fn parquet_field(self, name: &str) -> String {
         let (stored, annotation) = self.parquet_type();
-        format!("REQUIRED {stored} {name} {annotation};")
+        let is_optional = matches!(self, Self::OptionalDecimal | Self::OptionalLong);
+        let repetition = if is_optional { "OPTIONAL" } else { "REQUIRED" };
+        format!("{repetition} {stored} {name} {annotation};")
     }
 
     fn delta_type(self) -> &'static str {
         match self {
             Self::Text => "string",
             Self::Time => "timestamp",
-            Self::Decimal => "decimal(38,18)",
-            Self::Long => "long",
+            Self::Decimal | Self::OptionalDecimal => "decimal(38,18)",
+            Self::Long | Self::OptionalLong => "long",
             Self::Int => "integer",
             Self::Boolean => "boolean",
         }
@@ -173,6 +179,16 @@ pub(crate) fn put_values<T: DataType>(
     Ok(())
 }
 
+/// Writes the next column, which must be optional.
+pub(crate) fn put_optional<T: DataType>(
+    group: &mut RowGroupWriter<'_>,
+    cells: impl Iterator<Item = Option<T::T>>,
+) -> Result<(), FileError> {
+    let mut levels = Vec::new();
+    let values = cells.inspect(|cell| levels.push(i16::from(cell.is_some()))).flatten().collect();
+    put_values::<T>(group, values, Some(&levels))
+}
+
 /// Writes a string column with few distinct values, without an allocation per row.
 pub(crate) fn put_texts<'a>(
     group: &mut RowGroupWriter<'_>,
@@ -188,8 +204,19 @@ pub(crate) fn put_decimals(
     group: &mut RowGroupWriter<'_>,
     values: impl Iterator<Item = i128>,
 ) -> Result<(), FileError> {
+    put_values::<FixedLenByteArrayType>(group, encode_decimals(values), None)
+}
+
+pub(crate) fn put_optional_decimals(
+    group: &mut RowGroupWriter<'_>,
+    cells: impl Iterator<Item = Option<i128>>,
+) -> Result<(), FileError> {
+    let mut levels = Vec::new();
+    let values = encode_decimals(cells.inspect(|it| levels.push(i16::from(it.is_some()))).flatten());
+    put_values::<FixedLenByteArrayType>(group, values, Some(&levels))
+}
+
+fn encode_decimals(values: impl Iterator<Item = i128>) -> Vec<FixedLenByteArray> {
     let bytes = Bytes::from(values.map(i128::to_be_bytes).collect::<Vec<_>>().into_flattened());
-    let values =
-        (0..bytes.len()).step_by(16).map(|at| ByteArray::from(bytes.slice(at..at + 16)).into());
-    put_values::<FixedLenByteArrayType>(group, values.collect(), None)
+    (0..bytes.len()).step_by(16).map(|at| ByteArray::from(bytes.slice(at..at + 16)).into()).collect()
 }

@@ -6,6 +6,7 @@
 use crate::InvalidOption;
 use crate::candles::{self, TableCandle};
 use crate::file::{self, ColumnType, FileError, Layout, put_longs, put_texts};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub const TABLE: &str = "candles_by_interval";
 
@@ -19,23 +20,33 @@ pub(crate) const LAYOUT: Layout = Layout {
             ("time", ColumnType::Time),
         ],
         candles::VALUE_COLUMNS,
+        candles::TAKER_COLUMN,
     ],
     increasing_columns: &["time"],
     sorted_by: &[2, 0, 1, 3, 12],
 };
 
-/// A candle interval. Each is a whole number of minutes and divides a UTC day evenly.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The time from the start of a week to the Unix epoch, which was a Thursday.
+const WEEK_OFFSET_US: u64 = 3 * 24 * 3_600_000_000;
+
+/// A candle interval in UTC. Each is a multiple of every shorter one. Weeks begin on Monday.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Interval {
     Minute,
     FiveMinutes,
     QuarterHour,
+    HalfHour,
     Hour,
     FourHours,
+    TwelveHours,
     Day,
+    Week,
 }
 
 impl Interval {
+    /// All intervals, shortest first.
+    pub const ALL: [Self; 9] = [Self::Minute, Self::FiveMinutes, Self::QuarterHour, Self::HalfHour, Self::Hour, Self::FourHours, Self::TwelveHours, Self::Day, Self::Week];
+
     /// The intervals longer than a minute, which this table stores.
     pub const ABOVE_ONE_MINUTE: [Self; 5] =
         [Self::FiveMinutes, Self::QuarterHour, Self::Hour, Self::FourHours, Self::Day];
@@ -45,9 +56,12 @@ impl Interval {
             Self::Minute => "1m",
             Self::FiveMinutes => "5m",
             Self::QuarterHour => "15m",
+            Self::HalfHour => "30m",
             Self::Hour => "1h",
             Self::FourHours => "4h",
+            Self::TwelveHours => "12h",
             Self::Day => "1d",
+            Self::Week => "1w",
         }
     }
 
@@ -56,9 +70,12 @@ impl Interval {
             Self::Minute => 1,
             Self::FiveMinutes => 5,
             Self::QuarterHour => 15,
+            Self::HalfHour => 30,
             Self::Hour => 60,
             Self::FourHours => 240,
+            Self::TwelveHours => 720,
             Self::Day => 1_440,
+            Self::Week => 10_080,
         }
     }
 
@@ -68,12 +85,23 @@ impl Interval {
 
     /// Rounds a time down to the start of its interval.
     pub fn floor(self, at_us: u64) -> u64 {
-        at_us - at_us % self.micros()
+        let offset = if self == Self::Week { WEEK_OFFSET_US } else { 0 };
+        at_us.saturating_sub((at_us % self.micros() + offset) % self.micros())
     }
 
     /// Rounds a time up to an interval boundary.
     pub fn ceil(self, at_us: u64) -> u64 {
         self.floor(at_us.saturating_add(self.micros() - 1))
+    }
+
+    /// Returns the stored interval from which readers sum this one, which is the interval itself if it is stored.
+    pub fn stored(self) -> Self {
+        match self {
+            Self::HalfHour => Self::QuarterHour,
+            Self::TwelveHours => Self::FourHours,
+            Self::Week => Self::Day,
+            stored => stored,
+        }
     }
 
     /// Returns the table that holds candles of this interval.
@@ -87,21 +115,68 @@ impl std::str::FromStr for Interval {
 
     fn from_str(text: &str) -> Result<Self, InvalidOption> {
         // `M` is not folded to lower case, because `1M` is a month at most venues.
-        let name = text.trim().replace('H', "h").replace('D', "d").replace("min", "m");
-        let is_named = |it: &Self| name == it.as_str() || name == format!("{}m", it.minutes());
-        let found = [Self::Minute].into_iter().chain(Self::ABOVE_ONE_MINUTE).find(is_named);
-        found
-            .ok_or_else(|| InvalidOption("the intervals are 1m, 5m, 15m, 1h, 4h and 1d".to_owned()))
+        let name = text.trim().replace('H', "h").replace('D', "d").replace('W', "w").replace("min", "m");
+        let units = [("m", 1), ("h", 60), ("d", 1_440), ("w", 10_080)];
+        let minutes = units.into_iter().find_map(|(unit, minutes)| {
+            name.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(minutes)
+        });
+        Self::ALL.into_iter().find(|it| Some(it.minutes()) == minutes).ok_or_else(|| {
+            InvalidOption("the intervals are 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d and 1w".to_owned())
+        })
+    }
+}
+
+impl std::fmt::Display for Interval {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl Serialize for Interval {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(self.as_str())
+    }
+}
+
+impl<'de> Deserialize<'de> for Interval {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
     }
 }
 
 /// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[(Interval, TableCandle)]) -> Result<Vec<u8>, FileError> {
-    file::write(&LAYOUT, |group| {
+    file::write(&candles::layout_for(&LAYOUT, rows.iter().map(|(_, it)| it)), |group| {
         put_texts(group, rows.iter().map(|(_, it)| &*it.venue))?;
         put_texts(group, rows.iter().map(|(_, it)| it.symbol.as_str()))?;
         put_texts(group, rows.iter().map(|(interval, _)| interval.as_str()))?;
         put_longs(group, rows.iter().map(|(_, it)| it.open_us))?;
         candles::put_value_columns(group, rows.iter().map(|(_, it)| it))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::types::time::WallTime;
+
+    #[test]
+    fn weeks_begin_on_monday() {
+        let at = |text| WallTime::parse(text).unwrap().0 * 1000;
+        let monday = at("2026-01-05T00:00:00Z");
+        assert_eq!(Interval::Week.floor(at("2026-01-11T23:59:59Z")), monday);
+        assert_eq!(Interval::Week.floor(monday), monday);
+        assert_eq!(Interval::Week.ceil(at("2025-12-29T00:00:01Z")), monday);
+        assert_eq!(Interval::Week.floor(1), 0);
+    }
+
+    #[test]
+    fn intervals_are_read_in_any_unit() {
+        for (text, name) in [("30min", "30m"), ("12H", "12h"), ("24h", "1d"), ("7d", "1w"), (" 1W", "1w")] {
+            assert_eq!(text.parse::<Interval>().unwrap().as_str(), name);
+        }
+        for text in ["1M", "2h", "", "m", "99999999999999999w"] {
+            assert!(text.parse::<Interval>().is_err(), "{text}");
+        }
+    }
 }

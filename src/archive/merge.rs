@@ -334,8 +334,12 @@ impl Column {
         std::str::from_utf8(values[row].data()).ok()
     }
 
+    /// Returns a row's value as a decimal, or `None` for a null.
     pub fn decimal(&self, row: usize) -> Option<i128> {
         let Values::Decimal(values) = &self.values else { return None };
+        if self.def_levels.get(row) == Some(&0) {
+            return None;
+        }
         values[row].data().try_into().ok().map(i128::from_be_bytes)
     }
 

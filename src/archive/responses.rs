@@ -1,5 +1,6 @@
 //! Response types of the workers' read API and import API.
 
+use crate::candles::CandleOrigin;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::region::RegionName;
@@ -60,7 +61,7 @@ pub struct WithheldMinute {
 pub struct DataCandle {
     pub venue: String,
     pub symbol: String,
-    /// `1m`, `5m`, `15m`, `1h`, `4h` or `1d`.
+    /// `1m`, `5m`, `15m`, `30m`, `1h`, `4h`, `12h`, `1d` or `1w`.
     pub interval: String,
     /// The start of the interval.
     #[serde(with = "rfc3339")]
@@ -74,9 +75,10 @@ pub struct DataCandle {
     pub close: String,
     /// The traded quantity, in the base currency.
     pub volume: String,
-    /// The traded value (price times quantity), in the quote currency.
-    pub quote_volume: String,
-    pub trades: u64,
+    /// The traded value (price times quantity), in the quote currency. Null if a fetched or imported candle lacks it.
+    pub quote_volume: Option<String>,
+    /// The number of trades. Null if a fetched or imported candle lacks it.
+    pub trades: Option<u64>,
     /// Whether the interval is over.
     pub closed: bool,
     /// Whether the candle is known to include every trade, which means that `quality` is `proven`.
@@ -89,6 +91,12 @@ pub struct DataCandle {
     /// Why the quality is not `proven`; otherwise empty.
     #[serde(default)]
     pub reason: String,
+    /// The part of `volume` that takers bought; null if it is not known.
+    #[serde(default)]
+    pub taker_buy_volume: Option<String>,
+    /// Where the candle came from. A candle with parts of several origins has the one with the least authority.
+    #[serde(default)]
+    pub origin: CandleOrigin,
 }
 
 /// The response of `GET /v1/data/candles`.
@@ -129,7 +137,7 @@ pub struct DataTrades {
     pub rows: Vec<DataTrade>,
 }
 
-/// The latest factors of one source. A factor is null if its history is too short or an input is unknown or lost.
+/// The factors of one source at one time. A factor is null if its history is too short or an input is unknown or lost.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FactorRow {
@@ -170,10 +178,58 @@ pub struct FactorRow {
     /// How long ago the time is up to which the source's trades are known to be complete.
     #[serde(default)]
     pub staleness: Millis,
-    /// The pair's status: `trading`; `halted` if the venue has suspended or delisted the pair; or `unfollowed` if the
-    /// pair was removed from the scope.
+    /// The pair's status: `trading`; `halted` if the venue has suspended it, or has delisted a pair that the scope
+    /// names; `delisted` if the venue has delisted a pair of a rule; `unfollowed` if the pair has left the scope; or
+    /// `imported` if it has only imported or fetched history.
     #[serde(default)]
     pub status: String,
+    /// The value traded in the last 24 closed hours, in the quote currency.
+    #[serde(default)]
+    pub turnover_24h: Option<f64>,
+    /// The spread at `as_of`, in basis points of the mid price.
+    #[serde(default)]
+    pub spread_bps: Option<f64>,
+    /// The mean spread of the 60 seconds before `as_of`.
+    #[serde(default)]
+    pub spread_mean_bps: Option<f64>,
+    /// The value of the bids within 0.5 % of the mid price at `as_of`, in the quote currency.
+    #[serde(default)]
+    pub bid_depth_0_5: Option<f64>,
+    /// The value of the asks within 0.5 % of the mid price at `as_of`, in the quote currency.
+    #[serde(default)]
+    pub ask_depth_0_5: Option<f64>,
+    /// The value of the bids within 1 % of the mid price at `as_of`, in the quote currency.
+    #[serde(default)]
+    pub bid_depth_1: Option<f64>,
+    /// The value of the asks within 1 % of the mid price at `as_of`, in the quote currency.
+    #[serde(default)]
+    pub ask_depth_1: Option<f64>,
+    /// The value of the bids within 2 % of the mid price at `as_of`, in the quote currency.
+    #[serde(default)]
+    pub bid_depth_2: Option<f64>,
+    /// The value of the asks within 2 % of the mid price at `as_of`, in the quote currency.
+    #[serde(default)]
+    pub ask_depth_2: Option<f64>,
+    /// Whether the book reached 0.5 % on both sides. If not, the depths are lower bounds.
+    #[serde(default)]
+    pub depth_complete_0_5: Option<bool>,
+    /// Whether the book reached 1 % on both sides. If not, the depths are lower bounds.
+    #[serde(default)]
+    pub depth_complete_1: Option<bool>,
+    /// Whether the book reached 2 % on both sides. If not, the depths are lower bounds.
+    #[serde(default)]
+    pub depth_complete_2: Option<bool>,
+    /// The start of the last minute with a trade, or of a longer candle if no finer one is stored.
+    #[serde(default, with = "rfc3339::optional")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, format = DateTime))]
+    pub last_trade: Option<WallTime>,
+    /// The origin with the least authority among the candles that the factors were computed from.
+    #[serde(default)]
+    pub origin: CandleOrigin,
+    /// For a past time, whether an input was stored or changed later, so that the row may differ from the one that was
+    /// served then.
+    #[serde(default)]
+    pub revised: bool,
 }
 
 /// The response of `GET /v1/data/factors`.
@@ -227,5 +283,19 @@ mod rfc3339 {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<WallTime, D::Error> {
         WallTime::parse(&String::deserialize(from)?).map_err(D::Error::custom)
+    }
+
+    pub mod optional {
+        use super::{Deserialize, Deserializer, Error, Serializer, WallTime};
+        use serde::Serialize;
+
+        pub fn serialize<S: Serializer>(at: &Option<WallTime>, to: S) -> Result<S::Ok, S::Error> {
+            at.map(|at| at.to_string()).serialize(to)
+        }
+
+        pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<WallTime>, D::Error> {
+            let text = Option::<String>::deserialize(from)?;
+            text.map(|it| WallTime::parse(&it).map_err(D::Error::custom)).transpose()
+        }
     }
 }

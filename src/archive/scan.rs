@@ -2,7 +2,7 @@
 //!
 //! Files must be verified first: the Parquet reader panics on damaged bytes.
 
-use crate::candles::TableCandle;
+use crate::candles::{CandleOrigin, TableCandle};
 use crate::file::FileError;
 use crate::intervals::Interval;
 use crate::trades::{TableTrade, Taker, venue_name};
@@ -10,7 +10,7 @@ use crate::version::DataFile;
 use cryptorun_core::types::symbol::Symbol;
 use parquet::column::reader::get_typed_column_reader;
 use parquet::data_type::{
-    BoolType, ByteArrayType, DataType, FixedLenByteArrayType, Int32Type, Int64Type,
+    BoolType, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int32Type, Int64Type,
 };
 use parquet::file::metadata::RowGroupMetaData;
 use parquet::file::reader::{ChunkReader, FileReader, RowGroupReader, SerializedFileReader};
@@ -100,13 +100,13 @@ pub struct Scanner<R: ChunkReader> {
 }
 
 /// The selected rows of one row group.
-struct SelectedRows<'a> {
+pub(crate) struct SelectedRows<'a> {
     group: Box<dyn RowGroupReader + 'a>,
     /// The rows of the group from the first selected row to the last.
     span: Range<usize>,
     /// Each selected row's offset in `span`, its index in `sources` and its time.
-    rows: Vec<(usize, usize, u64)>,
-    sources: Vec<(Cow<'static, str>, Symbol)>,
+    pub rows: Vec<(usize, usize, u64)>,
+    pub sources: Vec<(Cow<'static, str>, Symbol)>,
 }
 
 impl<R: ChunkReader + 'static> Scanner<R> {
@@ -144,6 +144,7 @@ impl<R: ChunkReader + 'static> Scanner<R> {
             let (trades, complete) =
                 (picked.column::<Int64Type>(time + 7)?, picked.column::<BoolType>(time + 8)?);
             let revisions = picked.column::<Int32Type>(time + 9)?;
+            let bought = picked.optional_decimals("taker_buy_volume")?;
             candles.extend(picked.rows.iter().map(|&(row, source, open_us)| TableCandle {
                 venue: picked.sources[source].0.clone(),
                 symbol: picked.sources[source].1.clone(),
@@ -153,8 +154,10 @@ impl<R: ChunkReader + 'static> Scanner<R> {
                 low: numbers[2][row],
                 close: numbers[3][row],
                 volume: numbers[4][row],
-                quote_volume: numbers[5][row],
-                trades: trades[row].cast_unsigned(),
+                quote_volume: Some(numbers[5][row]),
+                trades: Some(trades[row].cast_unsigned()),
+                taker_buy_volume: bought[row],
+                origin: CandleOrigin::Trades,
                 complete: complete[row],
                 revision: revisions[row].cast_unsigned(),
             }));
@@ -177,10 +180,12 @@ impl<R: ChunkReader + 'static> Scanner<R> {
     pub fn ensure_known_columns(&self, table: &str) -> Result<(), FileError> {
         let columns = self.file.metadata().file_metadata().schema_descr().num_columns();
         let known = crate::layout(table).columns.iter().map(|part| part.len()).sum::<usize>();
-        if columns == known { Ok(()) } else { Err(FileError::SchemaMismatch) }
+        if columns <= known { Ok(()) } else { Err(FileError::SchemaMismatch) }
     }
 
-    fn next_selected_rows(
+    /// Returns the selected rows of the next row group that has any. `time` is the index of the time column; the first
+    /// columns must be venue and symbol, and then the interval if one is given.
+    pub(crate) fn next_selected_rows(
         &mut self,
         selection: &Selection,
         time: usize,
@@ -249,7 +254,7 @@ impl SelectedRows<'_> {
         Ok(())
     }
 
-    fn column<T: DataType>(&self, column: usize) -> Result<Vec<T::T>, FileError> {
+    pub fn column<T: DataType>(&self, column: usize) -> Result<Vec<T::T>, FileError> {
         let mut reader = get_typed_column_reader::<T>(self.group.get_column_reader(column)?);
         let mut values = Vec::with_capacity(self.span.len());
         reader.skip_records(self.span.start)?;
@@ -257,12 +262,36 @@ impl SelectedRows<'_> {
         (values.len() == self.span.len()).then_some(values).ok_or(FileError::UnequalColumnLengths)
     }
 
-    fn decimals(&self, column: usize) -> Result<Vec<i128>, FileError> {
-        let values = self.column::<FixedLenByteArrayType>(column)?;
-        let number = |(row, bytes): (usize, &[u8])| {
-            let number = bytes.try_into().map(i128::from_be_bytes);
-            number.map_err(|_| FileError::Malformed { row, column: "number" })
+    /// Reads an optional column by its name. All values are null if the file lacks the column.
+    pub fn optional_column<T: DataType>(&self, name: &str) -> Result<Vec<Option<T::T>>, FileError> {
+        let columns = self.group.metadata().columns();
+        let Some(column) = columns.iter().position(|it| it.column_descr().name() == name) else {
+            return Ok(vec![None; self.span.len()]);
         };
-        values.iter().map(|it| it.data()).enumerate().map(number).collect()
+        let reader = T::get_column_reader(self.group.get_column_reader(column)?);
+        let mut reader = reader.ok_or(FileError::SchemaMismatch)?;
+        let (mut values, mut levels) = (Vec::new(), Vec::new());
+        reader.skip_records(self.span.start)?;
+        reader.read_records(self.span.len(), Some(&mut levels), None, &mut values)?;
+        if levels.len() != self.span.len() {
+            return Err(FileError::UnequalColumnLengths);
+        }
+        let mut values = values.into_iter();
+        Ok(levels.into_iter().map(|level| if level > 0 { values.next() } else { None }).collect())
     }
+
+    pub fn decimals(&self, column: usize) -> Result<Vec<i128>, FileError> {
+        let values = self.column::<FixedLenByteArrayType>(column)?;
+        values.iter().enumerate().map(|(row, it)| decode_decimal(row, it)).collect()
+    }
+
+    pub fn optional_decimals(&self, name: &str) -> Result<Vec<Option<i128>>, FileError> {
+        let values = self.optional_column::<FixedLenByteArrayType>(name)?.into_iter().enumerate();
+        values.map(|(row, it)| it.map(|it| decode_decimal(row, &it)).transpose()).collect()
+    }
+}
+
+fn decode_decimal(row: usize, bytes: &FixedLenByteArray) -> Result<i128, FileError> {
+    let number = bytes.data().try_into().map(i128::from_be_bytes);
+    number.map_err(|_| FileError::Malformed { row, column: "number" })
 }

@@ -42,6 +42,7 @@ fn column_comment(table: &str, column: &str) -> &'static str {
         "interval" => "How long the candle is: 5m, 15m, 1h, 4h or 1d, in UTC",
         "open" | "high" | "low" | "close" => "A price, in the quote currency",
         "quote_volume" => "What was paid for the volume, in the quote currency",
+        "taker_buy_volume" => "The part of the volume that takers bought; null if it is not known",
         "trades" => "How many there were",
         "complete" => "Whether none is missing",
         "revision" => "Grows with each change; the highest one counts",

@@ -2,10 +2,10 @@
 //!
 //! All of it is exact integer arithmetic in units of 10^-18.
 
-use crate::candles::TableCandle;
+use crate::candles::{CandleOrigin, TableCandle};
 use crate::import::batch::is_synthetic_id;
 use crate::intervals::Interval;
-use crate::trades::TableTrade;
+use crate::trades::{TableTrade, Taker};
 
 const ONE: i128 = 1_000_000_000_000_000_000;
 /// The largest value of a `DECIMAL(38,18)`.
@@ -27,8 +27,10 @@ pub fn add(sum: &mut TableCandle, minute: &TableCandle) {
     sum.low = sum.low.min(minute.low);
     sum.close = minute.close;
     sum.volume = saturating_decimal_add(sum.volume, minute.volume);
-    sum.quote_volume = saturating_decimal_add(sum.quote_volume, minute.quote_volume);
-    sum.trades += minute.trades;
+    sum.quote_volume = add_if_known(sum.quote_volume, minute.quote_volume);
+    sum.taker_buy_volume = add_if_known(sum.taker_buy_volume, minute.taker_buy_volume);
+    sum.trades = sum.trades.zip(minute.trades).map(|(a, b)| a.saturating_add(b));
+    sum.origin = sum.origin.max(minute.origin);
     sum.complete &= minute.complete;
     sum.revision += minute.revision + 1;
 }
@@ -76,8 +78,10 @@ impl MinuteSum {
             low: trade.price,
             close: trade.price,
             volume: 0,
-            quote_volume: 0,
-            trades: 0,
+            quote_volume: Some(0),
+            trades: Some(0),
+            taker_buy_volume: Some(0),
+            origin: CandleOrigin::Trades,
             complete: false,
             revision: 0,
         };
@@ -102,7 +106,13 @@ impl MinuteSum {
         }
         (candle.high, candle.low) = (candle.high.max(trade.price), candle.low.min(trade.price));
         candle.volume = saturating_decimal_add(candle.volume, trade.quantity);
-        candle.trades += 1;
+        candle.trades = candle.trades.map(|count| count + 1);
+        let bought = match trade.taker {
+            Taker::Buy => Some(trade.quantity),
+            Taker::Sell => Some(0),
+            Taker::Unknown => None,
+        };
+        candle.taker_buy_volume = add_if_known(candle.taker_buy_volume, bought);
         // Multiply integer and fractional parts separately, because the full product would need 256 bits.
         let split = |value: i128| (value / ONE, value - value / ONE * ONE);
         let ((price, price_part), (quantity, quantity_part)) =
@@ -110,8 +120,7 @@ impl MinuteSum {
         let (carry, remainder) = split(self.quote_volume_remainder + price_part * quantity_part);
         let whole = price.saturating_mul(trade.quantity);
         let whole = whole.saturating_add(price_part.saturating_mul(quantity));
-        let quote_volume = saturating_decimal_add(candle.quote_volume, whole);
-        candle.quote_volume = saturating_decimal_add(quote_volume, carry);
+        candle.quote_volume = add_if_known(candle.quote_volume, Some(whole.saturating_add(carry)));
         self.quote_volume_remainder = remainder;
     }
 
@@ -125,11 +134,15 @@ impl MinuteSum {
     pub fn finish(self, is_stored: impl Fn(u64) -> bool) -> TableCandle {
         let (first, last) = (self.first.0, self.last.0);
         let complete = !is_synthetic_id(first.max(last))
-            && last - first + 1 == self.candle.trades
+            && Some(last - first + 1) == self.candle.trades
             && first.checked_sub(1).is_some_and(&is_stored)
             && is_stored(last + 1);
         TableCandle { complete, ..self.candle }
     }
+}
+
+fn add_if_known(one: Option<i128>, other: Option<i128>) -> Option<i128> {
+    Some(saturating_decimal_add(one?, other?))
 }
 
 fn saturating_decimal_add(one: i128, other: i128) -> i128 {
@@ -159,7 +172,7 @@ mod tests {
         );
         // The trades' remainders below 10^-18 must be summed, not truncated one by one, to give the final 5 in the
         // quote volume.
-        assert_eq!((minute.quote_volume, minute.volume), (1_810_955 * ONE / 10 + 5, 4 * ONE));
+        assert_eq!((minute.quote_volume, minute.volume), (Some(1_810_955 * ONE / 10 + 5), 4 * ONE));
         assert!(minute.complete && !MinuteSum::new(&rows[0]).finish(|id| id == 6).complete);
 
         let open_us = minute.open_us + 60_000_000;
@@ -167,7 +180,7 @@ mod tests {
         let [day] = &roll_up(Interval::Day, &[minute.clone(), next])[..] else { panic!("one day") };
         assert_eq!(
             (day.open, day.low, day.close, day.trades, day.complete),
-            (minute.open, 1, 1, 6, false)
+            (minute.open, 1, 1, Some(6), false)
         );
     }
 }

@@ -1,8 +1,8 @@
 //! A streaming Parquet writer that returns the encoded bytes after each row group.
 
 use super::{ExportCell, ExportRow};
-use crate::file::{self, ColumnType, FileError, RowGroupWriter};
-use parquet::data_type::{BoolType, DataType, DoubleType, Int64Type};
+use crate::file::{self, ColumnType, FileError, put_optional};
+use parquet::data_type::{BoolType, DoubleType, Int64Type};
 use parquet::file::metadata::KeyValue;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
@@ -18,7 +18,10 @@ impl Writer {
             ExportCell::Time(_) => ColumnType::Time.parquet_field(name),
             ExportCell::Decimal(_) => ColumnType::Decimal.parquet_field(name),
             ExportCell::Boolean(_) => ColumnType::Boolean.parquet_field(name),
-            ExportCell::Integer(_) => format!("OPTIONAL INT64 {name};"),
+            ExportCell::OptionalDecimal(_) => ColumnType::OptionalDecimal.parquet_field(name),
+            ExportCell::Integer(_) => ColumnType::OptionalLong.parquet_field(name),
+            ExportCell::OptionalTime(_) => format!("OPTIONAL INT64 {name} (TIMESTAMP(MICROS,true));"),
+            ExportCell::OptionalBoolean(_) => format!("OPTIONAL BOOLEAN {name};"),
             ExportCell::Float(_) => format!("OPTIONAL DOUBLE {name};"),
         });
         let schema =
@@ -52,6 +55,9 @@ impl Writer {
                     group,
                     values!(Integer).map(|it| it.map(u64::cast_signed)),
                 ),
+                ExportCell::OptionalTime(_) => put_optional::<Int64Type>(group, values!(OptionalTime).map(|it| it.map(u64::cast_signed))),
+                ExportCell::OptionalDecimal(_) => file::put_optional_decimals(group, values!(OptionalDecimal)),
+                ExportCell::OptionalBoolean(_) => put_optional::<BoolType>(group, values!(OptionalBoolean)),
                 ExportCell::Float(_) => put_optional::<DoubleType>(group, values!(Float)),
             }?;
         }
@@ -62,13 +68,4 @@ impl Writer {
     pub fn finish(self) -> Result<Vec<u8>, FileError> {
         Ok(self.0.into_inner()?)
     }
-}
-
-fn put_optional<T: DataType>(
-    group: &mut RowGroupWriter<'_>,
-    cells: impl Iterator<Item = Option<T::T>>,
-) -> Result<(), FileError> {
-    let mut levels = Vec::new();
-    let values = cells.inspect(|cell| levels.push(i16::from(cell.is_some()))).flatten().collect();
-    file::put_values::<T>(group, values, Some(&levels))
 }

@@ -1,6 +1,6 @@
 //! Column definitions for exported trades, candles and factors.
 
-use super::ExportCell::{Boolean, Decimal, Float, Integer, Text, Time};
+use super::ExportCell::{Boolean, Decimal, Float, Integer, OptionalBoolean, OptionalDecimal, OptionalTime, Text, Time};
 use super::{Column, ExportRow};
 use crate::candles::TableCandle;
 use crate::import::batch::is_synthetic_id;
@@ -51,13 +51,15 @@ impl ExportRow for IntervalCandle {
         ("low", |it| Decimal(it.candle.low)),
         ("close", |it| Decimal(it.candle.close)),
         ("volume", |it| Decimal(it.candle.volume)),
-        ("quote_volume", |it| Decimal(it.candle.quote_volume)),
-        ("trades", |it| Integer(Some(it.candle.trades))),
+        ("quote_volume", |it| OptionalDecimal(it.candle.quote_volume)),
+        ("trades", |it| Integer(it.candle.trades)),
         ("closed", |it| Boolean(it.closed)),
         ("complete", |it| Boolean(it.candle.complete)),
         ("revision", |it| Integer(Some(it.candle.revision.into()))),
         ("quality", |it| Text(Quality::of(it.unproven_reason).as_str())),
         ("reason", |it| Text(UnprovenReason::reason(it.unproven_reason))),
+        ("taker_buy_volume", |it| OptionalDecimal(it.candle.taker_buy_volume)),
+        ("origin", |it| Text(it.candle.origin.as_str())),
     ];
 
     fn example() -> Self {
@@ -86,6 +88,21 @@ impl ExportRow for FactorRow {
         ("reason", |it| Text(&it.reason)),
         ("staleness", |it| Integer(Some(it.staleness.0))),
         ("status", |it| Text(&it.status)),
+        ("turnover_24h", |it| Float(it.turnover_24h)),
+        ("spread_bps", |it| Float(it.spread_bps)),
+        ("spread_mean_bps", |it| Float(it.spread_mean_bps)),
+        ("bid_depth_0_5", |it| Float(it.bid_depth_0_5)),
+        ("ask_depth_0_5", |it| Float(it.ask_depth_0_5)),
+        ("bid_depth_1", |it| Float(it.bid_depth_1)),
+        ("ask_depth_1", |it| Float(it.ask_depth_1)),
+        ("bid_depth_2", |it| Float(it.bid_depth_2)),
+        ("ask_depth_2", |it| Float(it.ask_depth_2)),
+        ("depth_complete_0_5", |it| OptionalBoolean(it.depth_complete_0_5)),
+        ("depth_complete_1", |it| OptionalBoolean(it.depth_complete_1)),
+        ("depth_complete_2", |it| OptionalBoolean(it.depth_complete_2)),
+        ("last_trade", |it| OptionalTime(it.last_trade.map(|at| at.0 * 1000))),
+        ("origin", |it| Text(it.origin.as_str())),
+        ("revised", |it| Boolean(it.revised)),
     ];
 
     fn example() -> Self {

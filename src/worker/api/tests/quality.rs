@@ -34,7 +34,7 @@ pub(super) async fn candles(lab: &TestWorkers, interval: &str, minutes: u64) -> 
     for row in found.rows.iter().filter(|row| row.complete) {
         let times = row.time.0 * 1000..(row.time.0 + minutes * 60_000) * 1000;
         let listed = lab.state().venue_trades.iter().filter(|it| times.contains(&it.at_us)).count();
-        assert_eq!((row.trades, row.quality), (listed as u64, Some(Quality::Proven)), "{row:?}");
+        assert_eq!((row.trades, row.quality), (Some(listed as u64), Some(Quality::Proven)), "{row:?}");
     }
     found
 }
@@ -258,7 +258,7 @@ async fn import_completes_the_first_live_minute_until_reverted() {
     import(&lab, 1, Some(&trades)).await;
     lab.run(210, &[BTC]).await;
     let seam = |rows: Vec<DataCandle>| {
-        rows.into_iter().find(|it| it.time.0 == START_MS).map(|it| (it.trades, it.complete))
+        rows.into_iter().find(|it| it.time.0 == START_MS).map(|it| (it.trades.unwrap(), it.complete))
     };
     assert_eq!(seam(candles(&lab, "1m", 1).await.rows), Some((34, true)));
     assert_eq!(seam(candles(&lab, "5m", 5).await.rows), Some((274, true)));

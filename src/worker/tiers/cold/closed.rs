@@ -202,8 +202,10 @@ pub(crate) fn to_table_candle(candle: &Candle) -> candles::TableCandle {
         low: price(candle.low),
         close: price(candle.close),
         volume: to_table_scale(candle.volume, qty_scale),
-        quote_volume: to_table_scale(candle.quote_volume, price_scale.saturating_add(qty_scale)),
-        trades: candle.trades,
+        quote_volume: Some(to_table_scale(candle.quote_volume, price_scale.saturating_add(qty_scale))),
+        trades: Some(candle.trades),
+        taker_buy_volume: None,
+        origin: candles::CandleOrigin::Trades,
         complete: candle.complete,
         revision: candle.revision,
     }
@@ -236,7 +238,7 @@ mod tests {
             to_table_candle(&Candle { price_scale, qty_scale, ..row("BTC/USD", 1, 7) })
         };
         assert_eq!(scaled(1, 8).close, 7 * 10_i128.pow(17));
-        assert_eq!(scaled(18, 18).quote_volume, 0, "cut");
+        assert_eq!(scaled(18, 18).quote_volume, Some(0), "cut");
         assert_eq!(scaled(u8::MAX, u8::MAX).close, 0);
     }
 

@@ -101,7 +101,7 @@ fn trades(site: &Site, live: u64) -> Vec<Row> {
     }
     for interval in [Interval::Minute].into_iter().chain(Interval::ABOVE_ONE_MINUTE) {
         let candles = history.candles(interval, &Selection::everything()).unwrap();
-        let counted: u64 = candles.iter().map(|it| it.trades).sum();
+        let counted: u64 = candles.iter().filter_map(|it| it.trades).sum();
         assert_eq!(counted + live, rows.len() as u64, "{interval:?}");
     }
     rows.sort_by_key(|it| it.id);
@@ -190,7 +190,7 @@ async fn stepwise_rebuild_never_marks_a_partial_candle_complete() {
     let mut holder = Holder { site: &east, writer, token: token(1) };
     let five_minutes = || {
         let candles = history(&east).candles(Interval::FiveMinutes, &Selection::everything());
-        candles.unwrap().iter().map(|it| (it.trades, it.complete)).collect::<Vec<_>>()
+        candles.unwrap().iter().map(|it| (it.trades.unwrap(), it.complete)).collect::<Vec<_>>()
     };
     east.clock.advance(Duration::from_secs(24 * 60 * 60));
     // Id 10 is the first trade of a day. The second import fills a hole, so its last rebuild step changes no minute.
