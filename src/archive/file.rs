@@ -6,7 +6,9 @@
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
-use parquet::data_type::{ByteArray, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int64Type};
+use parquet::data_type::{
+    ByteArray, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int64Type,
+};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
@@ -50,6 +52,9 @@ pub(crate) enum ColumnType {
     /// A long that may be null.
     OptionalLong,
     Int,
+    Double,
+    /// A floating-point number that may be null.
+    OptionalDouble,
     Boolean,
 }
 
@@ -58,9 +63,12 @@ impl ColumnType {
         match self {
             Self::Text => ("BYTE_ARRAY", "(STRING)"),
             Self::Time => ("INT64", "(TIMESTAMP(MICROS,true))"),
-            Self::Decimal | Self::OptionalDecimal => ("FIXED_LEN_BYTE_ARRAY(16)", "(DECIMAL(38,18))"),
+            Self::Decimal | Self::OptionalDecimal => {
+                ("FIXED_LEN_BYTE_ARRAY(16)", "(DECIMAL(38,18))")
+            }
             Self::Long | Self::OptionalLong => ("INT64", ""),
             Self::Int => ("INT32", ""),
+            Self::Double | Self::OptionalDouble => ("DOUBLE", ""),
             Self::Boolean => ("BOOLEAN", ""),
         }
     }
@@ -68,7 +76,8 @@ impl ColumnType {
     /// Returns the definition of a column in Parquet's schema language.
     pub fn parquet_field(self, name: &str) -> String {
         let (stored, annotation) = self.parquet_type();
-        let is_optional = matches!(self, Self::OptionalDecimal | Self::OptionalLong);
+        let is_optional =
+            matches!(self, Self::OptionalDecimal | Self::OptionalLong | Self::OptionalDouble);
         let repetition = if is_optional { "OPTIONAL" } else { "REQUIRED" };
         format!("{repetition} {stored} {name} {annotation};")
     }
@@ -80,6 +89,7 @@ impl ColumnType {
             Self::Decimal | Self::OptionalDecimal => "decimal(38,18)",
             Self::Long | Self::OptionalLong => "long",
             Self::Int => "integer",
+            Self::Double | Self::OptionalDouble => "double",
             Self::Boolean => "boolean",
         }
     }
@@ -212,11 +222,15 @@ pub(crate) fn put_optional_decimals(
     cells: impl Iterator<Item = Option<i128>>,
 ) -> Result<(), FileError> {
     let mut levels = Vec::new();
-    let values = encode_decimals(cells.inspect(|it| levels.push(i16::from(it.is_some()))).flatten());
+    let values =
+        encode_decimals(cells.inspect(|it| levels.push(i16::from(it.is_some()))).flatten());
     put_values::<FixedLenByteArrayType>(group, values, Some(&levels))
 }
 
 fn encode_decimals(values: impl Iterator<Item = i128>) -> Vec<FixedLenByteArray> {
     let bytes = Bytes::from(values.map(i128::to_be_bytes).collect::<Vec<_>>().into_flattened());
-    (0..bytes.len()).step_by(16).map(|at| ByteArray::from(bytes.slice(at..at + 16)).into()).collect()
+    (0..bytes.len())
+        .step_by(16)
+        .map(|at| ByteArray::from(bytes.slice(at..at + 16)).into())
+        .collect()
 }

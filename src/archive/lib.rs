@@ -8,10 +8,14 @@
 pub mod candles;
 pub mod checkpoint;
 pub mod export;
+pub mod external;
 pub mod factors;
+pub mod fetch;
 pub mod file;
 pub mod import;
+pub mod imports;
 pub mod intervals;
+pub mod liquidity;
 pub mod merge;
 pub mod quotes;
 pub mod responses;
@@ -32,7 +36,9 @@ pub struct InvalidOption(String);
 fn layout(table: &str) -> &'static Layout {
     match table {
         candles::TABLE => &candles::LAYOUT,
+        external::TABLE => &external::LAYOUT,
         intervals::TABLE => &intervals::LAYOUT,
+        liquidity::TABLE => &liquidity::LAYOUT,
         quotes::TABLE => &quotes::LAYOUT,
         _ => &trades::LAYOUT,
     }

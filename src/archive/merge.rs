@@ -7,6 +7,7 @@ mod input;
 
 pub use input::InputFile;
 
+use crate::external;
 use crate::file::{FileError, Layout, new_writer};
 use parquet::basic::Type as PhysicalType;
 use parquet::column::reader::ColumnReader;
@@ -40,14 +41,15 @@ pub fn merge<R: ChunkReader + 'static>(
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<u64, FileError> {
     let (layout, files) = (crate::layout(table), open(files)?);
-    let schema = schema(layout, &files)?;
+    let schema = without_unused_columns(&schema(layout, &files)?, &files)?;
+    let group_rows = if table == external::TABLE { external::GROUP_ROWS } else { GROUP_ROWS };
     let mut to = new_writer(to, Arc::clone(&schema), layout.increasing_columns)?;
     let (mut group, mut rows) = (Vec::new(), 0);
     visit_sorted(layout, &schema, &files, |columns, range| {
-        let taken = range.len().min(GROUP_ROWS - row_count(&group));
+        let taken = range.len().min(group_rows - row_count(&group));
         append_rows(&mut group, columns, range.start..range.start + taken);
         rows += taken as u64;
-        if row_count(&group) == GROUP_ROWS {
+        if row_count(&group) == group_rows {
             write_row_group(&mut to, &mut group)?;
             if is_cancelled() {
                 return Err(FileError::Cancelled);
@@ -114,6 +116,20 @@ pub(crate) fn schema<R: ChunkReader + 'static>(
         }
     }
     Ok(Arc::new(Type::group_type_builder(own.name()).with_fields(columns).build()?))
+}
+
+/// Drops the optional columns at the end of `schema` that no file has. Older releases refuse to rewrite a file with a
+/// column that they do not know, so compaction must not introduce one.
+fn without_unused_columns<R: ChunkReader + 'static>(
+    schema: &TypePtr,
+    files: &[SerializedFileReader<R>],
+) -> Result<TypePtr, FileError> {
+    let is_used = |column: &TypePtr| {
+        files.iter().any(|it| it.metadata().file_metadata().schema().get_fields().contains(column))
+    };
+    let mut columns = schema.get_fields().to_vec();
+    while columns.pop_if(|it| it.is_optional() && !is_used(it)).is_some() {}
+    Ok(Arc::new(Type::group_type_builder(schema.name()).with_fields(columns).build()?))
 }
 
 /// The read position in one input file.
@@ -240,6 +256,7 @@ enum Values {
     Bool(Vec<bool>),
     Int32(Vec<i32>),
     Int64(Vec<i64>),
+    Double(Vec<f64>),
     Text(Vec<ByteArray>),
     Decimal(Vec<FixedLenByteArray>),
 }
@@ -251,6 +268,7 @@ macro_rules! each {
             Values::Bool($of) => $do,
             Values::Int32($of) => $do,
             Values::Int64($of) => $do,
+            Values::Double($of) => $do,
             Values::Text($of) => $do,
             Values::Decimal($of) => $do,
         }
@@ -267,6 +285,7 @@ impl Column {
             Values::Bool(_) => Values::Bool(Vec::new()),
             Values::Int32(_) => Values::Int32(Vec::new()),
             Values::Int64(_) => Values::Int64(Vec::new()),
+            Values::Double(_) => Values::Double(Vec::new()),
             Values::Text(_) => Values::Text(Vec::new()),
             Values::Decimal(_) => Values::Decimal(Vec::new()),
         };
@@ -279,6 +298,7 @@ impl Column {
             PhysicalType::BOOLEAN => Values::Bool(vec![false; rows]),
             PhysicalType::INT32 => Values::Int32(vec![0; rows]),
             PhysicalType::INT64 => Values::Int64(vec![0; rows]),
+            PhysicalType::DOUBLE => Values::Double(vec![0.0; rows]),
             PhysicalType::BYTE_ARRAY => Values::Text(vec![ByteArray::default(); rows]),
             PhysicalType::FIXED_LEN_BYTE_ARRAY => {
                 Values::Decimal(vec![FixedLenByteArray::default(); rows])
@@ -301,6 +321,7 @@ impl Column {
             ColumnReader::BoolColumnReader(reader) => read!(reader, Bool),
             ColumnReader::Int32ColumnReader(reader) => read!(reader, Int32),
             ColumnReader::Int64ColumnReader(reader) => read!(reader, Int64),
+            ColumnReader::DoubleColumnReader(reader) => read!(reader, Double),
             ColumnReader::ByteArrayColumnReader(reader) => read!(reader, Text),
             ColumnReader::FixedLenByteArrayColumnReader(reader) => read!(reader, Decimal),
             _ => return Err(FileError::SchemaMismatch),
@@ -319,6 +340,7 @@ impl Column {
             (Values::Bool(of), ColumnWriter::BoolColumnWriter(to)) => write!(of, to),
             (Values::Int32(of), ColumnWriter::Int32ColumnWriter(to)) => write!(of, to),
             (Values::Int64(of), ColumnWriter::Int64ColumnWriter(to)) => write!(of, to),
+            (Values::Double(of), ColumnWriter::DoubleColumnWriter(to)) => write!(of, to),
             (Values::Text(of), ColumnWriter::ByteArrayColumnWriter(to)) => write!(of, to),
             (Values::Decimal(of), ColumnWriter::FixedLenByteArrayColumnWriter(to)) => {
                 write!(of, to)
@@ -391,6 +413,7 @@ impl Values {
             (Self::Bool(to), Self::Bool(of)) => to.extend_from_slice(&of[rows]),
             (Self::Int32(to), Self::Int32(of)) => to.extend_from_slice(&of[rows]),
             (Self::Int64(to), Self::Int64(of)) => to.extend_from_slice(&of[rows]),
+            (Self::Double(to), Self::Double(of)) => to.extend_from_slice(&of[rows]),
             // Byte arrays share the buffer of the page that they were read from, and keep it in memory.
             (Self::Text(to), Self::Text(of)) => to.extend_from_slice(&of[rows]),
             (Self::Decimal(to), Self::Decimal(of)) => to.extend_from_slice(&of[rows]),
@@ -402,6 +425,8 @@ impl Values {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::candles;
+    use crate::series::MinuteSum;
     use crate::trades::tests::trade;
     use crate::trades::{self, TABLE, TableTrade};
     use bytes::Bytes;
@@ -439,12 +464,30 @@ mod tests {
     #[test]
     fn merge_fails_on_wrong_schema_or_cancellation() {
         let file = || Bytes::from(trades::write(&[trade(1)]).unwrap());
-        let of_others = merge(crate::candles::TABLE, vec![file()], Vec::new(), &|| false);
+        let of_others = merge(candles::TABLE, vec![file()], Vec::new(), &|| false);
         assert!(matches!(of_others, Err(FileError::SchemaMismatch)));
         let long: Vec<TableTrade> = (0..GROUP_ROWS as u64).map(trade).collect();
         let long = Bytes::from(trades::write(&long).unwrap());
         let cancelled = merge(TABLE, vec![long], Vec::new(), &|| true);
         assert!(matches!(cancelled, Err(FileError::Cancelled)));
+    }
+
+    #[test]
+    fn taker_buy_volume_is_kept_but_never_introduced() {
+        let file = |id: u64, taker_buy_volume| {
+            let mut candle = MinuteSum::new(&trade(id)).finish(|_| false);
+            (candle.open_us, candle.taker_buy_volume) = (id * 60_000_000, taker_buy_volume);
+            Bytes::from(candles::write(&[candle]).unwrap())
+        };
+        for (last, columns) in [(None, 12), (Some(7), 13)] {
+            let (files, mut to) = (vec![file(2, last), file(1, None)], Vec::new());
+            merge(candles::TABLE, files, &mut to, &|| false).unwrap();
+            let (merged, mut found) = (Bytes::from(to), Vec::new());
+            let reader = SerializedFileReader::new(merged.clone()).unwrap();
+            assert_eq!(reader.metadata().file_metadata().schema_descr().num_columns(), columns);
+            candles::scan(vec![merged], |it| found.push(it.taker_buy_volume)).unwrap();
+            assert_eq!(found, [None, last]);
+        }
     }
 
     /// Encodes a file as a newer release might: with a `fee` column that older files lack.

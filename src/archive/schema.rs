@@ -14,6 +14,12 @@ pub(crate) fn description(table: &str) -> &'static str {
         crate::intervals::TABLE => {
             "Candles of longer intervals, summed from those of one minute; the highest revision of each counts"
         }
+        crate::external::TABLE => {
+            "Candles from venues and from files, as their source gave them; partitioned by the first day of the month"
+        }
+        crate::liquidity::TABLE => {
+            "Spread and order book depth at each full minute; none where no verified book was known"
+        }
         crate::quotes::TABLE => {
             "Best bid and ask, once a second; none where no verified price was known"
         }
@@ -33,12 +39,21 @@ fn column_comment(table: &str, column: &str) -> &'static str {
         "symbol" => "Base and quote currency, such as BTC/USD",
         "time" if table == crate::trades::TABLE => "The venue's time",
         "time" if table == crate::quotes::TABLE => "The second in which it stood",
+        "time" if table == crate::liquidity::TABLE => {
+            "The full minute at which the book was measured"
+        }
         "time" => "When the candle begins",
+        "date" if table == crate::external::TABLE => "The first day of the month of time, in UTC",
         "date" => "The day of time, in UTC",
         "id" => "The venue's number of the trade",
         "price" => "In the quote currency",
         "quantity" | "volume" => "In the base currency",
         "taker" => "The side that took liquidity",
+        "interval" if table == crate::external::TABLE => {
+            "How long the candle is: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w, in UTC"
+        }
+        "origin" => "Where the candle came from: venue or file. One time may have a row of each",
+        "import" => "The id of the import or fetch that stored the row",
         "interval" => "How long the candle is: 5m, 15m, 1h, 4h or 1d, in UTC",
         "open" | "high" | "low" | "close" => "A price, in the quote currency",
         "quote_volume" => "What was paid for the volume, in the quote currency",
@@ -48,6 +63,20 @@ fn column_comment(table: &str, column: &str) -> &'static str {
         "revision" => "Grows with each change; the highest one counts",
         "bid" | "ask" => "The best price, in the quote currency",
         "bid_quantity" | "ask_quantity" => "What is offered at that price, in the base currency",
+        "spread_bps" => "Best ask minus best bid, in basis points of the mid price",
+        "spread_mean_bps" => "The mean of the last 60 seconds; null if fewer than 30 had a spread",
+        "bid_depth_0_5" | "ask_depth_0_5" => {
+            "Orders within 0.5 % of the mid price, in the quote currency"
+        }
+        "bid_depth_1" | "ask_depth_1" => {
+            "Orders within 1 % of the mid price, in the quote currency"
+        }
+        "bid_depth_2" | "ask_depth_2" => {
+            "Orders within 2 % of the mid price, in the quote currency"
+        }
+        name if name.contains("_complete_") => {
+            "Whether the known levels reach the band's edge; if not, the depth is a lower bound"
+        }
         _ => "",
     }
 }
@@ -96,9 +125,16 @@ pub fn from_entry(entry: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{candles, intervals, quotes, trades};
+    use crate::{candles, external, intervals, liquidity, quotes, trades};
 
-    const TABLES: [&str; 4] = [trades::TABLE, candles::TABLE, intervals::TABLE, quotes::TABLE];
+    const TABLES: [&str; 6] = [
+        trades::TABLE,
+        external::TABLE,
+        candles::TABLE,
+        intervals::TABLE,
+        quotes::TABLE,
+        liquidity::TABLE,
+    ];
 
     #[test]
     fn every_column_has_a_description() {

@@ -7,6 +7,8 @@
 //!  1. `parse(number, render()) == version`, and a data file's path never leaves the table's folder.
 //!  2. Each entry contains the hash of the log before it, so equal head hashes mean equal histories.
 
+use crate::fetch::FetchPlan;
+use crate::imports::{ImportKind, ImportPhase};
 use crate::schema::{description, schema};
 use cryptorun_core::types::chain::Chain;
 use cryptorun_core::types::position::{Hash, Position};
@@ -20,7 +22,8 @@ use std::collections::BTreeMap;
 const DAY_S: u64 = 24 * 60 * 60;
 
 /// Ranges of the numbers that identify a table's rows, keyed by source, such as `kraken:BTC/USD`. The numbers are trade
-/// ids for trades, seconds for quotes, and minutes for candles.
+/// ids for trades, seconds for quotes, and minutes for candles. For external candles, the key is a
+/// [`crate::external::SpanKey`].
 ///
 /// For candles, the map also has one key per fencing token, with the sequence numbers of the warm log records that the
 /// candles came from.
@@ -89,6 +92,15 @@ pub struct ImportNote {
     pub reverts: bool,
     /// The rows that were added or removed, by source.
     pub rows: BTreeMap<String, u64>,
+    /// Absent below cluster version 5, where every import is of trades.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<ImportKind>,
+    /// Absent if the client does not announce the import's end. In a revert of candles, it marks the last step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phase: Option<ImportPhase>,
+    /// The request of a fetch, which the next holder continues. It replaces the plan of an earlier version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fetch: Option<FetchPlan>,
 }
 
 /// The table properties in the Delta Lake metadata.
@@ -165,7 +177,8 @@ pub(crate) const WRITER_VERSION: i32 = 7;
 /// An immutable file that a version adds. Its name is its hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DataFile {
-    /// The date of the file's rows, such as `2026-01-10`.
+    /// The file's partition, such as `2026-01-10`: the day of its rows or, for external candles, the first day of their
+    /// month.
     pub date: String,
     pub hash: Hash,
     pub bytes: u64,

@@ -82,25 +82,23 @@ impl Group {
 /// An error in decoding a batch, with the name of the invalid field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {0}")]
-pub struct Malformed(&'static str);
+pub struct Malformed(pub(crate) &'static str);
 
 pub fn encode(groups: &[Group]) -> Vec<u8> {
     let mut out = vec![LAYOUT_VERSION];
     out.reserve(groups.iter().map(|group| 128 + group.trades.len() * ROW_BYTES).sum());
-    let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes(); // Counts are at most `ROWS_MAX`.
     for Group { venue, symbol, synthetic_id_ranges, trades } in groups {
         for name in [venue.as_str(), symbol.as_str()] {
-            out.push(u8::try_from(name.len()).unwrap_or(u8::MAX)); // `Venue` and `Symbol` limit their length.
-            out.extend(name.as_bytes());
+            put_name(&mut out, name);
         }
-        out.extend(count(synthetic_id_ranges.len()));
+        put_count(&mut out, synthetic_id_ranges.len());
         out.extend(
             synthetic_id_ranges
                 .iter()
                 .flat_map(|it| [it.first, it.last])
                 .flat_map(u64::to_le_bytes),
         );
-        out.extend(count(trades.len()));
+        put_count(&mut out, trades.len());
         for trade in trades {
             out.extend(trade.id.to_le_bytes());
             out.extend(trade.at_us.to_le_bytes());
@@ -120,9 +118,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
     }
     let (mut groups, mut rows, mut sources) = (Vec::new(), 0, BTreeSet::new());
     while !reader.0.is_empty() {
-        let venue = VenueName::parse_canonical(reader.name("venue")?).ok_or(Malformed("venue"))?;
-        let symbol =
-            Symbol::parse_exact(reader.name("symbol")?).map_err(|_| Malformed("symbol"))?;
+        let (venue, symbol) = reader.source()?;
         if !sources.insert((venue.clone(), symbol.clone())) {
             return Err(Malformed("repetition of a source"));
         }
@@ -142,28 +138,47 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
     Ok(groups)
 }
 
-struct BatchReader<'a>(&'a [u8]);
+pub(crate) fn put_name(out: &mut Vec<u8>, name: &str) {
+    out.push(u8::try_from(name.len()).unwrap_or(u8::MAX)); // Venues and symbols limit their length.
+    out.extend(name.as_bytes());
+}
+
+pub(crate) fn put_count(out: &mut Vec<u8>, count: usize) {
+    out.extend(u32::try_from(count).unwrap_or(u32::MAX).to_le_bytes());
+}
+
+/// The unread part of a batch of trades or candles.
+pub(crate) struct BatchReader<'a>(pub &'a [u8]);
 
 impl<'a> BatchReader<'a> {
-    fn bytes<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], Malformed> {
+    pub fn bytes<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], Malformed> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed(field))?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    fn name(&mut self, field: &'static str) -> Result<&'a str, Malformed> {
+    pub fn name(&mut self, field: &'static str) -> Result<&'a str, Malformed> {
         let [len] = self.bytes(field)?;
         let (name, rest) = self.0.split_at_checked(len.into()).ok_or(Malformed(field))?;
         self.0 = rest;
         std::str::from_utf8(name).map_err(|_| Malformed(field))
     }
 
-    fn number(&mut self, field: &'static str) -> Result<u64, Malformed> {
+    pub fn source(&mut self) -> Result<(VenueName, Symbol), Malformed> {
+        let venue = VenueName::parse_canonical(self.name("venue")?).ok_or(Malformed("venue"))?;
+        Ok((venue, Symbol::parse_exact(self.name("symbol")?).map_err(|_| Malformed("symbol"))?))
+    }
+
+    pub fn decimal(&mut self, field: &'static str) -> Result<i128, Malformed> {
+        Ok(i128::from_le_bytes(self.bytes(field)?))
+    }
+
+    pub fn number(&mut self, field: &'static str) -> Result<u64, Malformed> {
         Ok(u64::from_le_bytes(self.bytes(field)?))
     }
 
     /// Reads an item count, and checks that so many items of `each` bytes fit in the remaining input.
-    fn count(&mut self, field: &'static str, each: usize) -> Result<usize, Malformed> {
+    pub fn count(&mut self, field: &'static str, each: usize) -> Result<usize, Malformed> {
         let count = u32::from_le_bytes(self.bytes(field)?) as usize;
         let fits = count.checked_mul(each).is_some_and(|bytes| bytes <= self.0.len());
         if fits { Ok(count) } else { Err(Malformed(field)) }
@@ -200,8 +215,8 @@ impl<'a> BatchReader<'a> {
         if !fits {
             return Err(Malformed("id"));
         }
-        let price = i128::from_le_bytes(self.bytes("price")?);
-        let quantity = i128::from_le_bytes(self.bytes("quantity")?);
+        let price = self.decimal("price")?;
+        let quantity = self.decimal("quantity")?;
         let most = const { 10_i128.pow(38) };
         let is_in_range = (1..most).contains(&price) && (0..most).contains(&quantity);
         if at_us >= 1 << (63 - SEQUENCE_BITS) || !is_in_range {

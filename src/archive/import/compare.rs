@@ -15,6 +15,10 @@ pub const MARGIN_US: u64 = 60 * SECOND_US;
 /// If two stored trades without venue ids are less than this far apart, the time between them counts as already
 /// imported.
 const COVERAGE_GAP_US: u64 = 3_600 * SECOND_US;
+/// In a quiet market, a pause of up to this many mean gaps between a file's rows is taken to have had no trades. This
+/// also limits the number of id ranges that a batch adds.
+const QUIET_GAPS_MAX: u64 = 20;
+const QUIET_GAP_MAX_US: u64 = 7 * 24 * 3_600 * SECOND_US;
 /// Trades whose ids differ by at most this much may have slightly out-of-order times without being a conflict.
 const REORDERED_ID_DISTANCE_MAX: u64 = 1_000;
 
@@ -24,6 +28,8 @@ pub struct TableIds<'a> {
     pub is_stored: &'a dyn Fn(u64) -> bool,
     /// Returns whether the current import stored the id.
     pub is_from_this_import: &'a dyn Fn(u64) -> bool,
+    /// The highest id of the table, if the current import stored it for a row without a venue id.
+    pub continues_after: Option<u64>,
     /// From this time on, the live feed supplies the trades.
     pub live_from_us: Option<u64>,
 }
@@ -112,6 +118,7 @@ pub fn compare(
         rows.sort_by_key(|row| row.id);
     }
     let has_ids = rows.first().is_some_and(|row| !is_synthetic_id(row.id));
+    let id_gap_max = synthetic_id_at(recorded_gap_max_us(&rows)) - synthetic_id_at(0);
     let mut stored = StoredTrades::new(stored, &rows, has_ids);
     let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(row)).collect();
     let taken: BTreeSet<u64> = stored.with_synthetic_ids.iter().map(|it| it.id).collect();
@@ -154,7 +161,7 @@ pub fn compare(
                 let continues = |ids: &&mut IdSpan| match has_ids {
                     true => ids.last + 1 == row.id,
                     false => {
-                        row.id - ids.last < synthetic_id_at(COVERAGE_GAP_US) - synthetic_id_at(0)
+                        row.id - ids.last < id_gap_max
                             && taken.range(ids.last..row.id).next().is_none()
                     }
                 };
@@ -167,7 +174,22 @@ pub fn compare(
             }
         }
     }
+    // Join the import's previous batch, so that the time between the two counts as recorded.
+    if let Some((ids, previous)) = compared.ids.first_mut().zip(table.continues_after)
+        && !has_ids
+        && (1..id_gap_max).contains(&ids.first.saturating_sub(previous))
+    {
+        ids.first = previous + 1;
+    }
     compared
+}
+
+/// Returns the gap between rows without ids from which on the time between them counts as not recorded.
+fn recorded_gap_max_us(rows: &[TableTrade]) -> u64 {
+    let (count, times) = (rows.len() as u64, rows.first().zip(rows.last()));
+    let mean_us = times.map_or(0, |(first, last)| last.at_us.saturating_sub(first.at_us) / count);
+    // With few rows, a single hole dominates the mean, and must still exceed the result.
+    (mean_us * QUIET_GAPS_MAX.min(count / 2)).clamp(COVERAGE_GAP_US, QUIET_GAP_MAX_US)
 }
 
 impl StoredTrades {
@@ -304,8 +326,12 @@ mod tests {
         let mut nearby = NearbyTrades::new(rows);
         stored.iter().cloned().for_each(|it| nearby.offer(it));
         let is_stored = |id| stored.iter().any(|it| it.id == id);
-        let table =
-            TableIds { is_stored: &is_stored, is_from_this_import: &|_| false, live_from_us: None };
+        let table = TableIds {
+            is_stored: &is_stored,
+            is_from_this_import: &|_| false,
+            continues_after: None,
+            live_from_us: None,
+        };
         let ImportComparison { new, ids, counts, .. } =
             compare(String::new(), rows.to_vec(), nearby.finish(), &table);
         let holds = |id: u64| ids.iter().any(|it| (it.first..=it.last).contains(&id));
@@ -330,6 +356,24 @@ mod tests {
         let twins = [trade_without_id(0, 1), trade_without_id(0, 1), trade_without_id(9_000, 1)];
         assert_eq!(counts(&twins, &stored), [2, 1, 0, 0], "equal rows are two trades");
         assert_eq!(counts(&[trade_without_id(5_000, 2)], &stored), [0, 0, 0, 1], "a corrected row");
+    }
+
+    #[test]
+    fn pauses_of_a_quiet_pair_count_as_recorded_and_holes_do_not() {
+        let ranges = |hours: &[u64], continues_after| {
+            let rows = hours.iter().map(|hour| trade_without_id(hour * 3_600_000, 1)).collect();
+            let (is_stored, is_from_this_import) = (&|_| false, &|_| false);
+            let table =
+                TableIds { is_stored, is_from_this_import, continues_after, live_from_us: None };
+            let hour =
+                |id| (crate::import::batch::synthetic_id_time(id) - START_US) / (3_600 * SECOND_US);
+            let ids = compare(String::new(), rows, Vec::new(), &table).ids;
+            ids.iter().map(|it| (hour(it.first), hour(it.last))).collect::<Vec<_>>()
+        };
+        let quiet: Vec<u64> = (2..100).chain(400..500).map(|n| n * 3).collect();
+        assert_eq!(ranges(&quiet, None), [(6, 297), (1_200, 1_497)]);
+        assert_eq!(ranges(&quiet, Some(synthetic_id_at(START_US)))[0], (0, 297));
+        assert_eq!(ranges(&[0, 30], None), [(0, 0), (30, 30)]);
     }
 
     #[test]

@@ -1,0 +1,243 @@
+//! The `external_candles` table: candles that were fetched from a venue or imported from a file.
+//!
+//! Rows are stored as their source gave them, in their own interval. A partition is a month, because a day has only one
+//! daily candle per pair. Rows are sorted by interval and source in small row groups, so that a reader of a few symbols
+//! skips the others by their statistics.
+//!
+//! Invariant: a source, interval, time and origin have at most one row.
+
+mod batch;
+pub mod compare;
+mod spans;
+#[cfg(test)]
+mod tests;
+
+pub use batch::{
+    CandleFault, CandleGroup, GROUPS_MAX, InvalidCandles, ROWS_MAX, check_candle, decode, encode,
+};
+pub use spans::{ExternalSpan, ExternalSpans, SpanHistory, SpanKey, uncovered};
+
+use crate::candles::{CandleOrigin, TableCandle};
+use crate::file::{
+    self, ColumnType, FileError, Layout, put_decimals, put_longs, put_optional_decimals, put_texts,
+};
+use crate::intervals::Interval;
+use crate::scan::{Scanner, SelectedRows, Selection};
+use parquet::data_type::{ByteArrayType, Int64Type};
+use parquet::file::reader::ChunkReader;
+use parquet::file::writer::SerializedFileWriter;
+use std::sync::Arc;
+
+pub const TABLE: &str = "external_candles";
+
+/// The rows per row group, which is the least that a reader decodes.
+pub(crate) const GROUP_ROWS: usize = 8_192;
+
+pub(crate) const LAYOUT: Layout = Layout {
+    row_name: "candle",
+    columns: &[&[
+        ("venue", ColumnType::Text),
+        ("symbol", ColumnType::Text),
+        ("interval", ColumnType::Text),
+        ("time", ColumnType::Time),
+        ("open", ColumnType::Decimal),
+        ("high", ColumnType::Decimal),
+        ("low", ColumnType::Decimal),
+        ("close", ColumnType::Decimal),
+        ("volume", ColumnType::Decimal),
+        ("quote_volume", ColumnType::OptionalDecimal),
+        ("trades", ColumnType::OptionalLong),
+        ("taker_buy_volume", ColumnType::OptionalDecimal),
+        ("origin", ColumnType::Text),
+        ("import", ColumnType::Text),
+    ]],
+    increasing_columns: &["time"],
+    sorted_by: &[INTERVAL, 0, 1, TIME, ORIGIN],
+};
+
+const INTERVAL: usize = 2;
+const TIME: usize = 3;
+const OPEN: usize = 4;
+const VOLUME: usize = 8;
+const ORIGIN: usize = 12;
+const IMPORT: usize = 13;
+
+/// A row of the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalCandle {
+    pub interval: Interval,
+    pub candle: TableCandle,
+    /// The id of the import or fetch that stored the row.
+    pub import: Arc<str>,
+}
+
+/// A file that is left after rows were removed from another.
+pub struct Remainder {
+    pub bytes: Vec<u8>,
+    pub rows: u64,
+    /// The open times of the earliest and the latest row, in microseconds.
+    pub first_us: u64,
+    pub last_us: u64,
+}
+
+/// Returns the start of the month, in UTC, that contains a time.
+pub fn partition_start(at_us: u64) -> u64 {
+    let day = Interval::Day.floor(at_us);
+    let at = jiff::Timestamp::from_microsecond(day.cast_signed());
+    let day_of_month = at.map_or(1, |at| jiff::tz::Offset::UTC.to_datetime(at).day());
+    day.saturating_sub(u64::from(day_of_month.unsigned_abs() - 1) * Interval::Day.micros())
+}
+
+/// Sorts rows into the table's order.
+pub fn sort(rows: &mut [ExternalCandle]) {
+    fn key(it: &ExternalCandle) -> impl Ord + '_ {
+        (it.interval.as_str(), it.candle.sort_key(), it.candle.origin.as_str())
+    }
+    rows.sort_by(|a, b| key(a).cmp(&key(b)));
+}
+
+/// Encodes sorted rows as one Parquet file.
+pub fn write(rows: &[ExternalCandle]) -> Result<Vec<u8>, FileError> {
+    let mut file = file::new_writer(Vec::new(), LAYOUT.schema()?, LAYOUT.increasing_columns)?;
+    rows.chunks(GROUP_ROWS).try_for_each(|rows| put_row_group(&mut file, rows))?;
+    Ok(file.into_inner()?)
+}
+
+/// Returns the selected candles of one interval from a verified file, by source and time.
+pub fn read<R: ChunkReader + 'static>(
+    file: R,
+    interval: Interval,
+    selection: &Selection,
+) -> Result<Vec<TableCandle>, FileError> {
+    let (mut scanner, mut all) = (Scanner::open(file)?, Vec::new());
+    while let Some(picked) = scanner.next_selected_rows(selection, TIME, Some(interval))? {
+        all.extend(read_candles(&picked)?);
+    }
+    Ok(all)
+}
+
+/// Passes all rows of a verified file to `each`, one row group at a time.
+pub fn read_row_groups<R: ChunkReader + 'static>(
+    file: R,
+    mut each: impl FnMut(Vec<ExternalCandle>) -> Result<(), FileError>,
+) -> Result<(), FileError> {
+    let (mut scanner, everything) = (Scanner::open(file)?, Selection::everything());
+    while let Some(picked) = scanner.next_selected_rows(&everything, TIME, None)? {
+        let intervals = parse_texts(&picked, INTERVAL, "interval", |it| it.parse().ok())?;
+        let imports = parse_texts(&picked, IMPORT, "import", |it| Some(Arc::from(it)))?;
+        let rows = read_candles(&picked)?.into_iter().zip(intervals).zip(imports);
+        each(
+            rows.map(|((candle, interval), import)| ExternalCandle { interval, candle, import })
+                .collect(),
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns whether a verified file has a row of an import.
+pub fn has_rows_of<R: ChunkReader + 'static>(file: R, import: &str) -> Result<bool, FileError> {
+    let (mut scanner, everything) = (Scanner::open(file)?, Selection::everything());
+    while let Some(picked) = scanner.next_selected_rows(&everything, TIME, None)? {
+        if picked.column::<ByteArrayType>(IMPORT)?.iter().any(|it| it.data() == import.as_bytes()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Rewrites a verified file with only the rows that `keep` accepts. Returns `None` if no row is left.
+///
+/// Fails if the file has columns that this release does not know.
+pub fn filter<R: ChunkReader + Clone + 'static>(
+    file: R,
+    mut keep: impl FnMut(&ExternalCandle) -> bool,
+) -> Result<Option<Remainder>, FileError> {
+    Scanner::open(file.clone())?.ensure_known_columns(TABLE)?;
+    let mut out = file::new_writer(Vec::new(), LAYOUT.schema()?, LAYOUT.increasing_columns)?;
+    let (mut rows, mut first_us, mut last_us) = (0, u64::MAX, 0);
+    read_row_groups(file, |mut part| {
+        part.retain(&mut keep);
+        for ExternalCandle { candle, .. } in &part {
+            (first_us, last_us) = (first_us.min(candle.open_us), last_us.max(candle.open_us));
+        }
+        rows += part.len() as u64;
+        if part.is_empty() { Ok(()) } else { put_row_group(&mut out, &part) }
+    })?;
+    let bytes = out.into_inner()?;
+    Ok((rows > 0).then_some(Remainder { bytes, rows, first_us, last_us }))
+}
+
+fn parse_origin(name: &str) -> Option<CandleOrigin> {
+    [CandleOrigin::Venue, CandleOrigin::File].into_iter().find(|it| it.as_str() == name)
+}
+
+fn put_row_group(
+    file: &mut SerializedFileWriter<Vec<u8>>,
+    rows: &[ExternalCandle],
+) -> Result<(), FileError> {
+    let (mut group, candles) = (file.next_row_group()?, || rows.iter().map(|it| &it.candle));
+    put_texts(&mut group, candles().map(|it| &*it.venue))?;
+    put_texts(&mut group, candles().map(|it| it.symbol.as_str()))?;
+    put_texts(&mut group, rows.iter().map(|it| it.interval.as_str()))?;
+    put_longs(&mut group, candles().map(|it| it.open_us))?;
+    put_decimals(&mut group, candles().map(|it| it.open))?;
+    put_decimals(&mut group, candles().map(|it| it.high))?;
+    put_decimals(&mut group, candles().map(|it| it.low))?;
+    put_decimals(&mut group, candles().map(|it| it.close))?;
+    put_decimals(&mut group, candles().map(|it| it.volume))?;
+    put_optional_decimals(&mut group, candles().map(|it| it.quote_volume))?;
+    file::put_optional::<Int64Type>(
+        &mut group,
+        candles().map(|it| it.trades.map(u64::cast_signed)),
+    )?;
+    put_optional_decimals(&mut group, candles().map(|it| it.taker_buy_volume))?;
+    put_texts(&mut group, candles().map(|it| it.origin.as_str()))?;
+    put_texts(&mut group, rows.iter().map(|it| &*it.import))?;
+    group.close()?;
+    Ok(())
+}
+
+fn read_candles(picked: &SelectedRows<'_>) -> Result<Vec<TableCandle>, FileError> {
+    let numbers: Vec<Vec<i128>> =
+        (OPEN..=VOLUME).map(|column| picked.decimals(column)).collect::<Result<_, _>>()?;
+    let quote_volumes = picked.optional_decimals("quote_volume")?;
+    let trades = picked.optional_column::<Int64Type>("trades")?;
+    let taker_buy_volumes = picked.optional_decimals("taker_buy_volume")?;
+    let origins = parse_texts(picked, ORIGIN, "origin", parse_origin)?;
+    let candles = picked.rows.iter().zip(origins).map(|(&(row, source, open_us), origin)| {
+        let (venue, symbol) = picked.sources[source].clone();
+        TableCandle {
+            venue,
+            symbol,
+            open_us,
+            open: numbers[0][row],
+            high: numbers[1][row],
+            low: numbers[2][row],
+            close: numbers[3][row],
+            volume: numbers[4][row],
+            quote_volume: quote_volumes[row],
+            trades: trades[row].map(i64::cast_unsigned),
+            taker_buy_volume: taker_buy_volumes[row],
+            origin,
+            complete: true,
+            revision: 0,
+        }
+    });
+    Ok(candles.collect())
+}
+
+/// Returns one parsed value per selected row. A run of equal texts is parsed once.
+fn parse_texts<T: Clone>(
+    picked: &SelectedRows<'_>,
+    index: usize,
+    column: &'static str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Vec<T>, FileError> {
+    let (texts, mut values) = (picked.column::<ByteArrayType>(index)?, Vec::new());
+    for run in picked.rows.chunk_by(|a, b| texts[a.0].data() == texts[b.0].data()) {
+        let row = run[0].0;
+        let value = texts[row].as_utf8().ok().and_then(&parse);
+        values.resize(values.len() + run.len(), value.ok_or(FileError::Malformed { row, column })?);
+    }
+    Ok(values)
+}
