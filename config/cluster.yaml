@@ -26,6 +26,10 @@ people:
 scopes:
   warm/global:
     symbols: [BTC/USD, ETH/USD]
+    # A pattern such as "*/USD" in `symbols` makes a rule, which these keys narrow (docs/universe.md):
+    # exclude: [USDT/USD, "USDC/*"]
+    # min_turnover: 100k     # over 24 hours, in the quote currency
+    # top: 200               # the most traded matches at each venue
     venues: [kraken]         # also: binance, coinbase, okx
     primary: us-east-1
     mode: approve            # observe: only report; approve: request approval; auto: fail over without approval
@@ -33,7 +37,8 @@ scopes:
     partition_writes: stop   # without a quorum: stop, or fork (keep writing for this region's readers only)
     # Lowers the approvals needed if approvers do not respond to a notification and the known loss is small.
     # on_silence: { after: 10m, kinds: [emergency], people: 1, max_loss_rows: 1000 }
-  # With `quotes: true`, a cold scope also stores the best bid and ask of each second.
+  # With `quotes: true`, a cold scope also stores the best bid and ask of each second; with `liquidity: true`,
+  # the spread and depth of each minute. With `lookback: 30d`, it fetches that much history for each pair.
   cold/global: { symbols: [BTC/USD, ETH/USD], primary: us-east-1, people: 2 }
   # A hot scope selects the feed that serves a region: its own, or a fallback. It moves automatically.
   hot/us-east-1: {}

@@ -15,6 +15,12 @@ users:
 signed_approvals: true # users create their own keys: cryptorun user invite NAME
 
 symbols: [BTC/USD, ETH/USD]
+# Or follow the most traded pairs, with new listings (docs/universe.md):
+# symbols: ["*/USD"]
+# exclude: [USDT/USD, USDC/USD]
+# min_turnover: 100k
+# top: 200
+lookback: 30d # the history that is fetched from the venues for each pair
 venues: [kraken] # also: binance, coinbase, okx
 mode: approve # auto: fail over without approval
 

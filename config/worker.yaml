@@ -36,7 +36,7 @@ control:
 # Connection settings of the venues that the scopes use.
 venues:
   kraken:
-    depth: 10                # the order book depth that Kraken's checksum covers
+    # depth: 100             # levels per side; by default as many as ±2 % of each pair's price needs
     enabled: true            # false: do not connect; receive its trades from other regions
     clients: 1               # workers that share this public address, and so the venue's rate limits
 

@@ -41,6 +41,7 @@ use cryptorun_core::model::statement::{
     ProposalId, Purpose, RequestStatement, SignedStatement, Statement, action,
 };
 use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::model::universe::{Universe, UniverseChange, UniverseExit, UniverseSpan};
 use cryptorun_core::model::users::{Actor, Grant as RoleGrant, OperatorId, Person, Role};
 use cryptorun_core::types::clock_offset::Offset;
 use cryptorun_core::types::link_stats::Path;
@@ -302,6 +303,18 @@ pub fn commands() -> Vec<Command> {
             certificate: "a chain".to_owned(),
         }),
         Command::Revoke(Revoke { certificates: revoked() }),
+        Command::RecordUniverse(cryptorun_core::model::command::RecordUniverse {
+            session: session(),
+            change: UniverseChange {
+                scope: warm_scope(),
+                token: token(),
+                venue: "kraken".to_owned(),
+                revision: 7,
+                entered: ["SOL/USD".parse().unwrap()].into(),
+                left: [("LUNA/USD".parse().unwrap(), UniverseExit::Delisted)].into(),
+                problem: Some("no turnovers".to_owned()),
+            },
+        }),
         Command::OpenIncident(incident()),
         Command::CloseIncident(CloseIncident { subject: "us-east-1".into(), ago: Millis(9) }),
         Command::AuditDataAct(cryptorun_core::model::command::AuditDataAct {
@@ -393,7 +406,7 @@ fn revoked() -> BTreeSet<RevokedCertificate> {
     [RevokedCertificate { issuer: "c0ffee".to_owned(), serial: "0a".to_owned() }].into()
 }
 
-fn signing_records() -> [Record; 5] {
+fn records_of_version_5() -> [Record; 6] {
     let invitation = Invitation {
         invite: invite(),
         by: "ana".into(),
@@ -421,6 +434,20 @@ fn signing_records() -> [Record; 5] {
             offered_roster: vec![roster_entry()],
         }),
         Record::Revocations(revoked()),
+        Record::Universe(Universe {
+            revision: 7,
+            changed_at: WallTime(30),
+            is_evaluated: true,
+            problem: Some("no turnovers".to_owned()),
+            spans: vec![UniverseSpan {
+                venue: "kraken".to_owned(),
+                symbol: "LUNA/USD".parse().unwrap(),
+                since: WallTime(20),
+                until: Some(WallTime(30)),
+                ended_by: Some(UniverseExit::BelowRule),
+            }],
+            ..Universe::new(warm_scope(), "kraken".to_owned(), WallTime(10))
+        }),
     ]
 }
 
@@ -662,6 +689,6 @@ pub fn records() -> Vec<Record> {
         at,
         ended: Some((End::Settled { fates, trades: 7, at: position() }, at)),
     }));
-    kept.extend(signing_records());
+    kept.extend(records_of_version_5());
     kept
 }

@@ -6,7 +6,8 @@ use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::signing::InitializeSigned;
 use cryptorun_core::model::command::{
-    AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, Release, Renew,
+    AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, RecordUniverse,
+    Release, Renew,
 };
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::roster::change::RosterChange;
@@ -46,6 +47,7 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::ClaimReview(_)
         | Command::CompareTrades(_)
         | Command::AuditDataAct(_)
+        | Command::RecordUniverse(_)
         | Command::InitializeSigned(_)
         | Command::OfferKey(_)
         | Command::OfferRoster(_)
@@ -99,6 +101,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         | Command::Release(Release { session, .. })
         | Command::Handover(Handover { session, .. })
         | Command::AuditDataAct(AuditDataAct { session, .. })
+        | Command::RecordUniverse(RecordUniverse { session, .. })
         | Command::CompareTrades(CompareTrades { session, .. }) => {
             check_session_owner(machine, actor, session, None)
         }

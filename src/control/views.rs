@@ -6,6 +6,7 @@
 mod next_steps;
 mod promotions;
 mod scopes;
+pub mod universe;
 
 pub use promotions::{dry_run, promotion_status};
 pub use scopes::{
@@ -76,7 +77,11 @@ pub fn status(
 ) -> Status {
     let open: Vec<&Promotion> = machine.open_promotions().collect();
     let diagnoses = diagnoses(machine, context.quorum_lost);
-    let todo = pending_actions(machine, &open, &diagnoses, caller);
+    let mut todo = pending_actions(machine, &open, &diagnoses, caller);
+    let universe_problems = universe::universe_problems(machine);
+    if !universe_problems.is_empty() {
+        todo.push("compare the rule with the venue's pairs: cryptorun hot pairs".to_owned());
+    }
     let mut incidents = incidents(machine, &diagnoses, local);
     for incident in &mut incidents {
         incident.steps =
@@ -89,6 +94,7 @@ pub fn status(
         diagnoses,
         scopes: scope_statuses((machine, index), context.wall, caller, candidate_cache),
         expiring: Vec::new(),
+        universe_problems,
         open: open.iter().map(|promotion| promotion.id).collect(),
     }
 }

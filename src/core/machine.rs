@@ -53,6 +53,7 @@ pub(crate) mod tests;
 mod topology;
 mod trade_comparison;
 pub mod traffic;
+mod universe;
 mod upkeep;
 
 pub(crate) use notifications::{SHARED_PAGE_WITHIN, shares_lost_region_page};
@@ -78,6 +79,7 @@ use crate::model::rules::{RuleChange, RuleId};
 use crate::model::schedule::Scheduled;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
+use crate::model::universe::Universe;
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::COMMAND_ENCODING_SINCE;
 use crate::types::name::Name;
@@ -114,6 +116,7 @@ pub struct Machine {
     pub(crate) retired_scopes: BTreeMap<ScopeId, Scope>,
     pub(crate) incidents: BTreeMap<Name, IncidentRecord>,
     pub(crate) signing: SigningState,
+    pub(crate) universes: BTreeMap<(ScopeId, String), Universe>,
     pub(crate) index: index::Index,
 }
 
@@ -151,6 +154,9 @@ impl fmt::Debug for Machine {
         }
         if self.signing != SigningState::default() {
             fields.field("signing", &self.signing);
+        }
+        if !self.universes.is_empty() {
+            fields.field("universes", &self.universes);
         }
         fields.finish()
     }
@@ -421,6 +427,7 @@ impl Machine {
             Command::Join(join) => self.join(context, join),
             Command::DeliverCertificate(delivery) => self.deliver_certificate(context, delivery),
             Command::Revoke(revoke) => self.revoke(context, revoke),
+            Command::RecordUniverse(record) => self.record_universe(context, record),
         }
     }
 
@@ -453,6 +460,7 @@ impl Machine {
         self.clock.next_review = 1;
         context.mark_record_changed(RecordKey::Cluster);
         self.append_audit(context, "found", &found.id.to_string(), &detail);
+        self.configure_universes(context, None);
         Ok(Outcome::Done)
     }
 
@@ -593,6 +601,9 @@ impl Machine {
             RecordKey::Revocations => {
                 Some(&self.signing.revoked).filter(|it| !it.is_empty()).map(RecordRef::Revocations)
             }
+            RecordKey::Universe(scope, venue) => {
+                self.universes.get(&(scope.clone(), venue.clone())).map(RecordRef::Universe)
+            }
         }
     }
 
@@ -628,6 +639,9 @@ impl Machine {
         keys.extend(self.signing.proofs.keys().cloned().map(RecordKey::Proof));
         let single = [RecordKey::Enrollment, RecordKey::Revocations].into_iter();
         keys.extend(single.filter(|key| self.record(key).is_some()));
+        keys.extend(
+            self.universes.keys().cloned().map(|(id, venue)| RecordKey::Universe(id, venue)),
+        );
         keys
     }
 
@@ -690,6 +704,9 @@ impl Machine {
             Record::Proof(it) => drop(self.signing.proofs.insert(it.scope.clone(), it)),
             Record::Enrollment(enrollment) => self.signing.enrollment = enrollment,
             Record::Revocations(revoked) => self.signing.revoked = revoked,
+            Record::Universe(it) => {
+                drop(self.universes.insert((it.scope.clone(), it.venue.clone()), it));
+            }
         }
     }
 }

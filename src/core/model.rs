@@ -36,4 +36,5 @@ pub mod severity;
 pub mod slo;
 pub mod statement;
 pub mod trade_comparison;
+pub mod universe;
 pub mod users;

@@ -1,5 +1,6 @@
 //! Basic value types without business logic: time, tokens, names, hashes and measurements.
 
+pub mod amount;
 pub mod chain;
 pub mod clock_offset;
 pub mod codec;
@@ -8,6 +9,7 @@ pub mod feature;
 pub mod link_stats;
 pub mod name;
 pub mod parse;
+pub mod pattern;
 pub mod position;
 pub mod quality;
 pub mod region;

@@ -18,6 +18,7 @@ mod rules;
 mod sessions;
 mod simulation;
 mod status;
+mod universe;
 mod worker;
 
 use crate::model::audit::AuditEntry;
@@ -46,6 +47,7 @@ pub use rules::*;
 pub use sessions::*;
 pub use simulation::*;
 pub use status::*;
+pub use universe::*;
 pub use worker::*;
 
 /// The response to a write: its log index and result.

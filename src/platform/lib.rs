@@ -34,6 +34,8 @@ pub mod settings;
 pub mod shutdown;
 pub mod spawn;
 #[cfg(feature = "server")]
+pub mod supervisor;
+#[cfg(feature = "server")]
 pub mod systemd;
 #[cfg(feature = "server")]
 pub mod telemetry;

@@ -29,6 +29,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::warn;
 
 pub use body::RequestBody;
+pub use port_owner::describe_port_owner;
 pub use serve::{Handler, HttpVersion, serve_http, serve_http_with_drain_timeout};
 
 use crate::net::Peer;

@@ -17,7 +17,7 @@ pub type CliClient = cryptorun_client::api::Client<Failure>;
 /// How long a read waits for one node before it is also sent to the next.
 pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
 
-const CREDENTIALS_HINT: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
+const CREDENTIALS_HINT: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY; to run a cluster on this machine: cryptorun start";
 
 /// Builds a client from the command-line options, environment variables and the saved context (`cryptorun context`).
 pub fn connect(args: &ClientArgs) -> Result<CliClient, Failure> {

@@ -123,6 +123,7 @@ pub fn status() -> Status {
     Status {
         incidents: Vec::new(),
         expiring: Vec::new(),
+        universe_problems: Vec::new(),
         at: read_at(),
         diagnoses: Vec::new(),
         todo: Vec::new(),

@@ -15,6 +15,10 @@ use std::time::Duration;
 pub const PROMETHEUS: &str = "service:prometheus";
 pub const APP_SCOPE_PREFIX: &str = "app/";
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
+pub const DEFAULT_BASE_PORT: u16 = 7400;
+/// The distance between the node's first port and the worker's.
+pub const WORKER_PORT_OFFSET: u16 = 10;
+pub const BASE_PORTS: std::ops::RangeInclusive<u16> = 1024..=65_500;
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 const ROLES: [&str; 4] = ["reader", "operator", "approver", "admin"];
 /// Keys that are copied unchanged to `cluster.yaml`, whose reader validates them.
@@ -50,6 +54,8 @@ pub struct HostEntry {
     /// A DNS name or an IP address, without brackets.
     pub address: String,
     pub node_id: Option<u64>,
+    /// The port of the node's admin API. The next two ports are for Raft and health checks.
+    pub base_port: u16,
     pub overrides: Overrides,
 }
 
@@ -153,6 +159,15 @@ impl Deployment {
 }
 
 impl HostEntry {
+    /// Returns the port of the worker's data API. The next two ports are for replication and health checks.
+    pub fn worker_port(&self) -> u16 {
+        self.base_port + WORKER_PORT_OFFSET
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        self.address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
     /// Returns `host:port`.
     pub fn endpoint(&self, port: u16) -> String {
         match self.address.contains(':') {
@@ -171,6 +186,14 @@ fn read_hosts(r: &Reader) -> Vec<HostEntry> {
         let address = address.example("10.0.1.5").map(|text| host_name(&text)).required();
         let node_id =
             entry.as_ref().and_then(|entry| entry.integer("node_id").example("4").optional());
+        let base_port = entry.as_ref().and_then(|entry| {
+            let port = entry.integer("base_port").example("7400").map(|port| {
+                let port = u16::try_from(port).ok().filter(|it| BASE_PORTS.contains(it));
+                port.ok_or_else(|| "must be between 1024 and 65500".to_owned())
+            });
+            port.optional()
+        });
+        let base_port = base_port.unwrap_or(DEFAULT_BASE_PORT);
         let overrides = entry.as_ref().map(overrides).unwrap_or_default();
         if let Some(reason) = name_problem(region) {
             all.problem(region, reason, "");
@@ -183,7 +206,13 @@ fn read_hosts(r: &Reader) -> Vec<HostEntry> {
             );
         }
         let region = region.to_owned();
-        hosts.extend(address.map(|address| HostEntry { region, address, node_id, overrides }));
+        hosts.extend(address.map(|address| HostEntry {
+            region,
+            address,
+            node_id,
+            base_port,
+            overrides,
+        }));
     }
     if all.keys().is_empty() {
         r.problem("hosts", "names no host", "us-east-1: 10.0.1.5");

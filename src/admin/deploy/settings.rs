@@ -5,6 +5,8 @@
 use super::file::{APP_SCOPE_PREFIX, Deployment, HostEntry};
 use super::state::RenderState;
 use cryptorun_control::settings::{cluster_of, node_of, read_sources, sources_beside};
+use cryptorun_core::model::config::edit::format_duration;
+use cryptorun_core::model::config::market::Listing;
 use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
 use cryptorun_worker::app::settings::read_worker_from;
 use serde_json::json;
@@ -12,10 +14,6 @@ use serde_yaml_ng::{Mapping, Value};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// The port of the node's admin API. The next two ports are for Raft and health checks.
-pub const NODE_PORT: u16 = 7400;
-/// The port of the worker's data API. The next two ports are for replication and health checks.
-pub const WORKER_PORT: u16 = 7410;
 pub const DATA_FOLDER: &str = "/var/lib/cryptorun";
 const HEADER: &str =
     "# Written by `cryptorun deploy render`. Edit the deployment file, not this one.\n";
@@ -57,8 +55,8 @@ pub fn render(
         let parsed = read_worker_from(reader(path, &worker), path);
         let worker_data = parsed.map_err(|it| prefix_problem_keys("worker", it))?.data;
         Ok([
-            process_settings("node", &node, node_data, path)?,
-            process_settings("worker", &worker, worker_data, path)?,
+            process_settings("node", &node, node_data, host, path)?,
+            process_settings("worker", &worker, worker_data, host, path)?,
         ])
     };
     let hosts =
@@ -87,8 +85,11 @@ pub fn crl_file_name(deployment: &Deployment) -> Option<&'static str> {
 
 fn cluster(deployment: &Deployment, state: &RenderState) -> Mapping {
     let region = |host: &HostEntry| {
-        let (node, raft, api) =
-            (state.node(&host.region), host.endpoint(NODE_PORT + 1), host.endpoint(NODE_PORT));
+        let (node, raft, api) = (
+            state.node(&host.region),
+            host.endpoint(host.base_port + 1),
+            host.endpoint(host.base_port),
+        );
         let keys = [("node", json!(node)), ("raft", json!(raft)), ("api", json!(api))];
         (host.region.clone().into(), ordered_mapping(keys).into())
     };
@@ -127,7 +128,9 @@ fn scope(deployment: &Deployment, state: &RenderState, name: &str, own: &Mapping
     }
     let listing = deployment.listing.as_ref().filter(|_| !name.starts_with(APP_SCOPE_PREFIX));
     let home = own.get("residency").and_then(Value::as_str);
-    let has_quotes = listing.is_some_and(|it| it.quotes && name.starts_with("cold/"));
+    let cold = listing.filter(|_| name.starts_with("cold/"));
+    // The top-level rule narrows the top-level patterns, so a scope with its own `symbols` does not inherit it.
+    let rule = listing.and_then(|it| it.rule.as_ref()).filter(|_| !own.contains_key("symbols"));
     let members = own.get("members").and_then(Value::as_sequence);
     let members: Vec<&str> = members.into_iter().flatten().filter_map(Value::as_str).collect();
     let first_member =
@@ -135,19 +138,24 @@ fn scope(deployment: &Deployment, state: &RenderState, name: &str, own: &Mapping
     let defaults = ordered_mapping([
         ("primary", json!(home.or(first_member).unwrap_or(&state.primary))),
         ("members", json!(home.map(|home| [home]))),
-        ("symbols", json!(listing.map(|it| &it.symbols))),
+        ("symbols", json!(listing.map(Listing::symbol_entries))),
+        ("exclude", json!(rule.map(|it| &it.exclude).filter(|it| !it.is_empty()))),
+        ("min_turnover", json!(rule.and_then(|it| it.min_turnover))),
+        ("top", json!(rule.and_then(|it| it.top))),
         ("venues", json!(listing.map(|it| &it.venues))),
-        ("quotes", json!(has_quotes.then_some(true))),
+        ("lookback", json!(cold.and_then(|it| it.lookback).map(format_duration))),
+        ("quotes", json!(cold.and_then(|it| it.quotes.then_some(true)))),
+        ("liquidity", json!(cold.and_then(|it| it.liquidity.then_some(true)))),
     ]);
     merged(defaults, [&deployment.scope_defaults, own])
 }
 
 fn node(deployment: &Deployment, state: &RenderState, host: &HostEntry) -> Mapping {
     let peers = other_hosts(deployment, host).map(|peer| {
-        let (raft, api) = (peer.endpoint(NODE_PORT + 1), peer.endpoint(NODE_PORT));
+        let (raft, api) = (peer.endpoint(peer.base_port + 1), peer.endpoint(peer.base_port));
         json!({ "node": state.node(&peer.region), "region": peer.region, "raft": raft, "api": api })
     });
-    let [api, raft, health] = listeners(host, NODE_PORT);
+    let [api, raft, health] = listeners(host, host.base_port);
     ordered_mapping([
         ("node", json!(state.node(&host.region))),
         ("region", json!(host.region)),
@@ -161,8 +169,8 @@ fn node(deployment: &Deployment, state: &RenderState, host: &HostEntry) -> Mappi
 
 fn worker(deployment: &Deployment, host: &HostEntry) -> Mapping {
     let control =
-        [host].into_iter().chain(other_hosts(deployment, host)).map(|it| it.endpoint(NODE_PORT));
-    let [api, data, health] = listeners(host, WORKER_PORT);
+        [host].into_iter().chain(other_hosts(deployment, host)).map(|it| it.endpoint(it.base_port));
+    let [api, data, health] = listeners(host, host.worker_port());
     ordered_mapping([
         ("region", json!(host.region)),
         ("data", json!(format!("{DATA_FOLDER}/worker"))),
@@ -170,7 +178,7 @@ fn worker(deployment: &Deployment, host: &HostEntry) -> Mapping {
         ("listen", json!({ "api": api, "data": data, "health": health })),
         (
             "advertise",
-            json!({ "api": host.endpoint(WORKER_PORT), "data": host.endpoint(WORKER_PORT + 1) }),
+            json!({ "api": host.endpoint(host.worker_port()), "data": host.endpoint(host.worker_port() + 1) }),
         ),
         ("control", control.collect()),
     ])
@@ -217,17 +225,21 @@ fn merged<const N: usize>(mut keys: Mapping, overrides: [&Mapping; N]) -> Mappin
     keys
 }
 
-/// Builds a process's settings. The data path is restricted because it goes into a unit file and a shell script.
+/// Returns whether a path needs no quoting in a unit file or a shell script.
+pub fn is_plain_path(path: &Path) -> bool {
+    path.to_string_lossy().chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+}
+
+/// Builds a process's settings. The data path must be plain, except on a loopback host, which may run without units.
 fn process_settings(
     role: &'static str,
     keys: &Mapping,
     data: PathBuf,
+    host: &HostEntry,
     file: &Path,
 ) -> Result<ProcessSettings, SettingsProblems> {
     let written = keys.get("data").and_then(Value::as_str).unwrap_or_default();
-    if !written.starts_with('/')
-        || !written.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
-    {
+    if !written.starts_with('/') || !(is_plain_path(&data) || host.is_loopback()) {
         let reason = format!("{role}.data must be an absolute path of letters, digits and / . _ -");
         return Err(SettingsProblems::whole_file(&file.display().to_string(), reason));
     }

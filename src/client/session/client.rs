@@ -13,12 +13,14 @@
 //!  1. At most one renewal is outstanding, with at most as many attempts in flight as there are endpoints.
 //!  2. A session is ended only after no lease can be held under it any more.
 
+mod universe;
+
 use crate::session::control::{Answer, Call, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::command::{Outcome, Renewed};
 use cryptorun_core::model::config::ClusterId;
-use cryptorun_core::model::config::market::Assignment;
+use cryptorun_core::model::config::market::{Assignment, AssignmentVersion};
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::refusal::{DUPLICATE_WORKER, NOT_GRANTED};
@@ -40,13 +42,14 @@ use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::{Platform, lock};
 use futures_util::StreamExt;
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Delay between attempts to open a session.
@@ -102,6 +105,7 @@ pub struct SessionClient {
     /// The scopes that this process has held since it last lost a session; `None` before the first loss.
     scopes_held_since_session_loss: Mutex<Option<BTreeSet<ScopeId>>>,
     session_changed: watch::Sender<Option<SessionKey>>,
+    assignment_is_outdated: Notify,
 }
 
 #[derive(Clone, Debug)]
@@ -148,6 +152,7 @@ impl SessionClient {
             directives_index: Mutex::default(),
             scopes_held_since_session_loss: Mutex::default(),
             session_changed: watch::Sender::new(None),
+            assignment_is_outdated: Notify::new(),
         })
     }
 
@@ -156,7 +161,8 @@ impl SessionClient {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let (client, token) = (Arc::clone(&self), stop.clone());
         let follow = async move {
-            token.run_until_cancelled(client.follow_directives()).await.unwrap_or(())
+            let both = join(client.follow_directives(), client.download_assignments());
+            token.run_until_cancelled(both).await;
         };
         let stream = self.platform.spawn.spawn("directives", Box::pin(follow));
         stop.run_until_cancelled(self.maintain_session()).await;
@@ -226,7 +232,8 @@ impl SessionClient {
                     self.state.opened(&opened.renewed, opened.timing, opened.limits);
                     *lock(&self.directives_index) = None;
                     let Renewed { cluster, session: key, .. } = opened.renewed;
-                    self.receive(cluster, opened.people, opened.directives, opened.assignment);
+                    let assignment = (opened.assignment, opened.assignment_version);
+                    self.receive(cluster, opened.people, opened.directives, assignment);
                     let session = Session { cluster, key, timing: opened.timing };
                     self.set_session(Some(session.clone()));
                     return session;
@@ -369,7 +376,8 @@ impl SessionClient {
                 }
                 *lock(&self.directives_index) = response.directed;
                 let cluster = response.renewed.cluster;
-                self.receive(cluster, response.people, response.directives, response.assignment);
+                let assignment = (response.assignment, response.assignment_version);
+                self.receive(cluster, response.people, response.directives, assignment);
                 for (scope, why) in &response.renewed.withheld {
                     tracing::warn!(%scope, ?why, "lease not extended");
                 }
@@ -406,11 +414,14 @@ impl SessionClient {
         cluster: ClusterId,
         users: Option<PeopleTable>,
         directives: Vec<Directive>,
-        assignment: Option<Assignment>,
+        (assignment, announced): (Option<Assignment>, Option<AssignmentVersion>),
     ) {
         self.state.receive(users.map(|table| KnownPeople { cluster, table }), directives);
         if let Some(assignment) = assignment {
             self.state.set_assignment(assignment);
+        }
+        if announced.is_some_and(|version| self.state.lacks_assignment(cluster, version)) {
+            self.assignment_is_outdated.notify_one();
         }
     }
 

@@ -203,6 +203,10 @@ pub fn post(path: impl Into<String>, body: &impl Serialize) -> Call {
     Call { method: Method::POST, path: path.into(), body, idempotency: None }
 }
 
+pub fn get(path: impl Into<String>) -> Call {
+    Call { method: Method::GET, path: path.into(), body: Bytes::new(), idempotency: None }
+}
+
 pub fn delete(path: impl Into<String>) -> Call {
     Call { method: Method::DELETE, path: path.into(), body: Bytes::new(), idempotency: None }
 }

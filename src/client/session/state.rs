@@ -16,7 +16,7 @@ use crate::session::lease_history::{LeaseHistory, LeaseSpan};
 use cryptorun_core::controller::directive::{Directive, Want};
 use cryptorun_core::machine::diagnose::{CLOCK_QUARANTINE_MS, CLOCK_WARN_MS};
 use cryptorun_core::model::command::Renewed;
-use cryptorun_core::model::config::market::Assignment;
+use cryptorun_core::model::config::market::{Assignment, AssignmentVersion};
 use cryptorun_core::model::config::{ClusterId, Limits};
 use cryptorun_core::model::held_leases::{HeldLease, HeldLeases};
 use cryptorun_core::model::scope::ScopeId;
@@ -496,10 +496,15 @@ impl SessionState {
     /// Stores this worker's assignment from the cluster, unless a newer one from the same cluster is known. A lagging
     /// node may send an outdated assignment.
     pub fn set_assignment(&self, received: Assignment) {
-        let version = |it: &Assignment| (it.cluster == received.cluster).then_some(it.version);
-        if self.assignment.borrow().as_ref().and_then(version) < Some(received.version) {
+        if self.lacks_assignment(received.cluster, received.full_version()) {
             self.assignment.send_replace(Some(received));
         }
+    }
+
+    /// Returns whether the known assignment is from another cluster or older than `version`.
+    pub(crate) fn lacks_assignment(&self, cluster: ClusterId, version: AssignmentVersion) -> bool {
+        let known = self.assignment.borrow();
+        known.as_ref().is_none_or(|it| it.cluster != cluster || it.full_version() < version)
     }
 
     /// Returns the configuration version of the last assignment from that cluster.

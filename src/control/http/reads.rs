@@ -5,6 +5,7 @@ use super::{ApiCall, HttpState, Json, JsonResult};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, RequestFailure};
 use crate::service::{ReadQuery, StatusInputs};
+use crate::views::universe::Membership;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::header;
@@ -13,8 +14,11 @@ use cryptorun_core::model::record::Request;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_core::wire::{Explanation, RegionStatus, ScopeStatus, Status, WhoAmI};
+use cryptorun_core::wire::{
+    Explanation, RegionStatus, ScopeStatus, Status, UniverseStatus, WhoAmI,
+};
 use cryptorun_platform::lock;
+use cryptorun_platform::settings::parse_past_time;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -84,6 +88,32 @@ impl ScopeCache {
 
 pub(super) async fn regions(call: ApiCall) -> JsonResult<Vec<RegionStatus>> {
     call.service.regions(call.read_options()?).await.map(Json)
+}
+
+#[derive(Deserialize)]
+struct UniverseQuery {
+    scope: Option<String>,
+    at: Option<String>,
+    #[serde(default)]
+    history: bool,
+}
+
+pub(super) async fn universe(call: ApiCall) -> JsonResult<UniverseStatus> {
+    let UniverseQuery { scope, at, history } = call.query()?;
+    let scope =
+        scope.map(|it| it.parse::<ScopeId>()).transpose().map_err(RequestFailure::bad_request)?;
+    let membership = match (at, history) {
+        (Some(_), true) => {
+            return Err(RequestFailure::bad_request("give `at` or `history`, not both"));
+        }
+        (Some(at), false) => {
+            let at = parse_past_time(&at, call.service.cluster_time());
+            Membership::At(at.map_err(RequestFailure::bad_request)?)
+        }
+        (None, true) => Membership::History,
+        (None, false) => Membership::Current,
+    };
+    call.service.universe(scope.as_ref(), membership, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn request(Path(key): Path<String>, call: ApiCall) -> JsonResult<Request> {

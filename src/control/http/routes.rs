@@ -82,6 +82,8 @@ routes! {
     get "/v1/scopes" READER_OR_WORKER => reads::scopes;
     "Get a scope"
     get "/v1/scopes/{tier}/{group}" READER_OR_WORKER => reads::scope;
+    "List the pairs that the scopes' rules select, now or in the past"
+    get "/v1/universe" READER => reads::universe;
     "List regions with their links and health"
     get "/v1/regions" READER => reads::regions;
     "Get a drain's plan or progress"
@@ -108,6 +110,10 @@ routes! {
     post "/v1/sessions/{id}/comparisons" WORKER => sessions::record_comparison;
     "Audit a destructive request before a worker carries it out"
     post "/v1/sessions/{id}/acts" WORKER => sessions::audit_data_act;
+    "Record the pairs that enter and leave a scope, as its holder"
+    post "/v1/sessions/{id}/universe" WORKER => sessions::record_universe;
+    "Get the scopes and pairs of the calling worker's region"
+    get "/v1/assignment" WORKER => sessions::assignment;
     "End a session and release its leases"
     delete "/v1/sessions/{id}" SESSION_OWNER => sessions::end;
     "Stream a session's directives"

@@ -7,6 +7,7 @@ use crate::service::KnownVersions;
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use cryptorun_core::model::config::market::Assignment;
 use cryptorun_core::wire::{Accepted, RenewAnswer, SessionOpened, SessionStatus};
 use futures_util::{Stream, StreamExt};
 use std::convert::Infallible;
@@ -47,6 +48,14 @@ pub(super) async fn audit_data_act(call: ApiCall) -> JsonResult<Accepted> {
         .audit_data_act(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
         .await
         .map(Json)
+}
+
+pub(super) async fn record_universe(call: ApiCall) -> JsonResult<Accepted> {
+    call.service.record_universe(&call.caller, call.id()?, call.body()?).await.map(Json)
+}
+
+pub(super) async fn assignment(call: ApiCall) -> JsonResult<Assignment> {
+    call.service.assignment(&call.caller).map(Json)
 }
 
 pub(super) async fn end(call: ApiCall) -> JsonResult<Accepted> {

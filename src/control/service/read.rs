@@ -4,15 +4,18 @@ use super::{Service, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::log::{ReadInfo, wait_applied};
 use crate::problem::{ApiResult, RequestFailure};
+use crate::views::universe::{Membership, universe_status};
 use crate::views::{self, ReadContext};
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::incident::LocalView;
 use cryptorun_core::model::record::{Request, RequestKey};
+use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
-    Consistency, Explanation, RegionStatus, ScopeStatus, SessionStatus, Status, WhoAmI,
+    Consistency, Explanation, RegionStatus, ScopeStatus, SessionStatus, Status, UniverseStatus,
+    WhoAmI,
 };
 use cryptorun_platform::boxed;
 use serde::Deserialize;
@@ -118,6 +121,26 @@ impl Service {
             status.todo.extend(status.expiring.iter().map(renew));
             status
         }))
+    }
+
+    /// Handles `GET /v1/universe`.
+    pub(crate) async fn universe(
+        &self,
+        scope: Option<&ScopeId>,
+        membership: Membership,
+        query: ReadQuery,
+    ) -> ApiResult<UniverseStatus> {
+        self.prepare_read(query).await?;
+        self.read_machine(|machine, _| {
+            let is_known = |id: &&ScopeId| {
+                machine.scopes().contains_key(*id) || machine.retired_scopes().contains_key(*id)
+            };
+            if let Some(scope) = scope.filter(|id| !is_known(id)).cloned() {
+                let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
+                return Err(Refusal::NoScope { scope, known: known.join(", ") }.into());
+            }
+            Ok(universe_status(machine, scope, membership))
+        })
     }
 
     /// Handles `GET /v1/scopes`.

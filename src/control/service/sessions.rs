@@ -8,14 +8,15 @@ use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::controller::directive::{Directive, directives_for_session};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
-    AuditDataAct, Command, CompareTrades, EndSession, Handover, OpenSession, Outcome, Release,
-    Renew, Renewed,
+    AuditDataAct, Command, CompareTrades, EndSession, Handover, OpenSession, Outcome,
+    RecordUniverse, Release, Renew, Renewed,
 };
-use cryptorun_core::model::config::market::Assignment;
+use cryptorun_core::model::config::market::{Assignment, AssignmentVersion};
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::model::universe::UniverseChange;
 use cryptorun_core::model::users::{Actor, PeopleTable};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
@@ -88,6 +89,7 @@ impl Service {
                 directives: directives_for_session(machine, &session),
                 people: users_since(machine, caller, None),
                 assignment: assignment_since(machine, caller, None),
+                assignment_version: announced_version(machine, caller),
             })
         })
     }
@@ -123,6 +125,7 @@ impl Service {
             },
             people: users_since(machine, caller, known.users_version),
             assignment: assignment_since(machine, caller, known.users_version),
+            assignment_version: announced_version(machine, caller),
         }))
     }
 
@@ -194,6 +197,23 @@ impl Service {
         self.submit(caller, key, Command::AuditDataAct(AuditDataAct { session, act })).await
     }
 
+    /// Handles `POST /v1/sessions/{id}/universe`.
+    pub async fn record_universe(
+        &self,
+        caller: &Caller,
+        session: SessionKey,
+        change: UniverseChange,
+    ) -> ApiResult<Accepted> {
+        self.submit(caller, None, Command::RecordUniverse(RecordUniverse { session, change })).await
+    }
+
+    /// Handles `GET /v1/assignment`. The response is this node's view; a worker ignores one that is outdated.
+    pub fn assignment(&self, caller: &Caller) -> ApiResult<Assignment> {
+        let region = caller.spiffe.region.as_str().into();
+        let assignment = self.read_machine(|machine, _| Assignment::of(machine, &region));
+        assignment.ok_or_else(|| RequestFailure::conflict("this cluster does not assign symbols"))
+    }
+
     /// Handles `GET /v1/sessions/{id}/directives`: streams the session's directives now and on every change, until the
     /// receiver is dropped or the session ends.
     ///
@@ -258,10 +278,17 @@ fn users_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option
 }
 
 /// Returns the part of the configuration that tells the workers in the caller's region what to store. Returns `None`
-/// unless the caller is a worker and the configuration is newer than version `known`.
+/// unless the caller is a worker, the configuration is newer than version `known`, and no download is announced.
 fn assignment_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<Assignment> {
     let is_newer = is_worker(caller) && known < Some(machine.cluster()?.config.version);
-    is_newer.then(|| Assignment::of(machine, &caller.spiffe.region.as_str().into()))?
+    let is_sent = is_newer && announced_version(machine, caller).is_none();
+    is_sent.then(|| Assignment::of(machine, &caller.spiffe.region.as_str().into()))?
+}
+
+/// Returns the version of a worker's assignment if it has a universe, which may be too large for a renewal.
+fn announced_version(machine: &Machine, caller: &Caller) -> Option<AssignmentVersion> {
+    let version = AssignmentVersion::of(machine, &caller.spiffe.region.as_str().into())?;
+    (is_worker(caller) && version.universe > 0).then_some(version)
 }
 
 /// Returns whether the caller is a worker. Applications receive neither the user table nor the symbols.

@@ -338,10 +338,29 @@ fn scopes(
         retentions.extend(retention.map(|span| (id.clone(), span)));
         scopes.insert(id, policy);
     }
+    check_lookbacks(r, market, retentions);
     if scopes.is_empty() && !r.has("scopes") {
         r.problem("scopes", "is missing", "scopes: {warm/global: {primary: us-east-1}}");
     }
     scopes
+}
+
+/// Checks that each look-back has a cold scope that stores it, and keeps it.
+fn check_lookbacks(r: &Reader, market: &Market, retentions: &BTreeMap<ScopeId, Millis>) {
+    for (id, listing) in &market.scopes {
+        let Some(lookback) = listing.lookback else { continue };
+        let cold = ScopeId::new(Tier::Cold, id.group.as_str());
+        let reason = match retentions.get(&cold) {
+            _ if !market.scopes.contains_key(&cold) => {
+                format!("needs the scope {cold}, with symbols, to store the fetched history")
+            }
+            Some(kept) if *kept < lookback && market.lookback_of(&cold) == Some(lookback) => {
+                format!("must not exceed the retention of {cold}, {}", format_duration(*kept))
+            }
+            _ => continue,
+        };
+        r.problem(&format!("scopes.{id}.lookback"), reason, "");
+    }
 }
 
 fn retention(entry: &Reader, tier: Option<Tier>) -> Option<Millis> {

@@ -218,3 +218,62 @@ fn written_configuration_round_trips() {
         check_cluster(&config).unwrap();
     }
 }
+
+/// Returns a cluster file in which `warm/global` and `cold/global` have these keys.
+fn with_market(warm: &str, cold: &str) -> String {
+    format!(
+        "cluster: c\nregions: {{a: {{node: 1, raft: 'h:1', api: 'h:2'}}}}\npeople: {{ana: {{roles: [admin]}}}}\n\
+         scopes:\n  warm/global: {{primary: a, {warm}}}\n  cold/global: {{primary: a, {cold}}}\n"
+    )
+}
+
+#[test]
+fn rule_is_read_as_typed_and_described_exactly_for_approvers() {
+    let named = "symbols: [BTC/USD]";
+    let before = read_cluster_text("f", &with_market(named, named), None).unwrap();
+    let warm = "symbols: [btc-usd, '*/usd'], exclude: [usdt_usd, USDC/*], min_turnover: $250k, top: 1_000, lookback: 1y";
+    let cold = "symbols: ['.*/USD'], min_turnover: 1e6, liquidity: yes";
+    let after = read_cluster_text("f", &with_market(warm, cold), None).unwrap();
+    check_cluster(&after).unwrap();
+    let shown = serde_json::to_string(&after).unwrap();
+    assert_eq!(read_cluster_text("f", &shown, None).unwrap(), after);
+    let edits = before.edits_to(&after).unwrap();
+    let lines: Vec<String> = edits.iter().flat_map(|edit| edit.describe_changes()).collect();
+    let expected = [
+        "scopes.warm/global.symbols: add */USD",
+        "scopes.warm/global.exclude: add USDC/*, USDT/USD",
+        "scopes.warm/global.min_turnover: – → 250k",
+        "scopes.warm/global.top: – → 1000",
+        "scopes.warm/global.lookback: – → 365d",
+        "scopes.cold/global.symbols: add */USD",
+        "scopes.cold/global.symbols: remove BTC/USD",
+        "scopes.cold/global.min_turnover: – → 1m",
+        "scopes.cold/global.liquidity: false → true",
+    ];
+    assert_eq!(lines, expected);
+}
+
+#[test]
+fn mistakes_in_a_rule_are_explained() {
+    for (warm, cause) in [
+        (
+            "symbols: [*/USD]",
+            "line 5 has a pattern without quotes, and YAML reads a leading * as an alias: write \"*/USD\"",
+        ),
+        ("symbols: [BTC/USD, *-usd]", "write \"*-usd\""),
+        ("symbols: ['*/USD'], exclude: [*UP/USD]", "write \"*UP/USD\""),
+        ("symbols: *common", "unknown anchor"),
+        ("symbols: ['BTC*']", "is not a pair like BTC/USD or a pattern like */USD"),
+        ("symbols: [BTC/USD], top: 5", "top: 5: applies only to patterns"),
+        ("symbols: ['*/USD'], top: 0", "must be from 1 to 2500"),
+        ("symbols: ['*/USD'], min_turnover: '1,5m'", "is not a whole amount"),
+        ("symbols: [BTC/USD, '*/USD'], exclude: [btc/usd]", "BTC/USD is also in `symbols`"),
+        ("symbols: [BTC/USD], lookback: 6m", "m means minutes"),
+        ("symbols: [BTC/USD], lookback: 1y", "must not exceed the retention of cold/global, 90d"),
+        ("symbols: [BTC/USD], liquidity: true", "only a cold scope stores liquidity"),
+    ] {
+        assert_rejected(&with_market(warm, "symbols: [BTC/USD], retention: 90d"), cause);
+    }
+    let without_cold = with_market("symbols: [BTC/USD], lookback: 7d", "people: 1");
+    assert_rejected(&without_cold, "needs the scope cold/global");
+}

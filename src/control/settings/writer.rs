@@ -107,9 +107,8 @@ fn scope(policy: &ScopePolicy, listing: Option<&Listing>) -> String {
          partition_writes: {partition_writes}",
         members.join(", ")
     );
-    if let Some(Listing { symbols, venues, quotes }) = listing {
-        text.push_str(&format!("\n    symbols: {}\n    venues: {}", list(symbols), list(venues)));
-        text.push_str(if *quotes { "\n    quotes: true" } else { "" });
+    for (key, value) in listing.into_iter().flat_map(listing_values) {
+        text.push_str(&format!("\n    {key}: {value}"));
     }
     if let Some(home) = &policy.residency {
         text.push_str(&format!("\n    residency: {home}"));
@@ -125,6 +124,22 @@ fn scope(policy: &ScopePolicy, listing: Option<&Listing>) -> String {
         ));
     }
     text
+}
+
+fn listing_values(listing: &Listing) -> impl Iterator<Item = (&'static str, String)> {
+    let rule = listing.rule.as_ref();
+    let exclude = rule.map(|it| &it.exclude).filter(|it| !it.is_empty());
+    let values = [
+        ("symbols", Some(list(listing.symbol_entries()))),
+        ("exclude", exclude.map(list)),
+        ("min_turnover", rule.and_then(|it| it.min_turnover).map(|it| it.to_string())),
+        ("top", rule.and_then(|it| it.top).map(|it| it.to_string())),
+        ("venues", Some(list(&listing.venues))),
+        ("lookback", listing.lookback.map(format_duration)),
+        ("quotes", listing.quotes.then(|| true.to_string())),
+        ("liquidity", listing.liquidity.then(|| true.to_string())),
+    ];
+    values.into_iter().filter_map(|(key, value)| Some((key, value?)))
 }
 
 fn limits(limits: &Limits) -> impl Iterator<Item = (&'static str, String)> {

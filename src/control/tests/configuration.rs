@@ -1,12 +1,16 @@
 //! Tests of reading and changing the configuration through the API.
 
-use super::world::{World, driver};
+use super::sessions::{open_request, renewal};
+use super::world::{EAST, World, driver, person, worker};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::config::market::{Assignment, Listing};
 use cryptorun_core::model::notify::Way;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::universe::UniverseRule;
 use cryptorun_core::types::time::Millis;
-use cryptorun_core::wire::{Accepted, Problem, RuleAsked, RuleRequest};
+use cryptorun_core::wire::{Accepted, Problem, RuleAsked, RuleRequest, UniverseStatus};
 
 async fn config(world: &World) -> ClusterConfig {
     world.get("oncall", "/v1/config").await
@@ -74,5 +78,42 @@ async fn secrets_are_redacted_and_compared_only_for_admins() {
         assert_eq!((status, edits.len()), (200, changes), "{who} {url}: {edits:?}");
         let text = serde_json::to_string(&edits).unwrap();
         assert!(!text.contains("s3cret") && !text.contains("0ther"), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn assignment_with_a_rule_is_announced_in_renewals_and_downloaded() {
+    let world = World::initialized().await;
+    world.raise_version().await;
+    let warm: ScopeId = "warm/global".parse().unwrap();
+    let asked = config_change_body(&config(&world).await, |config| {
+        let rule =
+            UniverseRule { patterns: ["*/USD".parse().unwrap()].into(), ..Default::default() };
+        let venues = ["okx".to_owned()].into();
+        let listing = Listing { venues, rule: Some(rule), ..Listing::default() };
+        config.market.scopes.insert(warm.clone(), listing);
+    });
+    let (_, asked) = world.post::<Accepted>("eve", "/v1/rules", &asked).await;
+    let Outcome::Rule { id, .. } = asked.outcome else { panic!("{asked:?}") };
+    world.post::<Accepted>("ana", &format!("/v1/rules/{id}/approve"), "").await;
+
+    let opened = world.service.open_session(&worker(EAST), open_request()).await.unwrap();
+    let renew = renewal(opened.renewed.cluster, 1);
+    let renewed = world.renew(&worker(EAST), &opened.renewed.session, renew).await.unwrap();
+    assert_eq!((opened.assignment, renewed.assignment), (None, None));
+    let (_, assignment): (u16, Assignment) =
+        world.json(&worker(EAST), "GET", "/v1/assignment", "").await;
+    let version = Some(assignment.full_version());
+    assert_eq!((opened.assignment_version, renewed.assignment_version), (version, version));
+    assert!(assignment.task(&warm, "okx").is_some());
+
+    let status: UniverseStatus = world.get("oncall", "/v1/universe?scope=warm/global&at=30d").await;
+    assert_eq!((status.rules.len(), status.rules[0].evaluated, status.rows.len()), (1, false, 0));
+    for (query, expected) in
+        [("scope=warm/none", 404), ("at=soon", 400), ("at=1h&history=true", 400)]
+    {
+        let path = format!("/v1/universe?{query}");
+        let (status, _): (u16, Problem) = world.json(&person("oncall"), "GET", &path, "").await;
+        assert_eq!(status, expected, "{query}");
     }
 }

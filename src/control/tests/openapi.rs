@@ -10,11 +10,13 @@ use crate::http::{ROUTES, Route};
 use cryptorun_core::model::audit::{Proof, Signed};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::config::market::Assignment;
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::enrollment::{Invitation, Invite, Join};
 use cryptorun_core::model::reconcile::Reconciliation;
 use cryptorun_core::model::record::{Request, Review};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::model::universe::UniverseChange;
 use cryptorun_core::wire;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -85,6 +87,13 @@ const EXPLAIN_PARAMETERS: &[QueryParameter] = &[
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
     ("wait_index", false, "wait until this node has applied this log index"),
 ];
+const UNIVERSE_PARAMETERS: &[QueryParameter] = &[
+    ("scope", false, "such as `warm/global`; default: all"),
+    ("at", false, "a time, a date or an age such as `30d`; default: now"),
+    ("history", false, "`true` for every span, instead of those of one time"),
+    READ_PARAMETERS[0],
+    READ_PARAMETERS[1],
+];
 const STATEMENT_PARAMETERS: &[QueryParameter] = &[
     ("purpose", false, "`approve` (default), `break_glass` or `review`"),
     READ_PARAMETERS[0],
@@ -138,6 +147,11 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ("get", "/v1/status") => read(add_schema::<wire::Status>),
         ("get", "/v1/scopes") => read(list::<wire::ScopeStatus>),
         ("get", "/v1/scopes/{tier}/{group}") => read(add_schema::<wire::ScopeStatus>),
+        ("get", "/v1/universe") => {
+            read(add_schema::<wire::UniverseStatus>).with_query(UNIVERSE_PARAMETERS)
+        }
+        ("get", "/v1/assignment") => read(add_schema::<Assignment>).with_query(&[]),
+        ("post", "/v1/sessions/{id}/universe") => change(add_schema::<UniverseChange>),
         ("get", "/v1/regions") => read(list::<wire::RegionStatus>),
         ("get", "/v1/regions/{region}/drain") => read(add_schema::<wire::DrainStatus>),
         ("post", "/v1/regions/{region}/drain") => change(add_schema::<wire::DrainRequest>),

@@ -54,9 +54,7 @@ impl Machine {
             }
         }
         let version = config.version;
-        if let Some(cluster) = &mut self.cluster {
-            cluster.config = config;
-        }
+        let before = self.cluster.as_mut().map(|it| std::mem::replace(&mut it.config, config));
         context.mark_record_changed(RecordKey::Cluster);
         let masks = self.has_cluster_version(MASKED_SECRETS_SINCE); // Older releases audit URLs with their secrets.
         let shown = |edit: &Edit| {
@@ -70,6 +68,7 @@ impl Machine {
             let detail = format!("{line} ({rule})");
             self.append_audit(context, "configure", &version.to_string(), &detail);
         }
+        self.configure_universes(context, before.as_ref());
         self.finish_retirements(context);
         self.void_outdated_promotions(context);
     }

@@ -387,6 +387,7 @@ impl Machine {
             .collect();
         Self {
             signing: self.signing.clone(),
+            universes: BTreeMap::new(),
             clock: self.clock,
             cluster: self.cluster.clone(),
             regions: self.regions.clone(),

@@ -663,7 +663,7 @@ pub(super) fn wrong_phase(scope: &Scope, needs: &str) -> Refusal {
     }
 }
 
-fn wrong_token(scope: &Scope, shown: Token, current: Token) -> Refusal {
+pub(super) fn wrong_token(scope: &Scope, shown: Token, current: Token) -> Refusal {
     Refusal::WrongToken { scope: scope.id.clone(), shown, current }
 }
 

@@ -170,6 +170,7 @@ impl Machine {
             Record::Roster(it) => RecordKey::Roster(it.number),
             Record::Proof(it) => RecordKey::Proof(it.scope.clone()),
             Record::Revocations(_) => RecordKey::Revocations,
+            Record::Universe(it) => RecordKey::Universe(it.scope.clone(), it.venue.clone()),
             // Sessions, requests and other transient records belong to the old cluster. The remaining kinds are set
             // from the backup's header.
             Record::Session(_)
@@ -393,6 +394,7 @@ pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
                 | RecordKey::Roster(_)
                 | RecordKey::Proof(_)
                 | RecordKey::Revocations
+                | RecordKey::Universe(..)
         )
     };
     let keys = machine.keys().into_iter().filter(kept);

@@ -18,5 +18,6 @@ mod sentences;
 mod several_workers;
 mod signing;
 mod topology;
+mod universe;
 mod validation;
 pub(crate) mod world;

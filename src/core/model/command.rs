@@ -22,8 +22,11 @@ use crate::model::rules::{self, RuleId};
 use crate::model::scope::{ScopeId, Withheld};
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::trade_comparison::ComparedTrades;
+use crate::model::universe::UniverseChange;
 use crate::model::users::Actor;
-use crate::types::feature::{INCIDENTS_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE};
+use crate::types::feature::{
+    INCIDENTS_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
+};
 use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{LogTime, Millis, Stamp};
@@ -156,6 +159,8 @@ pub enum Command {
     DeliverCertificate(DeliverCertificate),
     /// Adds certificates to the revoked ones.
     Revoke(Revoke),
+    /// Records the pairs that enter and leave a scope under its approved rule.
+    RecordUniverse(RecordUniverse),
 }
 
 impl Command {
@@ -181,6 +186,7 @@ impl Command {
             | Self::Join(_)
             | Self::DeliverCertificate(_) => SIGNED_APPROVALS_SINCE,
             Self::Revoke(_) => REVOCATIONS_SINCE,
+            Self::RecordUniverse(_) => UNIVERSE_SINCE,
             Self::ProposeRules(request) => match &request.change {
                 rules::RuleDiff::ClusterVersion { .. } | rules::RuleDiff::Restore { .. } => 1,
                 rules::RuleDiff::Drain { .. } | rules::RuleDiff::Switchover { .. } => 2,
@@ -285,6 +291,7 @@ impl Command {
             Self::Join(_) => "join",
             Self::DeliverCertificate(_) => "deliver_certificate",
             Self::Revoke(_) => "revoke",
+            Self::RecordUniverse(_) => "record_universe",
         }
     }
 }
@@ -514,6 +521,13 @@ pub struct AuditDataAct {
     pub act: crate::model::data_act::DataAct,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordUniverse {
+    /// The session of the scope's holder.
+    pub session: SessionKey,
+    pub change: UniverseChange,
+}
+
 /// The result of a trade comparison. It is audited, and conflicting trades open a review for users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareTrades {
@@ -627,7 +641,7 @@ pub struct RestoreRegion {
 }
 
 /// Truncates text to at most `max_bytes` bytes, ending it with `…` if it was longer.
-pub(crate) fn truncate_text(text: &str, max_bytes: usize) -> String {
+pub fn truncate_text(text: &str, max_bytes: usize) -> String {
     match text.len() > max_bytes {
         true => format!("{}…", &text[..text.floor_char_boundary(max_bytes - '…'.len_utf8())]),
         false => text.to_owned(),

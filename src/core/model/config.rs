@@ -161,7 +161,8 @@ impl ClusterConfig {
             true => CLUSTER_VERSION_MIN,
             false => MARKET_SINCE,
         };
-        version.max(self.notify.min_cluster_version())
+        let listings = self.market.scopes.values().map(market::Listing::min_cluster_version);
+        listings.fold(version.max(self.notify.min_cluster_version()), u32::max)
     }
 
     /// Returns the aliases of each region, for [`crate::types::region::resolve`].

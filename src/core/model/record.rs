@@ -20,6 +20,7 @@ use crate::model::schedule::Scheduled;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
 use crate::model::statement::{ProposalId, RequestStatement};
+use crate::model::universe::Universe;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::Stamp;
@@ -75,6 +76,8 @@ pub enum RecordKey {
     Enrollment,
     /// The revoked certificates.
     Revocations,
+    /// The pairs that a scope's rule selects at a venue.
+    Universe(ScopeId, String),
 }
 
 /// The content of a record. Values exist only briefly on their way to or from storage, so the enum's size matters
@@ -108,6 +111,7 @@ pub enum Record {
     Proof(MoveProof),
     Enrollment(Enrollment),
     Revocations(BTreeSet<RevokedCertificate>),
+    Universe(Universe),
 }
 
 macro_rules! borrowed {
@@ -145,7 +149,7 @@ borrowed! {
     Receipt(Receipt), Drain(Drain), Glass(BrokenGlass), Scheduled(Scheduled),
     Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope), Incident(IncidentRecord),
     Roster(RosterRecord), Statement(RequestStatement), Proof(MoveProof), Enrollment(Enrollment),
-    Revocations(BTreeSet<RevokedCertificate>),
+    Revocations(BTreeSet<RevokedCertificate>), Universe(Universe),
 }
 
 /// The state machine's time and id counters.

@@ -73,3 +73,7 @@ pub const PROOFS_SINCE: u32 = 5;
 pub const SIGNED_APPROVALS_SINCE: u32 = 5;
 /// First version that replicates revoked certificates.
 pub const REVOCATIONS_SINCE: u32 = 5;
+/// First version that selects a scope's pairs by a rule, and that has the settings `lookback` and `liquidity`.
+pub const UNIVERSE_SINCE: u32 = 5;
+/// First version in which a candle's row may have its taker buy volume.
+pub const TAKER_VOLUME_SINCE: u32 = 5;

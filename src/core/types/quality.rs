@@ -25,6 +25,8 @@ pub enum UnprovenReason {
     Unconfirmed,
     /// The span was imported, and its trade ids do not prove that it is complete.
     Imported,
+    /// A value was derived from candles that are too long, or that lack the quote volume.
+    Estimated,
     /// The span has left the warm tier. Each candle in the cold tables has its own quality.
     Archived,
     /// The venue's confirmation is overdue.
@@ -47,7 +49,10 @@ impl Quality {
         match reason {
             None => Self::Proven,
             Some(
-                UnprovenReason::Unconfirmed | UnprovenReason::Imported | UnprovenReason::Archived,
+                UnprovenReason::Unconfirmed
+                | UnprovenReason::Imported
+                | UnprovenReason::Estimated
+                | UnprovenReason::Archived,
             ) => Self::Provisional,
             Some(
                 UnprovenReason::Overdue
@@ -79,6 +84,7 @@ impl UnprovenReason {
             None => "",
             Some(Self::Unconfirmed) => "not confirmed yet",
             Some(Self::Imported) => "imported without proof",
+            Some(Self::Estimated) => "estimated",
             Some(Self::Archived) => "proven per candle",
             Some(Self::Overdue) => "no recent confirmation",
             Some(Self::NotRecorded) => "not recorded",

@@ -114,7 +114,7 @@ pub fn venue_alias(name: &str) -> &str {
 }
 
 /// Splits a pair that has no separator into its base and quote.
-fn split_unseparated(text: &str) -> Option<(&str, &str)> {
+pub(super) fn split_unseparated(text: &str) -> Option<(&str, &str)> {
     let is_code = |part: &str| {
         part.len() == 4 && VENUE_CODES.iter().any(|(code, _)| code.eq_ignore_ascii_case(part))
     };
@@ -131,7 +131,7 @@ fn split_unseparated(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns an asset's canonical name. Tokenized shares keep their lowercase `x` suffix, as in `AAPLx`.
-fn canonical_asset(written: &str) -> String {
+pub(super) fn canonical_asset(written: &str) -> String {
     let share = written.strip_suffix('x').filter(|ticker| {
         !ticker.is_empty() && ticker.bytes().all(|b| b.is_ascii_uppercase() || b == b'.')
     });

@@ -2,7 +2,7 @@
 
 use crate::controller::directive::Directive;
 use crate::model::command::Renewed;
-use crate::model::config::market::Assignment;
+use crate::model::config::market::{Assignment, AssignmentVersion};
 use crate::model::config::{ClusterId, Limits};
 use crate::model::promotion::PromotionId;
 use crate::model::report::WorkerReport;
@@ -47,6 +47,9 @@ pub struct SessionOpened {
     /// The scopes and symbols of the worker's region. Sent together with `people`, from cluster version 4 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assignment: Option<Assignment>,
+    /// Replaces `assignment` once a scope of the region has a rule: the version that `GET /v1/assignment` returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assignment_version: Option<AssignmentVersion>,
 }
 
 /// `POST /v1/sessions/{id}/renew`.
@@ -83,6 +86,9 @@ pub struct RenewAnswer {
     /// The scopes and symbols of the worker's region. Sent together with `people`, from cluster version 4 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assignment: Option<Assignment>,
+    /// Replaces `assignment` once a scope of the region has a rule: the version that `GET /v1/assignment` returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assignment_version: Option<AssignmentVersion>,
 }
 
 /// `POST /v1/sessions/{id}/release`.

@@ -35,6 +35,9 @@ pub struct Status {
     /// Certificates, CAs and revocation lists that are due for renewal. They are also in `todo`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expiring: Vec<String>,
+    /// The rules for pairs that cannot be evaluated or select nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub universe_problems: Vec<String>,
 }
 
 /// The status of one scope.

@@ -78,6 +78,9 @@ pub struct CandleRow {
     pub close: String,
     /// Traded quantity.
     pub volume: String,
+    /// The part of the volume that takers bought; null in candles from before cluster version 5.
+    #[serde(default)]
+    pub taker_buy_volume: Option<String>,
     pub trades: u64,
     /// `open`, `closed` or `revised`.
     pub state: String,
@@ -287,6 +290,9 @@ pub struct HotPairs {
     pub venue: String,
     /// The listed pairs, by name.
     pub pairs: Vec<String>,
+    /// The turnover of each listed pair over the last 24 hours, in its quote currency, as far as the venue reports it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub turnover_24h: BTreeMap<String, String>,
     /// The pairs that the region ingests.
     pub followed: Vec<String>,
     /// The cause, if the list is unavailable.

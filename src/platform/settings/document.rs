@@ -102,13 +102,19 @@ fn has_merge_key(value: &Value) -> bool {
     }
 }
 
-/// Describes a parse error, naming causes that the parser's message does not: a Markdown fence, a non-ASCII space or a
-/// tab.
+/// Describes a parse error, naming causes that the parser's message does not: a Markdown fence, an unquoted pattern, a
+/// non-ASCII space or a tab.
 fn explain_parse_error(text: &str, error: &serde_yaml_ng::Error) -> String {
     let until = error.location().map_or(usize::MAX, |place| place.line());
     if let Some(before) = text.lines().position(|line| line.trim_start().starts_with("```")) {
         let line = before + 1;
         return format!("line {line} is a Markdown fence (```): remove it");
+    }
+    if let Some(pattern) = text.lines().nth(until.saturating_sub(1)).and_then(find_unquoted_pattern)
+    {
+        return format!(
+            "line {until} has a pattern without quotes, and YAML reads a leading * as an alias: write \"{pattern}\""
+        );
     }
     let is_non_ascii_space = |c: char| c.is_whitespace() && !c.is_ascii();
     let after_key =
@@ -130,6 +136,19 @@ fn explain_parse_error(text: &str, error: &serde_yaml_ng::Error) -> String {
         }
         None => format!("is not YAML: {error}"),
     }
+}
+
+/// Finds a pattern of pairs, such as `*/USD`, that begins with `*` outside quotes and comments.
+fn find_unquoted_pattern(line: &str) -> Option<&str> {
+    let is_pattern = |word: &&str| {
+        word.strip_prefix('*').is_some_and(|rest| {
+            rest.is_empty()
+                || rest.contains('/')
+                || !rest.contains(char::is_lowercase)
+                || rest.starts_with('-')
+        })
+    };
+    line.split(" #").next()?.split([' ', ',', '[', ']', '{', '}']).find(is_pattern)
 }
 
 /// Finds the first line indented with non-ASCII whitespace, as pasted from a web page or a word processor.

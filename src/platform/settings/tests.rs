@@ -115,6 +115,8 @@ fn durations_and_sizes_need_a_number_and_a_unit() {
         ("1h30m", 5_400_000),
         ("10 minutes", 600_000),
         ("PT1M30S", 90_000),
+        ("2w", 14 * 86_400_000),
+        ("1 year", 365 * 86_400_000),
         ("P2DT1H", 176_400_000),
     ] {
         assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");

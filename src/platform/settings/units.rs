@@ -10,7 +10,7 @@ const DURATIONS: [(&str, u64); 5] =
 const SIZES: [(&str, u64); 5] =
     [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 
-/// Parses a duration such as `500ms`, `60s`, `1.5 h`, `1h30m`, `10 minutes` or `PT10M`.
+/// Parses a duration such as `500ms`, `60s`, `1.5 h`, `1h30m`, `10 minutes` or `PT10M`. A year, `1y`, has 365 days.
 pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
     let text = text.trim();
     let iso = text.strip_prefix(['P', 'p']).map(|rest| rest.to_ascii_lowercase());
@@ -28,7 +28,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
         }
         None => sum_terms(text, duration_unit),
     };
-    let millis = millis.ok_or("must be a number and one of ms, s, m, h, d")?;
+    let millis = millis.ok_or("must be a number and one of ms, s, m, h, d, w, y")?;
     Ok(Duration::from_millis(millis))
 }
 
@@ -91,6 +91,8 @@ fn duration_unit(name: &str) -> Option<u64> {
         "m" | "min" | "mins" | "minute" | "minutes" => 60_000,
         "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000,
         "d" | "day" | "days" => 86_400_000,
+        "w" | "wk" | "week" | "weeks" => 7 * 86_400_000,
+        "y" | "yr" | "yrs" | "year" | "years" => 365 * 86_400_000,
         _ => return None,
     })
 }

@@ -2,7 +2,7 @@
 
 use super::incident;
 use super::table::{Cell, Table, Tone, colourize};
-use super::text::{NONE, format_time, list, or_none};
+use super::text::{NONE, format_time, list, one_line, or_none};
 use crate::terminal::TerminalInfo;
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
@@ -183,6 +183,7 @@ pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> V
     if !status.expiring.is_empty() {
         missed.push("certificate renewal is due".to_owned());
     }
+    missed.extend(status.universe_problems.iter().map(|line| one_line(line)));
     missed
 }
 

@@ -60,6 +60,14 @@ pub fn format_price(value: f64) -> String {
     format!("{value:.*}", (SIGNIFICANT_DIGITS - whole_digits).clamp(0, 18) as usize)
 }
 
+/// Writes an amount with three significant digits, such as `950`, `12.3k` or `1.50m`.
+pub fn format_amount(value: f64) -> String {
+    let units = [("t", 1e12), ("b", 1e9), ("m", 1e6), ("k", 1e3)];
+    let (suffix, unit) = units.into_iter().find(|it| value >= it.1 * 0.9995).unwrap_or(("", 1.0));
+    let scaled = value / unit;
+    format!("{scaled:.*}{suffix}", usize::from(scaled < 99.95) + usize::from(scaled < 9.995))
+}
+
 /// Writes a relative change, such as `+1.25%`.
 pub fn format_change(ratio: f64) -> String {
     format!("{:+.2}%", ratio * 100.0)

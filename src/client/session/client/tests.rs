@@ -86,6 +86,7 @@ impl Control for ScriptedCluster {
                 200,
                 &SessionOpened {
                     assignment: None,
+                    assignment_version: None,
                     renewed: renewed(session, 0, Vec::new()),
                     timing: Timing::of(Profile::Wan),
                     limits: Limits::default(),
@@ -124,6 +125,7 @@ impl Control for ScriptedCluster {
             200,
             &RenewAnswer {
                 assignment: None,
+                assignment_version: None,
                 index: 1,
                 wall: WallTime(0),
                 renewed: renewed(session, seq, vec![lease]),

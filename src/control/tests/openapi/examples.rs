@@ -50,6 +50,10 @@ pub fn body(path: &str) -> Option<Value> {
             json!({ "scope": "warm/global", "token": "0.3", "end": end, "keep_for_ms": 60_000 })
         }
         "/v1/sessions/{id}/handover" => json!({ "promotion": "P-7", "token": "0.3", "end": end }),
+        "/v1/sessions/{id}/universe" => json!({
+            "scope": "warm/global", "token": "0.3", "venue": "kraken", "revision": 7,
+            "entered": ["SOL/USD"], "left": { "LUNA/USD": "delisted" }, "problem": null,
+        }),
         "/v1/promotions" => json!({
             "kind": "switchover", "tier": "warm", "to": "us-west-2", "reason": "kernel update",
             "dry_run": true,

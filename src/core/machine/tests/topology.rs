@@ -14,16 +14,16 @@ use crate::types::time::Millis;
 
 fn listing(symbols: &[&str]) -> Listing {
     let symbols = symbols.iter().map(|symbol| symbol.parse().unwrap()).collect();
-    Listing { symbols, venues: ["kraken".to_owned()].into(), quotes: false }
+    Listing { symbols, venues: ["kraken".to_owned()].into(), ..Listing::default() }
 }
 
-fn apply(world: &mut World, change: impl FnOnce(&mut ClusterConfig)) {
+pub(super) fn apply(world: &mut World, change: impl FnOnce(&mut ClusterConfig)) {
     let edits = edits(world, change);
     let Outcome::Rule { id, .. } = propose_edits(world, "root", edits).unwrap() else { panic!() };
     world.approve_rule("ben", id.0).unwrap();
 }
 
-fn assignment(world: &World, region: &str) -> Assignment {
+pub(super) fn assignment(world: &World, region: &str) -> Assignment {
     Assignment::of(&world.machine, &region.into()).unwrap()
 }
 

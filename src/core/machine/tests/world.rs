@@ -853,6 +853,9 @@ impl Machine {
             RecordKey::Proof(id) => drop(self.signing.proofs.remove(id)),
             RecordKey::Enrollment => self.signing.enrollment = Default::default(),
             RecordKey::Revocations => self.signing.revoked.clear(),
+            RecordKey::Universe(id, venue) => {
+                drop(self.universes.remove(&(id.clone(), venue.clone())))
+            }
         }
     }
 }

@@ -215,8 +215,12 @@ impl Edit {
             | Self::Traffic { .. }
             | Self::Aliases { .. } => 2,
             Self::NewScope { .. } => 3,
+            Self::Listing { was, becomes, .. } => was
+                .iter()
+                .chain(becomes)
+                .map(Listing::min_cluster_version)
+                .fold(MARKET_SINCE, u32::max),
             Self::RetireScope { .. }
-            | Self::Listing { .. }
             | Self::SymbolMaps { .. }
             | Self::Region { .. }
             | Self::Placement { .. } => MARKET_SINCE,
@@ -418,15 +422,16 @@ fn compare_and_set_entry<K: Clone + Ord, V: Clone + PartialEq>(
 
 /// Describes a listing change by its additions and removals only, because a scope may have a thousand symbols.
 fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) -> Vec<String> {
-    let sets = |listing: Option<&Listing>| -> [BTreeSet<String>; 2] {
+    let sets = |listing: Option<&Listing>| -> [BTreeSet<String>; 3] {
         let sets = |it: &Listing| {
-            [it.symbols.iter().map(ToString::to_string).collect(), it.venues.clone()]
+            let exclude = it.rule.iter().flat_map(|rule| &rule.exclude).map(ToString::to_string);
+            [it.symbol_entries().into_iter().collect(), exclude.collect(), it.venues.clone()]
         };
         listing.map(sets).unwrap_or_default()
     };
     let mut lines = Vec::new();
     for (key, (old, new)) in
-        ["symbols", "venues"].into_iter().zip(sets(was).into_iter().zip(sets(becomes)))
+        ["symbols", "exclude", "venues"].into_iter().zip(sets(was).into_iter().zip(sets(becomes)))
     {
         for (verb, items) in [("add", &new - &old), ("remove", &old - &new)] {
             if !items.is_empty() {
@@ -434,8 +439,19 @@ fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) 
             }
         }
     }
-    let [old, new] = [was, becomes].map(|listing| listing.is_some_and(|it| it.quotes));
-    lines.extend((old != new).then(|| format!("{place}.quotes: {old} → {new}")));
+    let [old, new] = [was, becomes].map(|listing| {
+        let rule = listing.and_then(|it| it.rule.as_ref());
+        [
+            ("min_turnover", rule.and_then(|it| it.min_turnover).map(|it| it.to_string())),
+            ("top", rule.and_then(|it| it.top).map(|it| it.to_string())),
+            ("lookback", listing.and_then(|it| it.lookback).map(format_duration)),
+            ("quotes", Some(listing.is_some_and(|it| it.quotes).to_string())),
+            ("liquidity", Some(listing.is_some_and(|it| it.liquidity).to_string())),
+        ]
+        .map(|(key, value)| (key, value.unwrap_or_else(|| EMPTY_PLACEHOLDER.to_owned())))
+    });
+    let changed = old.into_iter().zip(new).filter(|(old, new)| old != new);
+    lines.extend(changed.map(|((key, old), (_, new))| format!("{place}.{key}: {old} → {new}")));
     lines
 }
 

@@ -1,10 +1,11 @@
-//! The serialized forms of [`ClusterConfig`].
+//! The serialized forms of [`ClusterConfig`] and [`Listing`].
 //!
 //! Released programs store the configuration in bincode, which cannot skip a field. A configuration without `market`,
 //! `services`, `detection` and `retention` encodes to the same bytes as in those programs. Each of these fields that is
-//! present sets a flag in `version` and is appended.
+//! present sets a flag in `version` and is appended. A listing does the same with the byte that was its `quotes`.
 
 use super::ClusterConfig;
+use super::market::Listing;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -16,6 +17,13 @@ const HAS_DETECTION: u64 = 1 << 61;
 const HAS_RETENTION: u64 = 1 << 60;
 const OPTIONAL_FIELD_FLAGS: u64 = HAS_MARKET | HAS_SERVICES | HAS_DETECTION | HAS_RETENTION;
 const FIELD_COUNT: usize = 13;
+
+const STORES_QUOTES: u8 = 1;
+const STORES_LIQUIDITY: u8 = 1 << 1;
+const HAS_RULE: u8 = 1 << 2;
+const HAS_LOOKBACK: u8 = 1 << 3;
+const LISTING_FLAGS: u8 = STORES_QUOTES | STORES_LIQUIDITY | HAS_RULE | HAS_LOOKBACK;
+const LISTING_FIELD_COUNT: usize = 3;
 
 impl Serialize for ClusterConfig {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -107,6 +115,60 @@ impl<'de> Visitor<'de> for BinaryVisitor {
     }
 }
 
+impl Serialize for Listing {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() {
+            return Self::serialize(self, to);
+        }
+        let Self { symbols, venues, quotes, rule, lookback, liquidity } = self;
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        let flags = flag(*quotes, STORES_QUOTES)
+            | flag(*liquidity, STORES_LIQUIDITY)
+            | flag(rule.is_some(), HAS_RULE)
+            | flag(lookback.is_some(), HAS_LOOKBACK);
+        let mut fields = to.serialize_tuple(LISTING_FIELD_COUNT)?;
+        fields.serialize_element(&(symbols, venues, flags))?;
+        if let Some(rule) = rule {
+            fields.serialize_element(rule)?;
+        }
+        if let Some(lookback) = lookback {
+            fields.serialize_element(lookback)?;
+        }
+        fields.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Listing {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        match from.is_human_readable() {
+            true => Self::deserialize(from),
+            false => from.deserialize_tuple(LISTING_FIELD_COUNT, ListingVisitor),
+        }
+    }
+}
+
+struct ListingVisitor;
+
+impl<'de> Visitor<'de> for ListingVisitor {
+    type Value = Listing;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a scope's symbols and venues")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Listing, A::Error> {
+        let (symbols, venues, flags): (_, _, u8) = required(&mut fields)?;
+        if flags & !LISTING_FLAGS != 0 {
+            return Err(de::Error::custom("a scope has settings of a newer program"));
+        }
+        let has = |flag: u8| flags & flag != 0;
+        let rule = has(HAS_RULE).then(|| required(&mut fields)).transpose()?;
+        let lookback = has(HAS_LOOKBACK).then(|| required(&mut fields)).transpose()?;
+        let (quotes, liquidity) = (has(STORES_QUOTES), has(STORES_LIQUIDITY));
+        Ok(Listing { symbols, venues, quotes, rule, lookback, liquidity })
+    }
+}
+
 fn required<'de, A: SeqAccess<'de>, T: Deserialize<'de>>(fields: &mut A) -> Result<T, A::Error> {
     fields.next_element()?.ok_or_else(|| de::Error::custom("the configuration is truncated"))
 }
@@ -145,6 +207,27 @@ impl fmt::Debug for ClusterConfig {
         }
         if !self.retention.is_empty() {
             fields.field("retention", &self.retention);
+        }
+        fields.finish()
+    }
+}
+
+/// Omits the newer fields when they are unset, as the text of [`ClusterConfig`] does.
+impl fmt::Debug for Listing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Listing");
+        fields
+            .field("symbols", &self.symbols)
+            .field("venues", &self.venues)
+            .field("quotes", &self.quotes);
+        if let Some(rule) = &self.rule {
+            fields.field("rule", rule);
+        }
+        if let Some(lookback) = &self.lookback {
+            fields.field("lookback", lookback);
+        }
+        if self.liquidity {
+            fields.field("liquidity", &self.liquidity);
         }
         fields.finish()
     }

@@ -3,9 +3,12 @@
 //! Workers receive their part as an [`Assignment`].
 
 use super::ClusterId;
-use crate::model::scope::ScopeId;
+use crate::model::scope::{ScopeId, Tier};
+use crate::model::universe::{UniverseRule, UniverseSpan, UniverseTask};
+use crate::types::feature::{MARKET_SINCE, UNIVERSE_SINCE};
 use crate::types::region::RegionName;
 use crate::types::symbol::{Symbol, SymbolError};
+use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,23 +34,55 @@ impl Market {
     pub fn is_empty(&self) -> bool {
         self.scopes.is_empty() && self.maps.is_empty()
     }
+
+    /// Returns the look-back of a cold scope: its own, or else that of the warm scope of its group.
+    pub fn lookback_of(&self, cold: &ScopeId) -> Option<Millis> {
+        let warm = ScopeId::new(Tier::Warm, cold.group.as_str());
+        [cold, &warm].into_iter().find_map(|id| self.scopes.get(id)?.lookback)
+    }
 }
 
 /// The data of one warm or cold scope.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Listing {
-    /// Trading pairs, such as `BTC/USD`.
+    /// Trading pairs, such as `BTC/USD`, which are followed whatever `rule` selects.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub symbols: BTreeSet<Symbol>,
     /// Each symbol is followed at each of these venues.
     pub venues: BTreeSet<String>,
     /// Whether a cold scope also stores the best bid and ask of each second.
     pub quotes: bool,
+    /// Selects further pairs at each venue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rule: Option<UniverseRule>,
+    /// How much history is fetched from the venues. A warm scope's value applies to the cold scope of its group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lookback: Option<Millis>,
+    /// Whether a cold scope also stores the spread and depth of each minute.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub liquidity: bool,
+}
+
+impl Listing {
+    /// Returns the first cluster version that can store this listing.
+    pub fn min_cluster_version(&self) -> u32 {
+        match self.rule.is_some() || self.lookback.is_some() || self.liquidity {
+            true => UNIVERSE_SINCE,
+            false => MARKET_SINCE,
+        }
+    }
+
+    /// Returns the entries of the key `symbols`: the names, then the patterns.
+    pub fn symbol_entries(&self) -> Vec<String> {
+        let patterns = self.rule.iter().flat_map(|rule| &rule.patterns).map(ToString::to_string);
+        self.symbols.iter().map(ToString::to_string).chain(patterns).collect()
+    }
 }
 
 /// The part of the configuration that decides what the workers of one region store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Assignment {
     /// The id of the cluster. Values of `version` are comparable only within one cluster.
@@ -62,8 +97,38 @@ pub struct Assignment {
     pub resident: BTreeSet<ScopeId>,
     /// Scopes that the region must not serve, whatever its settings files say.
     pub retired: BTreeSet<ScopeId>,
-    /// The symbol lists of `scopes`.
+    /// The symbol lists of `scopes`. A cold scope's `lookback` is the one in effect.
     pub market: Market,
+    /// The present and past pairs that the rules of `scopes` have selected, oldest first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub universe: BTreeMap<ScopeId, Vec<UniverseSpan>>,
+    /// The rules that the holders of `scopes` evaluate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub universe_tasks: Vec<UniverseTask>,
+    /// Grows with every change of `universe` and `universe_tasks` within one configuration version.
+    #[serde(default)]
+    pub universe_version: u64,
+}
+
+impl Assignment {
+    pub fn full_version(&self) -> AssignmentVersion {
+        AssignmentVersion { config: self.version, universe: self.universe_version }
+    }
+
+    /// Returns the rule that the holder of `scope` evaluates at `venue`.
+    pub fn task(&self, scope: &ScopeId, venue: &str) -> Option<&UniverseTask> {
+        self.universe_tasks.iter().find(|task| task.scope == *scope && task.venue == venue)
+    }
+}
+
+/// Orders the assignments of one region in one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct AssignmentVersion {
+    /// The configuration version.
+    pub config: u64,
+    /// The assignment's `universe_version`; 0 if none of its scopes ever had a rule.
+    pub universe: u64,
 }
 
 /// The reason why an entry of a symbol map is invalid.
