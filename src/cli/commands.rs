@@ -21,6 +21,7 @@ pub(crate) mod roster;
 pub(crate) mod selection;
 pub(crate) mod signing;
 pub(crate) mod slo;
+pub(crate) mod universe;
 pub(crate) mod user;
 pub(crate) mod warm;
 pub(crate) mod whoami;

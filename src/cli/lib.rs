@@ -26,7 +26,7 @@ pub use verb::Verb;
 
 use commands::{
     audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,
-    reconcile, region, replication, reviews, roster, slo, user, warm, whoami,
+    reconcile, region, replication, reviews, roster, slo, universe, user, warm, whoami,
 };
 use cryptorun_view::args::{ClientArgs, Format};
 use cryptorun_view::client::CliClient;
@@ -134,6 +134,7 @@ async fn run_connected(verb: Verb, host: &Host, screen: Screen, connect: Connect
         Verb::Compliance(group) => compliance::run(group.verb, context).await,
         Verb::Notify(group) => notify::run(group.verb, context).await,
         Verb::Slo(args) => slo::run(args, context).await,
+        Verb::Universe(args) => universe::run(args, context).await,
         Verb::Whoami(_) => whoami::run(context).await,
         Verb::Doctor(_) | Verb::Context(_) | Verb::Completions(_) => {
             unreachable!("run by `dispatch`")

@@ -2,7 +2,7 @@
 
 use crate::commands::{
     audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,
-    reconcile, region, replication, reviews, roster, slo, warm,
+    reconcile, region, replication, reviews, roster, slo, universe, warm,
 };
 use clap::{Args, Subcommand};
 use cryptorun_view::args::ClientArgs;
@@ -30,6 +30,8 @@ pub enum Verb {
     Config(CommandGroup<config::Verb>),
     /// Show the roster of signing keys, and turn signed approvals on
     Roster(CommandGroup<roster::Verb>),
+    /// List the pairs that the scopes' rules select, now or in the past
+    Universe(universe::Universe),
     /// Read live trades and quotes
     Hot(CommandGroup<hot::Verb>),
     /// Read candles
@@ -78,6 +80,7 @@ impl Verb {
             Self::Audit(it) => &it.client,
             Self::Compliance(it) => &it.client,
             Self::Notify(it) => &it.client,
+            Self::Universe(it) => &it.client,
             Self::Slo(it) => &it.client,
             Self::Context(it) => &it.client,
             Self::Completions(_) => return None,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Command groups that accept client options after the group's name.
-const COMMAND_GROUPS: [&str; 15] = [
+const COMMAND_GROUPS: [&str; 16] = [
     "data",
     "status",
     "replication",
@@ -32,6 +32,7 @@ const COMMAND_GROUPS: [&str; 15] = [
     "cold",
     "notify",
     "roster",
+    "universe",
     "user",
 ];
 

@@ -3,7 +3,10 @@
 use super::fetch;
 use crate::{CommandResult, Context, Exit, Failure, Host};
 use clap::Args;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::config::sources::SourceKey;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_view::args::ScopeArgs;
 use cryptorun_view::failure::settings_failure;
 use std::path::PathBuf;
@@ -38,7 +41,26 @@ pub async fn run(args: Explain, host: &Host, context: &mut Context) -> CommandRe
         let line = |m: &cryptorun_core::model::config::timeline::TimelineEvent| {
             format!("  {:>8}  {}  ({})\n", m.after.to_string(), m.what, m.by)
         };
-        head + &moments.iter().map(line).collect::<String>()
+        head + &moments.iter().map(line).collect::<String>() + &describe_market(&config, &scope)
     })?;
     Ok(Exit::Done)
+}
+
+/// Describes the effect of a scope's rule and look-back, which may depend on the other scope of its group.
+fn describe_market(config: &ClusterConfig, scope: &ScopeId) -> String {
+    let Some(listing) = config.market.scopes.get(scope) else { return String::new() };
+    let mut text = String::new();
+    for (venue, rule) in listing.venues.iter().filter_map(|it| Some((it, listing.rule.as_ref()?))) {
+        let holder = config.universe_source(scope, venue).unwrap_or_else(|| scope.clone());
+        text.push_str(&format!(
+            "at {venue}, the holder of {holder} selects without approval: {rule}\n"
+        ));
+    }
+    let cold = ScopeId::new(Tier::Cold, scope.group.as_str());
+    if let Some(span) = config.market.lookback_of(&cold).map(format_duration) {
+        text.push_str(&format!(
+            "the holder of {cold} fetches the last {span} of each pair's candles\n"
+        ));
+    }
+    text
 }

@@ -1,4 +1,4 @@
-//! `hot pairs`: lists the pairs that each venue trades, and marks the pairs that the cluster ingests.
+//! `hot pairs`: lists the pairs that each venue trades with their turnover, and marks the pairs that the cluster ingests.
 
 use crate::commands::copies::connect_to_one_region;
 use crate::{CommandResult, Context, Exit};
@@ -7,7 +7,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::HotPairs;
 use cryptorun_view::client::query;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::NONE;
+use cryptorun_view::render::text::{NONE, format_amount, or_none};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Args)]
@@ -33,20 +33,27 @@ pub async fn run(args: Pairs, context: &mut Context) -> CommandResult {
     context.show(&venues, |venues, screen| {
         let mut table = Table::new(&["SYMBOL"]);
         for venue in venues {
-            table = table.column(venue.venue.to_uppercase());
+            table = table.column(venue.venue.to_uppercase()).column("TURNOVER 24H");
         }
         let symbols: BTreeSet<&String> =
             venues.iter().flat_map(|it| it.pairs.iter().chain(&it.followed)).collect();
+        let turnover =
+            |venue: &HotPairs, symbol: &str| venue.turnover_24h.get(symbol)?.parse::<f64>().ok();
+        let highest =
+            |symbol: &str| venues.iter().filter_map(|it| turnover(it, symbol)).fold(0.0, f64::max);
+        let mut symbols = Vec::from_iter(symbols);
+        symbols.sort_by(|a, b| highest(b).total_cmp(&highest(a)));
         for symbol in &symbols {
             let mut row = vec![(*symbol).into()];
-            row.extend(venues.iter().map(|venue| {
+            row.extend(venues.iter().flat_map(|venue| {
                 let listed = venue.pairs.contains(symbol) || venue.why.is_some();
-                match (listed, venue.followed.contains(symbol)) {
+                let state: Cell = match (listed, venue.followed.contains(symbol)) {
                     (true, true) => "followed".into(),
                     (false, true) => Cell::toned("followed, not listed".to_owned(), Tone::Bad),
                     (true, false) if venue.why.is_none() => "listed".into(),
                     _ => NONE.into(),
-                }
+                };
+                [state, or_none(turnover(venue, symbol).map(format_amount)).into()]
             }));
             table.push(row);
         }

@@ -1,0 +1,227 @@
+//! A venue's pairs with their status and their turnover over the last 24 hours.
+//!
+//! | venue | turnover |
+//! | --- | --- |
+//! | Kraken | volume times the volume-weighted average price |
+//! | Binance, OKX | the venue's own figure |
+//! | Coinbase | volume times the last price |
+
+use crate::fields::parse_json;
+use crate::history::HistoryError;
+use crate::kraken::rest::parse_rest_result;
+use crate::model::{Instrument, PairStatus, Symbol, VenueId};
+use crate::okx::parse_rest_response;
+use crate::rest::{RestClient, RestResponse};
+use crate::venue::{Channel, DecodeError};
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// The turnover of each pair over the last 24 hours, in its quote currency.
+pub type Turnovers = BTreeMap<Symbol, f64>;
+
+/// The pairs of one venue.
+#[derive(Debug)]
+pub struct VenueMarket {
+    pub pairs: BTreeMap<Symbol, PairStatus>,
+    /// `None` if it was not requested. It comes from a second response, so it may have other pairs than `pairs`.
+    pub turnovers: Option<Result<Turnovers, HistoryError>>,
+}
+
+/// Builds a venue's market from its list of pairs, and requests the turnovers if `with_turnover` is set.
+pub(crate) async fn read_market(
+    rest: &RestClient,
+    venue: VenueId,
+    (instruments, list): (Vec<Instrument>, &[u8]),
+    with_turnover: bool,
+) -> VenueMarket {
+    let mut pairs: BTreeMap<_, _> =
+        instruments.into_iter().map(|it| (it.symbol, it.status)).collect();
+    if !with_turnover {
+        return VenueMarket { pairs, turnovers: None };
+    }
+    let response = rest.cached_listing(tickers_path(venue)).await.map_err(HistoryError::from);
+    let turnovers = response.and_then(|it| Ok(decode(venue, &it, &names(venue, &pairs, list))?));
+    if let (VenueId::Binance, Ok(turnovers)) = (venue, &turnovers) {
+        mark_lasting_breaks(&mut pairs, turnovers);
+    }
+    VenueMarket { pairs, turnovers: Some(turnovers) }
+}
+
+fn tickers_path(venue: VenueId) -> &'static str {
+    match venue {
+        VenueId::Kraken => "/0/public/Ticker",
+        VenueId::Binance => "/api/v3/ticker/24hr",
+        VenueId::Coinbase => "/products/stats",
+        VenueId::Okx => "/api/v5/market/tickers?instType=SPOT",
+    }
+}
+
+/// Binance gives a delisted pair the status of a paused one, so a pause counts as a delisting after a day without
+/// turnover.
+fn mark_lasting_breaks(pairs: &mut BTreeMap<Symbol, PairStatus>, turnovers: &Turnovers) {
+    for (symbol, status) in pairs {
+        if *status == PairStatus::Suspended && turnovers.get(symbol).is_some_and(|it| *it == 0.0) {
+            *status = PairStatus::Delisted;
+        }
+    }
+}
+
+/// Returns the listed pairs by the names that the venue's tickers have.
+fn names(
+    venue: VenueId,
+    pairs: &BTreeMap<Symbol, PairStatus>,
+    list: &[u8],
+) -> BTreeMap<String, Symbol> {
+    #[derive(Deserialize)]
+    struct KrakenPair {
+        wsname: String,
+    }
+    let separator = match venue {
+        // Kraken's names are irregular, such as `XXBTZUSD` and `USDTZUSD`.
+        VenueId::Kraken => {
+            let rows = parse_rest_result(Channel::Instrument, list).into_iter().flatten();
+            let named = rows.filter_map(|(name, row)| {
+                Some((
+                    name,
+                    serde_json::from_str::<KrakenPair>(row.get()).ok()?.wsname.parse().ok()?,
+                ))
+            });
+            return named.collect();
+        }
+        VenueId::Binance => "",
+        VenueId::Coinbase | VenueId::Okx => "-",
+    };
+    pairs.keys().map(|it| (it.as_str().replace('/', separator), it.clone())).collect()
+}
+
+/// Decodes the tickers of all pairs. A pair whose row is unreadable is omitted, so its turnover is unknown, not zero.
+fn decode(
+    venue: VenueId,
+    RestResponse { body, at }: &RestResponse,
+    names: &BTreeMap<String, Symbol>,
+) -> Result<Turnovers, DecodeError> {
+    let channel = Channel::Instrument;
+    let by_field = |rows: Vec<Value>, field: &str| -> Vec<(String, Value)> {
+        rows.into_iter().filter_map(|row| Some((row[field].as_str()?.to_owned(), row))).collect()
+    };
+    let rows = match venue {
+        VenueId::Kraken => {
+            let rows = parse_rest_result(channel, body)?.into_iter();
+            rows.filter_map(|(name, row)| Some((name, serde_json::from_str(row.get()).ok()?)))
+                .collect()
+        }
+        VenueId::Binance => by_field(parse_json(channel, body)?, "symbol"),
+        VenueId::Coinbase => parse_json::<BTreeMap<_, _>>(channel, body)?.into_iter().collect(),
+        VenueId::Okx => by_field(parse_rest_response(channel, body)?, "instId"),
+    };
+    let product = |volume: &Value, price: &Value| match number(volume)? {
+        0.0 => Some(0.0), // A pair without trades may have no price.
+        volume => Some(volume * number(price)?),
+    };
+    let turnover = |row: &Value| match venue {
+        // The first element of each list counts from midnight, and the second over 24 hours.
+        VenueId::Kraken => product(&row["v"][1], &row["p"][1]),
+        // A pair that no longer trades may keep the figures of its last day.
+        VenueId::Binance
+            if row["closeTime"].as_u64().is_some_and(|it| it < at.0.saturating_sub(DAY_MS)) =>
+        {
+            Some(0.0)
+        }
+        VenueId::Binance => number(&row["quoteVolume"]),
+        VenueId::Coinbase => product(&row["stats_24hour"]["volume"], &row["stats_24hour"]["last"]),
+        VenueId::Okx => number(&row["volCcy24h"]),
+    };
+    let mut turnovers = Turnovers::new();
+    for (name, row) in rows {
+        let Some(turnover) = turnover(&row).filter(|it| it.is_finite()) else { continue };
+        match (names.get(&name), name.parse()) {
+            (Some(listed), _) => drop(turnovers.insert(listed.clone(), turnover)),
+            // A ticker of a pair that the list lacks shows that the list is incomplete.
+            (None, Ok(unlisted)) => drop(turnovers.entry(unlisted).or_insert(turnover)),
+            (None, Err(_)) => {}
+        }
+    }
+    Ok(turnovers)
+}
+
+fn number(value: &Value) -> Option<f64> {
+    let number = value.as_f64().or_else(|| value.as_str()?.parse().ok());
+    number.filter(|it| *it >= 0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::types::time::WallTime;
+
+    const NOW: WallTime = WallTime(10 * DAY_MS);
+
+    fn pairs(names: &[&str], status: PairStatus) -> BTreeMap<Symbol, PairStatus> {
+        names.iter().map(|it| (it.parse().unwrap(), status)).collect()
+    }
+
+    fn turnovers(
+        venue: VenueId,
+        listed: &[&str],
+        list: &str,
+        body: &str,
+    ) -> Result<String, DecodeError> {
+        let names = names(venue, &pairs(listed, PairStatus::Trading), list.as_bytes());
+        let all = decode(venue, &RestResponse { body: body.to_owned().into(), at: NOW }, &names)?;
+        Ok(all.iter().map(|(symbol, it)| format!("{symbol}={it}")).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn kraken_turnover_covers_24_hours_under_the_canonical_name() {
+        let list = r#"{"error":[],"result":{"XXBTZUSD":{"wsname":"XBT/USD"},"USDTZUSD":{"wsname":"USDT/USD"},
+            "XDGUSD":{"wsname":"XDG/USD"}}}"#;
+        let body = r#"{"error":[],"result":{"XXBTZUSD":{"v":["1","20.5"],"p":["9","30000.0"]},
+            "USDTZUSD":{"v":["1","400"],"p":["1","1.0"]},"XDGUSD":{"v":["0"],"p":[]},
+            "SOLUSD":{"v":["0","0.0"],"p":["0","0"]}}}"#;
+        let found = turnovers(VenueId::Kraken, &[], list, body).unwrap();
+        assert_eq!(found, "BTC/USD=615000 SOL/USD=0 USDT/USD=400");
+    }
+
+    #[test]
+    fn binance_names_come_from_the_list_and_old_figures_count_as_zero() {
+        let body = r#"[{"symbol":"BTCTUSD","quoteVolume":"12.5","closeTime":864000000},
+            {"symbol":"OLDUSDT","quoteVolume":"99","closeTime":1000},{"symbol":"ETHUSDT","quoteVolume":"NaN"}]"#;
+        let found = turnovers(VenueId::Binance, &["BTC/TUSD", "OLD/USDT", "ETH/USDT"], "", body);
+        assert_eq!(found.unwrap(), "BTC/TUSD=12.5 OLD/USDT=0");
+    }
+
+    #[test]
+    fn pause_at_binance_is_a_delisting_only_after_a_day_without_turnover() {
+        let mut listed = pairs(&["NEW/USDT", "OLD/USDT", "UNKNOWN/USDT"], PairStatus::Suspended);
+        let known = listed.keys().cloned().zip([5.0, 0.0]).collect();
+        mark_lasting_breaks(&mut listed, &known);
+        let expected = [PairStatus::Suspended, PairStatus::Delisted, PairStatus::Suspended];
+        assert!(listed.into_values().eq(expected));
+    }
+
+    #[test]
+    fn coinbase_and_okx_turnovers_are_in_the_quote_currency() {
+        let body = r#"{"ETH-BTC":{"stats_30day":{"volume":"900"},"stats_24hour":{"volume":"64","last":"0.0625"}},
+            "NEW-USD":{"stats_24hour":{"volume":"0","last":null}},"ODD-USD":{"stats_24hour":null}}"#;
+        let found = turnovers(VenueId::Coinbase, &["ETH/BTC", "NEW/USD"], "", body);
+        assert_eq!(found.unwrap(), "ETH/BTC=4 NEW/USD=0");
+        let body = r#"{"code":"0","data":[{"instId":"BTC-USDT","vol24h":"2","volCcy24h":"60000.5"},
+            {"instId":"NEW-USDT","volCcy24h":""}]}"#;
+        assert_eq!(turnovers(VenueId::Okx, &["BTC/USDT"], "", body).unwrap(), "BTC/USDT=60000.5");
+    }
+
+    #[test]
+    fn errors_and_cut_responses_are_not_empty_markets() {
+        for (venue, body) in [
+            (VenueId::Kraken, r#"{"error":["EService:Unavailable"]}"#),
+            (VenueId::Binance, r#"[{"symbol":"BTCUSDT","quoteVol"#),
+            (VenueId::Coinbase, "<html>"),
+            (VenueId::Okx, r#"{"code":"50001","msg":"unavailable","data":[]}"#),
+        ] {
+            assert!(turnovers(venue, &[], "", body).is_err(), "{venue}");
+        }
+    }
+}
