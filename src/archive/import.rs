@@ -1,12 +1,17 @@
-//! Imports historical trades from third-party files into the `trades` table.
+//! Imports historical trades and candles from third-party files.
 //!
 //! A file is either read correctly or rejected with the line and the cause. Ambiguous input is never guessed: the error
 //! names the option that resolves it.
 //!
-//! [`files`] unpacks the input, [`rows`] parses it into trades, [`collect`] groups them into a [`batch`] for the
-//! table's writer, and [`compare`] checks them against the stored trades.
+//! [`files`] unpacks the input, and [`table`] splits it into cells. [`rows`] and [`collect`] turn these into groups of
+//! trades, and [`candle_rows`] and [`candle_collect`] into groups of candles. The [`spool`] makes each [`batch`] for the
+//! table's writer from the groups of all files, and [`compare`] checks trades against the stored ones.
 
 pub mod batch;
+pub mod candle_collect;
+mod candle_columns;
+mod candle_interval;
+pub mod candle_rows;
 pub mod collect;
 mod columnar;
 pub mod columns;
@@ -19,11 +24,14 @@ pub mod numbers;
 mod records;
 pub mod rows;
 pub mod source;
+pub mod spool;
+pub mod table;
 #[cfg(test)]
 mod tests;
 mod text;
 pub mod times;
 
+use crate::intervals::Interval;
 use columns::{ColumnOverrides, SidePerspective};
 use cryptorun_core::types::symbol::Symbol;
 use numbers::DecimalSign;
@@ -44,6 +52,11 @@ pub struct ImportOptions {
     pub side_perspective: Option<SidePerspective>,
     /// Identifies rows by their time, and ignores any id column.
     pub without_ids: bool,
+    pub interval: Option<Interval>,
+    /// Whether every interval that a file of candles omits had no trades.
+    pub has_quiet_holes: bool,
+    /// Whether to leave out candles that their file has with different values, instead of rejecting the file.
+    pub skips_conflicts: bool,
     /// Rows after this time are rejected as being in the future.
     pub latest_us: Option<u64>,
 }
@@ -57,24 +70,34 @@ pub struct ImportError {
     pub reason: String,
     /// Advice for the user, such as the option that resolves the error.
     pub hint: Option<String>,
+    pub kind: ImportErrorKind,
+}
+
+/// Tells the errors for which one of many files can be left out from the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportErrorKind {
+    Invalid,
+    Empty,
+    UnsupportedInterval,
+    /// The name of the file means no pair, or several.
+    UnknownPair,
 }
 
 impl ImportError {
-    /// Returns whether the error is that the file contains only white space.
-    pub fn is_empty_file(&self) -> bool {
-        *self == Self::empty_file()
+    pub fn for_whole_file(reason: impl Into<String>) -> Self {
+        Self { line: None, reason: reason.into(), hint: None, kind: ImportErrorKind::Invalid }
+    }
+
+    pub fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
     }
 
     fn empty_file() -> Self {
-        Self::for_whole_file("it is empty")
+        Self::for_whole_file("it is empty").of_kind(ImportErrorKind::Empty)
     }
 
-    fn for_whole_file(reason: impl Into<String>) -> Self {
-        Self { line: None, reason: reason.into(), hint: None }
-    }
-
-    fn hint(self, hint: impl Into<String>) -> Self {
-        Self { hint: Some(hint.into()), ..self }
+    fn of_kind(self, kind: ImportErrorKind) -> Self {
+        Self { kind, ..self }
     }
 
     fn at_line(self, line: u64) -> Self {

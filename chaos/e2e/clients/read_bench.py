@@ -7,6 +7,7 @@ import statistics
 import subprocess
 import time
 import warnings
+import zipfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -29,6 +30,17 @@ BINANCE = """COPY (SELECT n, (30000 + hash(n) % 100000 / 100)::DECIMAL(18, 8), (
 HISTORY = """COPY (SELECT source[1] AS venue, source[2] AS symbol, epoch_ms(now()) - n * 1200000 AS time,
     (100 + hash(n, source) % 1000 / 100)::DECIMAL(18, 2) AS price, 1 + n % 7 AS quantity
     FROM unnest($1) AS sources(source), range(1, 648) AS steps(n) ORDER BY time) TO 'FILE'"""
+# A year of one thin pair: 8,760 trades at random times, or as many hourly candles in the layout of Kraken's OHLCVT.
+YEAR_S = 365 * 86_400
+SPARSE = """COPY (SELECT COLUMNS_OF_KIND FROM (SELECT n, 1704067200 + hash(n, $1) % $2 AS time, 1704067200 + n * 3600 AS hour,
+    10 + hash(n + 1, $1) % 700 / 100 AS price FROM range(8760) AS rows(n)) ORDER BY ALL) TO 'FILE' (HEADER NAMED)"""
+SPARSE_KINDS = {
+    "trades without ids": ("trades", "time, price, 1", False),
+    "trades with ids": ("trades", "row_number() OVER (ORDER BY time, n) AS id, time, price, 1 AS quantity", True),
+    "hourly candles": ("external_candles", "hour, price, 20, 5, price, 3, 2", False),
+}
+SPARSE_STORED = "SELECT count(*), count(DISTINCT filename) FROM read_parquet($1, filename = true) WHERE venue = 'bench'"
+SPARSE_IMPORT_MAX_S = 120
 HOURS = """SELECT * FROM read_parquet($1) WHERE interval = '1h' AND venue = 'bench' AND time >= now() - INTERVAL 200 HOUR
     QUALIFY revision = max(revision) OVER (PARTITION BY venue, symbol, time) ORDER BY venue, symbol, time"""
 
@@ -88,6 +100,32 @@ def watch(world: Demo, stop: Event) -> list[str]:
             problems += [done.stdout] * (done.returncode != 0)
         epochs.add(str([(it["scope"], it["token"]) for it in json.loads(world.run("status", "-o", "json"))["scopes"]]))
     return problems + sorted(epochs)[1:]
+
+
+def sparse_archive(folder: Path, pairs: int, columns: str, has_header: bool) -> Path:
+    """Writes a zip archive with a member for each pair."""
+    member, path = folder / "member.csv", folder / "year.zip"
+    query = SPARSE.replace("COLUMNS_OF_KIND", columns).replace("FILE", str(member)).replace("NAMED", str(has_header))
+    with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
+        for pair in range(pairs):
+            duckdb.execute(query, [pair, YEAR_S])
+            archive.write(member, f"PAIR{pair}-USD.csv")
+    return path
+
+
+def sparse(program: Path, pairs: int) -> None:
+    """Imports a year of many thin pairs from one archive, and counts the files that the table gets."""
+    for label, (table, columns, has_header) in SPARSE_KINDS.items():
+        with demo(program, "--no-history", "--rtt=1/1/1") as world:
+            path = sparse_archive(world.folder, pairs, columns, has_header)
+            took = seconds(partial(command, world, "cold", "import", str(path), "--source", "bench"))
+            files = Worker(world, REGIONS[0]).files(table)
+            rows, count = duckdb.execute(SPARSE_STORED, [files]).fetchall()[0]
+            print(f"a year of {label} for {pairs} pairs: {took:.1f} s, {count} files")
+            print(f"      workers' peaks: {worker_peaks(world)}")
+            check("every row is stored", rows == pairs * 8_760, rows)
+            check("the files follow the days", count <= 2 * 365, count)
+            check(f"the import takes at most {SPARSE_IMPORT_MAX_S} s", took <= SPARSE_IMPORT_MAX_S, took)
 
 
 def bulk(program: Path, large_rows: int) -> None:

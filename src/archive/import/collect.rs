@@ -1,30 +1,24 @@
-//! Groups a file's rows into batches for the writer.
+//! Groups a file's trades by source, and gives them ids.
 //!
-//! Rows without ids are compared by time, so all rows of one second of a source go into the same batch.
+//! Rows without ids are compared by time, so all rows of one second of a source go into the same group.
 
-use super::batch::{Group, ROWS_MAX, synthetic_id_at};
+use super::batch::{Group, ROWS_MAX, is_synthetic_id, synthetic_id_at};
 use super::source::VenueName;
 use crate::trades::TableTrade;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 const SECOND_US: u64 = 1_000_000;
 /// How far out of time order a file's rows may be. Programs that record trades write them in order of arrival.
 const REORDER_WINDOW_US: u64 = 60 * SECOND_US;
 /// The maximum number of rows that are buffered for reordering.
 const BUFFERED_ROWS_MAX: usize = 10 * ROWS_MAX;
-/// The maximum number of days per batch. Each day becomes a file, and live trades wait while they are written.
-const BATCH_DAYS_MAX: usize = 200;
-const DAY_US: u64 = 24 * 60 * 60 * SECOND_US;
 /// The maximum number of ranges of consecutive trade ids. It is limited because the table's log entry lists every
 /// range.
 const ID_RUNS_MAX: usize = 2_000;
-/// The maximum number of [`Group`]s (the rows of one source) per batch, so that their headers fit within the batch size
-/// limit.
-const GROUPS_MAX: usize = 10_000;
 /// A file may repeat a trade a few times, but a large batch with more than this many copies per trade on average is
 /// rejected.
 const COPIES_PER_TRADE_MAX: usize = 1_000;
@@ -160,14 +154,14 @@ impl IdRuns {
     }
 }
 
-/// Collects the rows of one file into batches.
+/// Collects the rows of one file into groups of at most [`ROWS_MAX`].
 #[derive(Default)]
 pub struct Collector {
     /// The file's time order; `None` if the rows have venue ids, which makes the order irrelevant.
     order: Option<RowOrder>,
     buffers: BTreeMap<SourceKey, SourceBuffer>,
     buffered_rows: usize,
-    /// The number of buffered rows at which batches are produced.
+    /// The number of buffered rows at which groups are produced.
     flush_threshold: usize,
     /// For each source, the number of rows that were dropped as exact repeats of an earlier row with the same id.
     pub repeated_rows: BTreeMap<String, u64>,
@@ -177,16 +171,8 @@ pub struct Collector {
 struct SourceBuffer {
     /// The buffered trades, in file order.
     trades: Vec<TableTrade>,
-    /// The time of the last row that was put into a batch, in seconds since 1970.
+    /// The time of the last row that was put into a group, in seconds since 1970.
     last_sent_second: Option<u64>,
-}
-
-#[derive(Default)]
-struct BatchBuilder {
-    finished_batches: Vec<Vec<Group>>,
-    groups: Vec<Group>,
-    rows: usize,
-    days: BTreeSet<u64>,
 }
 
 impl Collector {
@@ -194,8 +180,8 @@ impl Collector {
         Self { order, flush_threshold: ROWS_MAX, ..Self::default() }
     }
 
-    /// Adds a row, and returns batches once enough rows are buffered.
-    pub fn add(&mut self, trade: TableTrade) -> Result<Vec<Vec<Group>>, CollectError> {
+    /// Adds a row, and returns groups once enough rows are buffered.
+    pub fn add(&mut self, trade: TableTrade) -> Result<Vec<Group>, CollectError> {
         let (at, second) = (WallTime(trade.at_us / 1000), second_of(&trade));
         let buffer = self.buffers.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
         let is_late = buffer.last_sent_second.is_some_and(|last_sent_second| match self.order {
@@ -211,21 +197,21 @@ impl Collector {
         if self.buffered_rows < self.flush_threshold {
             return Ok(Vec::new());
         }
-        let batches = self.flush(false)?;
+        let groups = self.flush(false)?;
         if self.buffered_rows >= BUFFERED_ROWS_MAX {
             return Err(CollectError::TooDense { at });
         }
         self.flush_threshold = ROWS_MAX.max(self.buffered_rows * 2);
-        Ok(batches)
+        Ok(groups)
     }
 
-    /// Returns the remaining batches.
-    pub fn finish(&mut self) -> Result<Vec<Vec<Group>>, CollectError> {
+    /// Returns the remaining groups.
+    pub fn finish(&mut self) -> Result<Vec<Group>, CollectError> {
         self.flush(true)
     }
 
-    fn flush(&mut self, is_end: bool) -> Result<Vec<Vec<Group>>, CollectError> {
-        let mut batches = BatchBuilder::default();
+    fn flush(&mut self, is_end: bool) -> Result<Vec<Group>, CollectError> {
+        let mut groups = Vec::new();
         for ((venue, symbol), buffer) in &mut self.buffers {
             let source_name = format!("{venue}:{symbol}");
             let trades = match self.order {
@@ -242,65 +228,44 @@ impl Collector {
                     trades
                 }
             };
-            batches.add(trades, self.order.is_some())?;
+            add_groups(&mut groups, trades, self.order.is_some())?;
         }
         self.buffered_rows = self.buffers.values().map(|buffer| buffer.trades.len()).sum();
-        batches.finish_batch();
-        Ok(batches.finished_batches)
+        Ok(groups)
     }
 }
 
-impl BatchBuilder {
-    /// Adds one source's rows, which are sorted by id.
-    fn add(
-        &mut self,
-        mut trades: Vec<TableTrade>,
-        has_synthetic_ids: bool,
-    ) -> Result<(), CollectError> {
-        while let Some(first) = trades.first() {
-            let mut count = 0;
-            for unit in trades.chunk_by(|a, b| has_synthetic_ids && second_of(a) == second_of(b)) {
-                let day = unit[0].at_us / DAY_US;
-                let is_full = self.days.len() == BATCH_DAYS_MAX && !self.days.contains(&day);
-                if is_full
-                    || self.rows + count + unit.len() > ROWS_MAX
-                    || self.groups.len() == GROUPS_MAX
-                {
-                    break;
-                }
-                self.days.insert(day);
-                count += unit.len();
-            }
-            if count == 0 && self.groups.is_empty() {
-                return Err(CollectError::TooDense { at: WallTime(first.at_us / 1000) });
-            }
-            let rest = trades.split_off(count);
-            if let (Some(first), Some(last)) = (trades.first(), trades.last())
-                && let Some(venue) = VenueName::parse_canonical(&first.venue)
-            {
-                let span = IdSpan { first: first.id, last: last.id };
-                let synthetic_id_ranges = Vec::from_iter(has_synthetic_ids.then_some(span));
-                self.groups.push(Group {
-                    venue,
-                    symbol: first.symbol.clone(),
-                    synthetic_id_ranges,
-                    trades,
-                });
-                self.rows += count;
-            }
-            if !rest.is_empty() {
-                self.finish_batch();
-            }
-            trades = rest;
-        }
-        Ok(())
-    }
+/// Returns the group of one source's trades, which are sorted by id.
+pub(super) fn group_of(trades: Vec<TableTrade>) -> Option<Group> {
+    let (first, last) = trades.first().zip(trades.last())?;
+    let span = IdSpan { first: first.id, last: last.id };
+    Some(Group {
+        venue: VenueName::parse_canonical(&first.venue)?,
+        symbol: first.symbol.clone(),
+        synthetic_id_ranges: Vec::from_iter(is_synthetic_id(first.id).then_some(span)),
+        trades,
+    })
+}
 
-    fn finish_batch(&mut self) {
-        self.finished_batches
-            .extend(Some(std::mem::take(&mut self.groups)).filter(|groups| !groups.is_empty()));
-        (self.rows, self.days) = (0, BTreeSet::new());
+/// Splits one source's rows, which are sorted by id, into groups that fit a batch.
+fn add_groups(
+    groups: &mut Vec<Group>,
+    mut trades: Vec<TableTrade>,
+    has_synthetic_ids: bool,
+) -> Result<(), CollectError> {
+    while let Some(beyond) = trades.get(ROWS_MAX) {
+        let count = match has_synthetic_ids {
+            true => trades.partition_point(|it| second_of(it) < second_of(beyond)),
+            false => ROWS_MAX,
+        };
+        if count == 0 {
+            return Err(CollectError::TooDense { at: WallTime(beyond.at_us / 1000) });
+        }
+        let rest = trades.split_off(count);
+        groups.extend(group_of(std::mem::replace(&mut trades, rest)));
     }
+    groups.extend(group_of(trades));
+    Ok(())
 }
 
 fn second_of(trade: &TableTrade) -> u64 {
@@ -371,40 +336,41 @@ mod tests {
     use proptest::prelude::*;
 
     const START_US: u64 = 1_700_000_000_000_000;
+    const DAY_US: u64 = 86_400 * SECOND_US;
 
     fn at(at_us: u64) -> TableTrade {
         TableTrade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
     }
 
-    fn collect_batches(
+    fn collect_groups(
         order: Option<RowOrder>,
         trades: &[TableTrade],
-    ) -> Result<Vec<Vec<Group>>, CollectError> {
-        let (mut collector, mut batches) = (Collector::new(order), Vec::new());
+    ) -> Result<Vec<Group>, CollectError> {
+        let (mut collector, mut groups) = (Collector::new(order), Vec::new());
         for trade in trades {
-            batches.extend(collector.add(trade.clone())?);
+            groups.extend(collector.add(trade.clone())?);
         }
-        batches.extend(collector.finish()?);
-        let sent: usize = batches.iter().flatten().map(|group| group.trades.len()).sum();
+        groups.extend(collector.finish()?);
+        let sent: usize = groups.iter().map(|group| group.trades.len()).sum();
         assert_eq!(
             sent as u64 + collector.repeated_rows.values().sum::<u64>(),
             trades.len() as u64
         );
-        Ok(batches)
+        Ok(groups)
     }
 
     #[test]
     fn conflicting_or_sparse_ids_are_rejected() {
         let of = |ids: &[u64]| ids.iter().map(|id| trade(*id)).collect::<Vec<_>>();
-        let batches = collect_batches(None, &of(&[3, 1, 2, 2])).unwrap();
-        assert_eq!(batches[0][0].trades, of(&[1, 2, 3]), "a repeated row is one trade");
+        let groups = collect_groups(None, &of(&[3, 1, 2, 2])).unwrap();
+        assert_eq!(groups[0].trades, of(&[1, 2, 3]), "a repeated row is one trade");
         let mut other = of(&[3, 1, 3]);
         other[2].price += 1;
-        assert!(matches!(collect_batches(None, &other), Err(CollectError::SameId { id: 3, .. })));
+        assert!(matches!(collect_groups(None, &other), Err(CollectError::SameId { id: 3, .. })));
         let sparse: Vec<u64> = (0..2 * ID_RUNS_MAX as u64).map(|id| id * 2).collect();
-        assert!(matches!(collect_batches(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
+        assert!(matches!(collect_groups(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
 
-        let (mut runs, mut day) = (IdRuns::default(), batches[0][0].clone());
+        let (mut runs, mut day) = (IdRuns::default(), groups[0].clone());
         runs.add(&day);
         runs.add(&day);
         assert_eq!(runs.check(), Ok(()), "the same file twice");
@@ -424,24 +390,24 @@ mod tests {
         assert_eq!(refused_at(30 * SECOND_US), Some(BUFFERED_ROWS_MAX));
         assert_eq!(refused_at(DAY_US), Some(2));
         let numbered = vec![trade(1); ROWS_MAX];
-        assert!(matches!(collect_batches(None, &numbered), Err(CollectError::Repetitive { .. })));
+        assert!(matches!(collect_groups(None, &numbered), Err(CollectError::Repetitive { .. })));
     }
 
     #[test]
-    fn a_second_is_never_split_between_batches() {
+    fn a_second_is_never_split_between_groups() {
         let mut rows: Vec<TableTrade> =
             (0..2 * ROWS_MAX as u64).map(|it| at(START_US + it / 7_000 * SECOND_US)).collect();
-        let batches = collect_batches(Some(RowOrder::OldestFirst), &rows).unwrap();
-        assert!(batches.len() > 2 && batches[..2].iter().all(|it| it[0].trades.len() % 7_000 == 0));
+        let groups = collect_groups(Some(RowOrder::OldestFirst), &rows).unwrap();
+        assert!(groups.len() > 2 && groups[..2].iter().all(|it| it.trades.len() % 7_000 == 0));
         rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = START_US + n * 1_000);
         rows.push(at(START_US));
-        let unordered = collect_batches(Some(RowOrder::OldestFirst), &rows);
+        let unordered = collect_groups(Some(RowOrder::OldestFirst), &rows);
         assert!(matches!(unordered, Err(CollectError::OutOfOrder { .. })));
     }
 
     proptest! {
         #[test]
-        fn rows_have_the_same_ids_in_either_order_and_in_any_batches(
+        fn rows_have_the_same_ids_in_either_order_and_in_any_groups(
             steps in prop::collection::vec(0_u64..4, 1..60),
             second in prop::sample::select(vec![1_u64, 1_000_000, 40_000_000, 4_000_000_000]),
         ) {
@@ -452,13 +418,13 @@ mod tests {
             }).collect();
             let sent = |order, trades: &[TableTrade], enough| {
                 let mut collector = Collector { flush_threshold: enough, ..Collector::new(Some(order)) };
-                let mut batches = Vec::new();
+                let mut groups = Vec::new();
                 for trade in trades {
-                    batches.extend(collector.add(trade.clone()).unwrap());
+                    groups.extend(collector.add(trade.clone()).unwrap());
                     collector.flush_threshold = collector.buffered_rows + enough;
                 }
-                batches.extend(collector.finish().unwrap());
-                let groups = batches.iter().flat_map(|batch| decode(&encode(batch)).unwrap());
+                groups.extend(collector.finish().unwrap());
+                let groups = groups.chunks(1).flat_map(|batch| decode(&encode(batch)).unwrap());
                 let mut rows: Vec<TableTrade> = groups.flat_map(|it| it.trades).collect();
                 rows.sort_by_key(|it| it.id);
                 rows

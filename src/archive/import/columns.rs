@@ -1,18 +1,38 @@
 //! Assigns roles to a file's columns: by header name, by the `--columns` option, or by the known layout of a headerless
 //! download.
 
-use super::{ImportError, quoted};
+use super::{ImportError, candle_columns, quoted};
 use crate::InvalidOption;
 use crate::trades::Taker;
+use cryptorun_core::types::symbol::Symbol;
+use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// The trade field that a column contains.
+/// The content of a file's rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RowKind {
+    Trades,
+    Candles,
+}
+
+impl RowKind {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Trades => "trades",
+            Self::Candles => "candles",
+        }
+    }
+}
+
+/// The field of a trade or a candle that a column contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ColumnRole {
     Id,
     /// The date, if the time of day is in a separate column.
     Date,
+    /// The time of a trade, or the start of a candle.
     Time,
     Price,
     Quantity,
@@ -21,10 +41,22 @@ pub enum ColumnRole {
     BuyerMaker,
     Venue,
     Symbol,
+    Open,
+    High,
+    Low,
+    Close,
+    Volume,
+    QuoteVolume,
+    Trades,
+    TakerBuyVolume,
+    CloseTime,
+    Interval,
+    /// A flag that is false for an unfinished candle.
+    Closed,
 }
 
 impl ColumnRole {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 20] = [
         Self::Id,
         Self::Date,
         Self::Time,
@@ -34,7 +66,22 @@ impl ColumnRole {
         Self::BuyerMaker,
         Self::Venue,
         Self::Symbol,
+        Self::Open,
+        Self::High,
+        Self::Low,
+        Self::Close,
+        Self::Volume,
+        Self::QuoteVolume,
+        Self::Trades,
+        Self::TakerBuyVolume,
+        Self::CloseTime,
+        Self::Interval,
+        Self::Closed,
     ];
+    /// The roles whose cells show the file's decimal separator.
+    pub(super) const AMOUNTS: [Self; 7] =
+        [Self::Price, Self::Quantity, Self::Open, Self::High, Self::Low, Self::Close, Self::Volume];
+    pub(super) const CANDLE_PRICES: [Self; 4] = [Self::Open, Self::High, Self::Low, Self::Close];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -47,14 +94,40 @@ impl ColumnRole {
             Self::BuyerMaker => "buyer_maker",
             Self::Venue => "venue",
             Self::Symbol => "symbol",
+            Self::Open => "open",
+            Self::High => "high",
+            Self::Low => "low",
+            Self::Close => "close",
+            Self::Volume => "volume",
+            Self::QuoteVolume => "quote_volume",
+            Self::Trades => "trades",
+            Self::TakerBuyVolume => "taker_buy_volume",
+            Self::CloseTime => "close_time",
+            Self::Interval => "interval",
+            Self::Closed => "closed",
+        }
+    }
+
+    fn belongs_to(self, kind: RowKind) -> bool {
+        match self {
+            Self::Date | Self::Time | Self::Venue | Self::Symbol => true,
+            Self::Id | Self::Price | Self::Quantity | Self::Side | Self::BuyerMaker => {
+                kind == RowKind::Trades
+            }
+            _ => kind == RowKind::Candles,
         }
     }
 
     /// Returns the known header names of this role, in lower case and without punctuation, best match first.
-    fn header_names(self) -> impl Iterator<Item = &'static str> {
+    fn header_names(self, kind: RowKind) -> impl Iterator<Item = &'static str> {
         let names = match self {
             Self::Id => "tradeid aggtradeid aggregatetradeid tid id",
             Self::Date => "date day",
+            Self::Time if kind == RowKind::Candles => {
+                "opentime opentimestamp opentimems timeperiodstart timeopen starttime start opendate timestamp \
+                 unixtimestamp unixtime unix timestampms timems datetime datetimeutc timeutc gmttime localtime \
+                 mts ts time date t indexlevel0"
+            }
             Self::Time => {
                 "timestamp exchangetimestamp unixtimestamp unixtime unix transacttime tradetime \
                  executedat createdat createdtime timestampms timems datetime mts ts time date"
@@ -70,6 +143,25 @@ impl ColumnRole {
                 "symbol pair currencypair instrument instrumentid instrumentname instid productid \
                  market ticker"
             }
+            Self::Open => "open openprice priceopen openingprice o",
+            Self::High => "high highprice pricehigh highestprice h",
+            Self::Low => "low lowprice pricelow lowestprice l",
+            Self::Close => "close closeprice priceclose closingprice c",
+            Self::Volume => {
+                "basevolume volumebase baseassetvolume volumefrom volumetraded volume vol v"
+            }
+            Self::QuoteVolume => {
+                "quotevolume volumequote quoteassetvolume volumeto volumecurrency volccyquote turnover"
+            }
+            Self::Trades => "trades numberoftrades numtrades tradecount tradescount count",
+            Self::TakerBuyVolume => {
+                "takerbuyvolume takerbuybasevolume takerbuybaseassetvolume takerbuybase"
+            }
+            Self::CloseTime => {
+                "closetime closetimestamp closetimems timeperiodend timeclose endtime end"
+            }
+            Self::Interval => "interval timeframe",
+            Self::Closed => "closed isclosed confirm",
         };
         names.split(' ')
     }
@@ -90,8 +182,17 @@ impl FromStr for ColumnRole {
 pub enum ColumnOverrides {
     /// Roles by position, starting at the first column: `time,price,-,quantity`.
     InOrder(Vec<Option<ColumnRole>>),
-    /// Roles for columns that are given by name or number: `price=Kurs,quantity=4`.
+    /// Roles for columns that are given by name or number: `price=Kurs,quantity=4`. `-` means no column.
     Named(Vec<(ColumnRole, String)>),
+}
+
+impl ColumnOverrides {
+    fn roles(&self) -> Vec<ColumnRole> {
+        match self {
+            Self::InOrder(roles) => roles.iter().flatten().copied().collect(),
+            Self::Named(roles) => roles.iter().map(|(role, _)| *role).collect(),
+        }
+    }
 }
 
 impl FromStr for ColumnOverrides {
@@ -131,35 +232,38 @@ impl FromStr for SidePerspective {
     }
 }
 
-/// Maps each trade field ([`ColumnRole`]) to the zero-based index of the file's column that holds it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Maps each [`ColumnRole`] to the zero-based index of the file's column that holds it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Columns {
+    pub kind: RowKind,
     pub indexes: BTreeMap<ColumnRole, usize>,
     /// Whether the file is Binance's list of individual fills, whose ids differ from those of aggregated trades.
     pub has_individual_fills: bool,
 }
 
-const COLUMNS_HINT: &str =
-    "name the columns, with - for those to ignore: --columns time,price,quantity,-";
+const TRADE_COLUMNS_HINT: &str = "name the columns, with - for those to ignore: --columns time,price,quantity,- for \
+    trades, or --columns time,open,high,low,close,volume for candles";
+const CANDLE_COLUMNS_HINT: &str = "name the columns: --columns time,open,high,low,close,-,volume by position, or --columns volume=NAME";
 
 impl Columns {
-    /// Detects the columns of a table with a header. `first` is its first data row.
+    /// Detects the columns of a table with a header. `rows` are its first data rows, and `pair_of` returns the pair
+    /// of a row with the given symbol cell.
     pub(super) fn from_header(
         names: &[String],
-        first: &[String],
+        rows: &[Vec<String>],
         overrides: Option<&ColumnOverrides>,
+        pair_of: &dyn Fn(Option<&str>) -> Option<Symbol>,
     ) -> Result<Self, ImportError> {
         let plain: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
+        let first = rows.first().map_or(&[][..], Vec::as_slice);
         let has = |name: &str| plain.iter().any(|it| it == name);
-        if has("open") && has("high") && has("low") && has("close") {
-            return Err(ImportError::for_whole_file(
-                "it has candles: only single trades are imported",
-            ));
-        }
+        let prices = ColumnRole::CANDLE_PRICES.into_iter();
+        let named_prices = prices.filter(|role| role.header_names(RowKind::Candles).any(has));
+        let kind = choose_kind(named_prices.count() >= 3, overrides)?;
         let mut indexes = BTreeMap::new();
-        for role in ColumnRole::ALL {
+        for role in ColumnRole::ALL.into_iter().filter(|role| role.belongs_to(kind)) {
             let column_of = |name| plain.iter().position(|it| it == name);
-            let found: Vec<usize> = role.header_names().filter_map(column_of).collect();
+            let found: Vec<usize> = role.header_names(kind).filter_map(column_of).collect();
             let shown = |column: &usize| first.get(*column).map_or("", String::as_str);
             let column = match role {
                 // A `type` column may hold the order type instead of the side.
@@ -174,9 +278,18 @@ impl Columns {
                     let hint = format!("choose one: --columns '{role}={a}'");
                     return Err(ImportError::for_whole_file(reason).hint(hint));
                 }
+                // A bare number may count minutes or seconds.
+                ColumnRole::Interval => {
+                    found.iter().find(|it| shown(it).contains(char::is_alphabetic))
+                }
                 _ => found.first(),
             };
             indexes.extend(column.map(|column| (role, *column)));
+        }
+        if kind == RowKind::Candles {
+            let symbol = indexes.get(&ColumnRole::Symbol).and_then(|column| first.get(*column));
+            let pair = pair_of(symbol.map(String::as_str));
+            candle_columns::add_implied_roles(&mut indexes, &plain, pair.as_ref());
         }
         // The date column is needed only if the time column has just the time of day.
         let time = indexes.get(&ColumnRole::Time).and_then(|column| first.get(*column));
@@ -184,16 +297,28 @@ impl Columns {
             indexes.remove(&ColumnRole::Date);
         }
         let has_individual_fills = has("quoteqty") && !has("aggtradeid");
-        Self { indexes, has_individual_fills }.with_overrides(overrides, names, &plain)
+        Self { kind, indexes, has_individual_fills }.with_overrides(overrides, names, &plain)
     }
 
-    /// Detects the columns of a table without a header from its first row.
-    pub(super) fn from_first_row(
-        first: &[String],
+    /// Detects the columns of a table without a header from its first rows.
+    pub(super) fn from_rows(
+        rows: &[Vec<String>],
         overrides: Option<&ColumnOverrides>,
     ) -> Result<Self, ImportError> {
         use ColumnRole::{BuyerMaker, Id, Price, Quantity, Time};
+        let first = rows.first().map_or(&[][..], Vec::as_slice);
         let width = first.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
+        let numbers: Vec<String> = (1..=first.len()).map(|number| number.to_string()).collect();
+        let price_order = candle_columns::price_order(rows);
+        let kind = choose_kind(price_order.is_some(), overrides)?;
+        if kind == RowKind::Candles {
+            let indexes = match (price_order, overrides) {
+                (None, _) | (_, Some(ColumnOverrides::InOrder(_))) => BTreeMap::new(),
+                (Some(order), _) => candle_columns::known_layout(rows, width, order)?,
+            };
+            let found = Self { kind, indexes, has_individual_fills: false };
+            return found.with_overrides(overrides, &numbers, &numbers);
+        }
         let is_boolean = |cell: &String| matches!(normalize_name(cell).as_str(), "true" | "false");
         let (indexes, has_individual_fills) = match (width, first.iter().position(is_boolean)) {
             // This is the column order of the headerless files from Kraken and Bitcoincharts.
@@ -207,12 +332,20 @@ impl Columns {
             }
             _ => (&[][..], false),
         };
-        let found = Self { indexes: indexes.iter().copied().collect(), has_individual_fills };
-        let numbers: Vec<String> = (1..=first.len()).map(|number| number.to_string()).collect();
+        let found = Self { kind, indexes: indexes.iter().copied().collect(), has_individual_fills };
         found.with_overrides(overrides, &numbers, &numbers)
     }
 
-    /// Applies the user's overrides, and checks that time, price and quantity each have a column.
+    /// Returns the role of the column that dates the rows.
+    pub(super) fn time_role(&self) -> ColumnRole {
+        let has = |role| self.indexes.contains_key(&role);
+        match has(ColumnRole::CloseTime) && !has(ColumnRole::Time) {
+            true => ColumnRole::CloseTime,
+            false => ColumnRole::Time,
+        }
+    }
+
+    /// Applies the user's overrides, and checks that each required role has a column.
     fn with_overrides(
         mut self,
         overrides: Option<&ColumnOverrides>,
@@ -232,6 +365,10 @@ impl Columns {
             }
             Some(ColumnOverrides::Named(roles)) => {
                 for (role, name) in roles {
+                    if name == "-" {
+                        self.indexes.remove(role);
+                        continue;
+                    }
                     let by_name = plain_names.iter().position(|it| *it == normalize_name(name));
                     let number = name.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
                     let Some(column) = by_name.or(number.filter(|it| *it < names.len())) else {
@@ -245,25 +382,57 @@ impl Columns {
                 }
             }
         }
-        let required = [ColumnRole::Time, ColumnRole::Price, ColumnRole::Quantity];
-        match required.into_iter().find(|role| !self.indexes.contains_key(role)) {
+        use ColumnRole::{Close, High, Low, Open, Price, Quantity, Time, Volume};
+        let (required, hint) = match self.kind {
+            RowKind::Trades => (&[Time, Price, Quantity][..], TRADE_COLUMNS_HINT),
+            RowKind::Candles => {
+                (&[self.time_role(), Open, High, Low, Close, Volume][..], CANDLE_COLUMNS_HINT)
+            }
+        };
+        match required.iter().find(|role| !self.indexes.contains_key(role)) {
             None => Ok(self),
             Some(role) => {
                 let reason =
                     format!("no {} column found among {}", role.as_str(), format_names(names));
-                Err(ImportError::for_whole_file(reason).hint(COLUMNS_HINT))
+                Err(ImportError::for_whole_file(reason).hint(hint))
             }
         }
     }
 }
 
-/// Returns whether the cells are a header: at least two of them are known column names.
-pub(super) fn is_header_row(cells: &[String]) -> bool {
+/// Counts the cells that are known column names. Single letters do not count, because rows have them too.
+pub(super) fn count_known_names(cells: &[String]) -> usize {
     let known = |cell: &&String| {
         let cell = normalize_name(cell);
-        ColumnRole::ALL.iter().any(|role| role.header_names().any(|name| name == cell))
+        let is_name_in = |kind| {
+            ColumnRole::ALL.iter().any(|role| role.header_names(kind).any(|name| name == cell))
+        };
+        cell.len() > 1
+            && !cell.starts_with(|c: char| c.is_ascii_digit())
+            && [RowKind::Trades, RowKind::Candles].into_iter().any(is_name_in)
     };
-    cells.iter().filter(known).count() > 1
+    cells.iter().filter(known).count()
+}
+
+/// Returns what the rows are. `--columns` can declare candles that were not recognised, but cannot make trades of them.
+fn choose_kind(
+    has_candles: bool,
+    overrides: Option<&ColumnOverrides>,
+) -> Result<RowKind, ImportError> {
+    let roles = overrides.map(ColumnOverrides::roles).unwrap_or_default();
+    let foreign_to =
+        |kind| roles.iter().find(|role| !role.belongs_to(kind)).map(|role| role.as_str());
+    let reason = match (foreign_to(RowKind::Candles), foreign_to(RowKind::Trades)) {
+        (Some(of_trades), Some(of_candles)) => {
+            format!(
+                "--columns names {of_trades}, which trades have, and {of_candles}, which candles have"
+            )
+        }
+        (Some(role), None) if has_candles => format!("it has candles, which have no {role}"),
+        (None, role) if has_candles || role.is_some() => return Ok(RowKind::Candles),
+        _ => return Ok(RowKind::Trades),
+    };
+    Err(ImportError::for_whole_file(reason).hint(TRADE_COLUMNS_HINT))
 }
 
 fn is_overridden(overrides: Option<&ColumnOverrides>, role: ColumnRole) -> bool {

@@ -1,6 +1,6 @@
 //! Detects a text file's CSV dialect: its separator, its header and where its rows begin.
 
-use super::columns::is_header_row;
+use super::columns::count_known_names;
 use super::{ImportError, quoted};
 use csv::{ByteRecord, ReaderBuilder, Terminator};
 use std::collections::BTreeMap;
@@ -35,11 +35,17 @@ impl Dialect {
                 continue;
             }
             let full = |cells: &Vec<String>| cells.iter().filter(|it| !it.is_empty()).count() > 1;
-            let begins = records.iter().position(|cells| full(cells) && is_header_row(cells));
-            let begins = begins
-                .or_else(|| records.iter().position(|cells| full(cells) && cells.len() == width));
+            let first = |fits: &dyn Fn(&Vec<String>) -> bool| records.iter().position(fits);
+            // A title such as `Start,2026-01-01,End,2026-02-01` has known names too.
+            let begins = first(&|cells| {
+                count_known_names(cells) > 1 && !cells.iter().any(|it| is_value(it))
+            })
+            .or_else(|| first(&|cells| count_known_names(cells) > COLUMNS_MIN))
+            .or_else(|| first(&|cells| full(cells) && cells.len() == width));
             let Some(begins) = begins else { continue };
-            let is_named = !records[begins].iter().any(|cell| is_value(cell));
+            // A chart's export also has columns such as `50 EMA`.
+            let is_named = !records[begins].iter().any(|cell| is_value(cell))
+                || count_known_names(&records[begins]) > COLUMNS_MIN;
             let column_names = is_named.then(|| records[begins].clone());
             // In concatenated files, data rows may precede the header. Such rows must be imported or rejected, never
             // skipped.
@@ -62,7 +68,7 @@ impl Dialect {
             return Err(ImportError::empty_file());
         }
         let first = first.trim_start().lines().next().unwrap_or_default().trim();
-        let reason = format!("no table with a time, a price and a quantity: {}", quoted(first));
+        let reason = format!("no table of trades or candles: {}", quoted(first));
         Err(ImportError::for_whole_file(reason)
             .hint("if it is a table, name its separator: --separator ';'"))
     }

@@ -7,6 +7,7 @@ use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
 use tempfile::{NamedTempFile, TempPath};
 use zip::ZipArchive;
 
@@ -16,8 +17,11 @@ pub struct ImportFile {
     path: PathBuf,
     /// If the input was a pipe, this handle keeps the temporary file with its contents from being deleted.
     _copy: Option<Arc<TempPath>>,
-    /// The index of this file within its zip archive; `None` if the file is not in an archive.
-    zip_index: Option<usize>,
+    /// The zip archive that contains this file, and the file's index in it. Members share the archive's directory,
+    /// because reading it for each of thousands of members would take minutes.
+    member: Option<(ZipArchive<ReopenedFile>, usize)>,
+    /// When the file or its archive was last written, in microseconds since 1970.
+    pub saved_us: Option<u64>,
     /// The name shown to users: the path as given, followed by the path inside the archive.
     pub name: String,
     /// The path inside the archive.
@@ -43,10 +47,13 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
         _ => None,
     };
     let path = copy.as_deref().map_or(path, |copy| copy);
+    let modified = path.metadata().and_then(|it| it.modified()).ok();
+    let saved = modified.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
     let whole = ImportFile {
         path: path.to_owned(),
         _copy: copy.clone(),
-        zip_index: None,
+        member: None,
+        saved_us: saved.and_then(|it| u64::try_from(it.as_micros()).ok()),
         name,
         path_in_archive: None,
     };
@@ -56,7 +63,8 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
     if first != *b"PK\x03\x04" {
         return Ok(vec![whole]);
     }
-    let archive = ZipArchive::new(file).map_err(zip_error)?;
+    let archive =
+        ZipArchive::new(ReopenedFile { path: path.into(), file: None }).map_err(zip_error)?;
     if archive.file_names().any(|name| name == "[Content_Types].xml") {
         return Err(ImportError::for_whole_file("it is a spreadsheet: save it as CSV"));
     }
@@ -70,7 +78,7 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
             let (name, path_in_archive) =
                 (format!("{}/{inside}", whole.name), Some(inside.to_owned()));
             parts.push(ImportFile {
-                zip_index: Some(entry),
+                member: Some((archive.clone(), entry)),
                 name,
                 path_in_archive,
                 ..whole.clone()
@@ -123,19 +131,19 @@ impl ImportFile {
         bytes_read: &AtomicU64,
         act: impl FnOnce(Body<'_>) -> Result<T, ImportError>,
     ) -> Result<T, ImportError> {
-        let file = File::open(&self.path).map_err(read_error)?;
-        let Some(entry) = self.zip_index else {
-            let (magic, text) =
-                peek_magic(CountingReader { file: &file, bytes_read }).map_err(read_error)?;
+        let Some((mut archive, entry)) = self.member.clone() else {
+            let from = File::open(&self.path).map_err(read_error)?;
+            let (magic, text) = peek_magic(CountingReader { from, bytes_read, compression: 1.0 })
+                .map_err(read_error)?;
             return match &magic {
                 b"PAR1" => act(Body::Parquet(File::open(&self.path).map_err(read_error)?)),
                 _ => act(Body::Text(decompress(magic, text)?)),
             };
         };
-        let mut archive =
-            ZipArchive::new(CountingReader { file: &file, bytes_read }).map_err(zip_error)?;
+        let from = archive.by_index(entry).map_err(zip_error)?;
+        let compression = from.compressed_size() as f64 / from.size().max(1) as f64;
         let (magic, text) =
-            peek_magic(archive.by_index(entry).map_err(zip_error)?).map_err(read_error)?;
+            peek_magic(CountingReader { from, bytes_read, compression }).map_err(read_error)?;
         match &magic {
             b"PAR1" => {
                 Err(ImportError::for_whole_file("it is Parquet in an archive: unpack it first"))
@@ -175,10 +183,11 @@ fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read +
         b"PAR1" => unsupported("compressed Parquet", "unpack it first"),
         b"ARRO" | b"FEA1" => unsupported(
             "a Feather file",
-            "convert it, as with pandas.read_feather(FILE).to_parquet(NEW)",
+            "convert it with pandas.read_feather(FILE).to_parquet(NEW), or with: freqtrade convert-data \
+             --format-from feather --format-to parquet",
         ),
         [0xD0, 0xCF, 0x11, 0xE0] => unsupported("a spreadsheet", "save it as CSV"),
-        [b'[', ..] => Ok(Box::new(json::as_csv(text))),
+        [b'[', ..] => Ok(Box::new(json::as_csv(text).map_err(read_error)?)),
         [b'{', ..] => unsupported("JSON with objects", "convert it to CSV or Parquet"),
         _ => Ok(Box::new(text)),
     }
@@ -195,22 +204,50 @@ fn zip_error(error: zip::result::ZipError) -> ImportError {
     ))
 }
 
-/// A file reader that counts the bytes read, for progress reporting.
-struct CountingReader<'a> {
-    file: &'a File,
+/// A reader that counts the bytes read, for progress reporting.
+struct CountingReader<'a, R> {
+    from: R,
     bytes_read: &'a AtomicU64,
+    /// The bytes on disk for each byte of `from`.
+    compression: f64,
 }
 
-impl Read for CountingReader<'_> {
+impl<R: Read> Read for CountingReader<'_, R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read(to)?;
-        self.bytes_read.fetch_add(count as u64, Ordering::Relaxed);
+        let count = self.from.read(to)?;
+        self.bytes_read.fetch_add((count as f64 * self.compression) as u64, Ordering::Relaxed);
         Ok(count)
     }
 }
 
-impl Seek for CountingReader<'_> {
+/// A file that each clone opens on first use, so that listed archives hold no file descriptors.
+#[derive(Debug)]
+struct ReopenedFile {
+    path: Arc<Path>,
+    file: Option<File>,
+}
+
+impl ReopenedFile {
+    fn open(&mut self) -> io::Result<&mut File> {
+        let file = self.file.take().map_or_else(|| File::open(&self.path), Ok)?;
+        Ok(self.file.insert(file))
+    }
+}
+
+impl Clone for ReopenedFile {
+    fn clone(&self) -> Self {
+        Self { path: Arc::clone(&self.path), file: None }
+    }
+}
+
+impl Read for ReopenedFile {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        self.open()?.read(to)
+    }
+}
+
+impl Seek for ReopenedFile {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.file.seek(to)
+        self.open()?.seek(to)
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the pair from a file's name or a symbol column. Ambiguous names and derivatives are refused.
 
 use super::source::VenueName;
-use super::{ImportError, quoted};
+use super::{ImportError, ImportErrorKind, quoted};
 use cryptorun_core::types::symbol::Symbol;
 
 /// Quote currencies that are recognised in any letter case.
@@ -201,7 +201,7 @@ fn require_single_pair(text: &str, mut readings: Vec<Symbol>) -> Result<Symbol, 
         [] => "nothing says which pair this is".to_owned(),
         [one, other, ..] => format!("{} may be {one} or {other}", quoted(text)),
     };
-    Err(ImportError::for_whole_file(reason).hint(SOURCE_HINT))
+    Err(ImportError::for_whole_file(reason).hint(SOURCE_HINT).of_kind(ImportErrorKind::UnknownPair))
 }
 
 /// Returns the pair of a derivative. The user must give the pair and a separate venue name, such as `okx-swap`.

@@ -1,13 +1,22 @@
-//! Turns freqtrade's JSON trade lists into CSV, one row per line.
+//! Turns JSON lists of rows, as freqtrade, ccxt and Binance write them, into CSV with one row per line.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-const HEADER: &[u8] = b"timestamp,id,order_type,side,price,amount,cost\n";
+const TRADES_HEADER: &[u8] = b"timestamp,id,order_type,side,price,amount,cost\n";
+/// The number of bytes of the first row that are examined.
+const FIRST_ROW_BYTES: u64 = 1_024;
 
-/// Converts a JSON array of the form `[[timestamp, id, type, side, price, amount, cost], …]` into CSV with a header
-/// line.
-pub(super) fn as_csv<'a>(json: impl Read + 'a) -> impl Read + 'a {
-    Cursor::new(HEADER).chain(JsonToCsv { from: BufReader::new(json), depth: 0, in_string: false })
+/// Converts a JSON array of arrays into CSV. Candles, `[[time, open, high, low, close, volume], …]`, get no header.
+/// Other rows get the header of freqtrade's trades.
+pub(super) fn as_csv<'a>(json: impl Read + 'a) -> io::Result<impl Read + 'a> {
+    let mut rows =
+        BufReader::new(JsonToCsv { from: BufReader::new(json), depth: 0, in_string: false });
+    let mut first = Vec::new();
+    rows.by_ref().take(FIRST_ROW_BYTES).read_until(b'\n', &mut first)?;
+    let cells = first.split(|it| *it == b',').take(5);
+    let has_candles = cells.filter(|cell| cell.iter().any(u8::is_ascii_digit)).count() == 5;
+    let header = if has_candles || first.is_empty() { &[] } else { TRADES_HEADER };
+    Ok(header.chain(Cursor::new(first)).chain(rows))
 }
 
 struct JsonToCsv<R> {
@@ -33,7 +42,9 @@ impl<R: Read> Read for JsonToCsv<R> {
                         Some(byte)
                     }
                     (b'\\', true, _) | (b'{', false, _) | (b'[', false, 2) | (b']', false, 0) => {
-                        return invalid("the JSON is not a list of trades as freqtrade writes it");
+                        return invalid(
+                            "the JSON is not a list of lists, as freqtrade and ccxt write it",
+                        );
                     }
                     (_, true, _) => Some(byte),
                     (b'[', ..) => {

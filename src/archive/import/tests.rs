@@ -1,5 +1,8 @@
 //! Import tests with files in the formats of exchanges, recorders and spreadsheets.
 
+mod candles;
+mod spool;
+
 use super::files::{Body, list_import_files};
 use super::rows::{ImportReader, ImportRow};
 use super::*;
@@ -95,6 +98,7 @@ fn all_csv_dialects_give_the_same_trades() {
         form("|", "\n", "", false),
         form(";", "\n", "", true) + ";;;\n\n",
         format!("Trades of January;;;\n\n{}", form(";", "\n", "", false)),
+        format!("Start;2026-01-01;End;2026-02-01\n{}", form(";", "\n", "", false)),
         format!("sep=;\n{}", form(";", "\n", "", false)),
         form(";", "\n", "", false) + form(";", "\n", "", false).lines().next().unwrap(),
     ] {
@@ -120,7 +124,6 @@ fn invalid_input_is_rejected_with_line_and_hint() {
         }
     };
     rejects("", None, "it is empty", "");
-    rejects("time,open,high,low,close,volume\n1767323045,1,1,1,1,1\n", None, "candles", "");
     let two_quantities = "time,price,amount,volume\n1767323045,1,1,1\n";
     rejects(two_quantities, None, "may both be the quantity", "--columns");
     rejects("1767323045,1,1,1,1\n", None, "no time column found among '1'", "--columns");

@@ -5,6 +5,7 @@
 //! provide them, the user must.
 
 use super::ImportOptions;
+use super::columns::RowKind;
 use super::numbers::{DecimalSign, ExactDecimal, NumberError};
 use crate::InvalidOption;
 use cryptorun_core::types::time::WallTime;
@@ -157,6 +158,8 @@ pub(super) struct TimeParser {
     /// The unit of the last time parsed; `None` if that was a date and time.
     pub last_unit: Option<TimestampUnit>,
     latest_us: Option<u64>,
+    /// Whether a date without a time means its midnight.
+    accepts_days: bool,
     /// The previous row's date with its parsed value; `last_zone` is the same for the time zone. Both are caches,
     /// because most rows repeat the date and zone of the row before.
     last_midnight: Option<((u16, u16, u16), u64)>,
@@ -164,13 +167,15 @@ pub(super) struct TimeParser {
 }
 
 impl TimeParser {
-    pub fn new(given: &ImportOptions) -> Self {
+    pub fn new(given: &ImportOptions, kind: RowKind) -> Self {
         let ImportOptions { timestamp_unit, day_order, latest_us, .. } = *given;
         Self {
             unit: timestamp_unit,
             zone: given.zone.clone(),
             day_order,
-            latest_us,
+            // The close time of an unfinished candle is in the future, so the reader of candles does this check.
+            latest_us: latest_us.filter(|_| kind == RowKind::Trades),
+            accepts_days: kind == RowKind::Candles,
             ..Self::default()
         }
     }
@@ -240,10 +245,11 @@ impl TimeParser {
         }
         let month = parse_month(month_text).ok_or(TimeError::Malformed)?;
         let midnight = self.midnight((parse_number(year)?, month, parse_number(day_of_month)?))?;
-        let rest = rest.trim_start_matches(['T', 't', 'D', ' ', ',']);
-        if rest.is_empty() {
-            return Err(TimeError::DateWithoutTime);
-        }
+        let rest = match rest.trim_start_matches(['T', 't', 'D', ' ', ',']) {
+            "" if self.accepts_days => "00:00",
+            "" => return Err(TimeError::DateWithoutTime),
+            rest => rest,
+        };
         let end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c));
         let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
         let (clock, fraction) = clock.split_once(['.', ',']).unwrap_or((clock, "0"));

@@ -1,8 +1,10 @@
-//! `cold import`: imports trades from files into a cold scope's table, through the scope's holder.
+//! `cold import`: imports trades and candles from files into a cold scope's tables, through the scope's holder.
 //!
 //! Each file is read twice: first in full, so that an unreadable file changes nothing, and then to send it in batches.
 //! The holder decides which rows are new, so running the same command again completes an interrupted import.
 
+mod batching;
+mod preview;
 mod reading;
 mod summary;
 mod writer;
@@ -11,22 +13,25 @@ pub use writer::ColdHolderClient;
 
 use super::parse_cold_scope;
 use crate::{CommandResult, Context, Exit, Failure};
+use batching::send_batches;
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_archive::import::ImportOptions;
 use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, format_import_id};
 use cryptorun_archive::import::collect::IdRuns;
-use cryptorun_archive::import::columns::{ColumnOverrides, SidePerspective};
+use cryptorun_archive::import::columns::{ColumnOverrides, RowKind, SidePerspective};
 use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::source::{self, VenueName};
 use cryptorun_archive::import::times::{DayOrder, TimestampUnit, Zone};
+use cryptorun_archive::intervals::Interval;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_view::client::query;
+use cryptorun_view::render::text::escape_hidden;
 use indicatif::{ProgressBar, ProgressStyle};
-use reading::{FileReport, InputFilter, ValidatedInput, send_batches, validate_file};
+use reading::{FileReport, InputFilter, validate_file};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -45,7 +50,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Import {
-    /// CSV, Parquet or freqtrade's JSON files, optionally compressed with gzip, zip or zstd; - for standard input
+    /// CSV, Parquet or JSON files of trades or candles, optionally compressed with gzip, zip or zstd; - for standard input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
@@ -57,7 +62,13 @@ pub struct Import {
     /// Show how the files are read and what would be imported
     #[arg(long)]
     dry_run: bool,
-    /// Column roles: time,price,-,quantity by position, or price=NAME,id=4
+    /// Interval of the candles, if the files do not show it: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w
+    #[arg(long)]
+    interval: Option<Interval>,
+    /// Take every hole between two candles of a file for a time without trades
+    #[arg(long)]
+    quiet_holes: bool,
+    /// Column roles: time,price,-,quantity or time,open,high,low,close,volume by position, or price=NAME,id=4
     #[arg(long, value_name = "ROLES")]
     columns: Option<ColumnOverrides>,
     /// Column separator: a character, or tab
@@ -84,7 +95,7 @@ pub struct Import {
     /// Skip unreadable rows instead of refusing the import
     #[arg(long)]
     skip_unreadable: bool,
-    /// Skip rows that contradict stored trades instead of stopping the import
+    /// Skip rows that contradict stored ones instead of stopping the import
     #[arg(long)]
     skip_conflicts: bool,
     /// Scope group, such as global in cold/global
@@ -107,6 +118,8 @@ struct Report {
     /// The import's id; `None` if nothing was stored.
     id: Option<String>,
     files: Vec<FileReport>,
+    /// The files that are left out, because they are empty, or their interval or pair is not known.
+    skipped: Vec<FileReport>,
     sources: Vec<ImportedRows>,
 }
 
@@ -123,6 +136,9 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         day_order: args.dates,
         side_perspective: args.side,
         without_ids: args.without_ids,
+        interval: args.interval,
+        has_quiet_holes: args.quiet_holes,
+        skips_conflicts: args.skip_conflicts,
         latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
     });
     let (mut files, mut runs) = (Vec::new(), IdRuns::default());
@@ -131,29 +147,29 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
     for path in &args.files {
         let (path, options, done) =
             (path.clone(), Arc::clone(&options), Arc::new(AtomicU64::new(0)));
-        let bar = progress_bar("reading", &path, context);
+        let (size, name) = (path.metadata().map_or(0, |it| it.len()), path.display().to_string());
+        let bar = progress_bar("reading {msg} {bytes} of {total_bytes}, {eta} left", size, context)
+            .with_message(escape_hidden(&name).into_owned());
         let read = spawn_blocking({
             let (path, filter, done) = (path.clone(), filter.clone(), Arc::clone(&done));
             move || validate_file(&path, &options, &filter, &done)
         });
         let read = join_with_progress(read, &bar, &done).await;
-        let (reports, ids) = read.map_err(|_| damaged_file_error(&path))?;
+        // The Parquet reader panics on corrupt input.
+        let (reports, ids) = read.map_err(|_| Failure::usage(format!("{name} is damaged")))?;
         files.extend(reports);
         runs.append(ids);
     }
-    // Skip empty files unless all are empty: a history archive from a venue has an empty file for each pair without
-    // trades.
-    if files.iter().any(|file| !file.is_empty) {
-        for file in files.extract_if(.., |file| file.is_empty) {
-            context.screen.print_stderr(format_args!("{} is empty and is skipped", file.file));
-        }
-    }
+    let has_usable_file = files.iter().any(|file| !file.is_skippable);
+    let skipped: Vec<FileReport> =
+        files.extract_if(.., |file| has_usable_file && file.is_skippable).collect();
+    summary::skipped_files(&skipped).into_iter().for_each(|line| context.screen.print_stderr(line));
     let is_refused = |file: &FileReport| !file.is_readable(args.skip_unreadable);
     if files.iter().any(is_refused) {
         if !args.dry_run {
             return Err(summary::unreadable_input_error(&files, args.skip_unreadable));
         }
-        let report = Report { dry_run: true, id: None, files, sources: Vec::new() };
+        let report = Report { dry_run: true, id: None, files, skipped, sources: Vec::new() };
         context.show(&report, summary::report)?;
         return Ok(Exit::Usage);
     }
@@ -163,28 +179,29 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
             "--skip-conflicts keeps the first of them",
         ));
     }
-    let (id, mut sources, mut result) =
-        (format_import_id(OsRandom.next_u64()), BTreeMap::new(), Ok(()));
-    let (mut writer, parameters) =
-        (ColdHolderClient::new(parse_cold_scope(&args.group)), import_query_parameters(&args, &id));
-    for source in files.iter().filter_map(|file| file.source.clone()) {
-        result = import(source, &options, (&mut writer, &parameters), &mut sources, context).await;
-        if result.is_err() {
-            break;
-        }
-    }
+    let id = format_import_id(OsRandom.next_u64());
+    let mut upload = Upload {
+        writer: ColdHolderClient::new(parse_cold_scope(&args.group)),
+        parameters: import_query_parameters(&args, &id),
+        announces_finish: !args.dry_run,
+        sources: BTreeMap::new(),
+    };
+    let mut result = upload.send_files(&files, options, context).await;
+    let Upload { mut writer, mut sources, announces_finish, .. } = upload;
     for (source, repeated) in files.iter().flat_map(|file| &file.repeated) {
         sources.entry(source.clone()).and_modify(|it| it.repeated += repeated);
     }
-    let id = (!args.dry_run && sources.values().any(|it| it.new > 0)).then_some(id);
     if result.is_ok() && !args.dry_run {
-        result = writer.post_until_done("imports/finish", "", context).await;
+        result = writer.post_until_done("imports/finish", &format!("&id={id}"), context).await;
+    } else if announces_finish && !sources.is_empty() {
+        writer.report_stop(&id, context).await;
     }
+    let id = (!args.dry_run && sources.values().any(|it| it.new > 0)).then_some(id);
     context.client.changed().fetch_or(id.is_some(), Ordering::Relaxed);
     // Show the files that were read and the rows that were stored, even if the rest of the import failed.
     if result.is_ok() || args.dry_run || !sources.is_empty() {
         let sources = sources.into_values().collect();
-        let report = Report { dry_run: args.dry_run, id: id.clone(), files, sources };
+        let report = Report { dry_run: args.dry_run, id: id.clone(), files, skipped, sources };
         context.show(&report, summary::report)?;
     }
     if let (Err(_), Some(id)) = (&result, id) {
@@ -206,33 +223,75 @@ fn import_query_parameters(args: &Import, id: &str) -> String {
     format!("&id={id}&name={name}{flags}")
 }
 
-/// Sends a file's rows in batches.
-async fn import(
-    source: ValidatedInput,
-    options: &Arc<ImportOptions>,
-    (writer, parameters): (&mut ColdHolderClient, &str),
-    sources: &mut BTreeMap<String, ImportedRows>,
-    context: &mut Context,
-) -> Result<(), Failure> {
-    let (bar, done) =
-        (progress_bar("sending", source.path(), context), Arc::new(AtomicU64::new(0)));
-    let (to, mut batches) = mpsc::channel::<Bytes>(READ_AHEAD_BATCHES);
-    let path = source.path().to_owned();
-    let read = spawn_blocking({
-        let (options, done) = (Arc::clone(options), Arc::clone(&done));
-        move || send_batches(&source, &options, &done, &|batch| to.blocking_send(batch).is_ok())
-    });
-    while let Some(batch) = batches.recv().await {
-        bar.set_position(done.load(Ordering::Relaxed));
-        for counts in writer.post::<Vec<ImportedRows>>("import", parameters, batch, context).await?
-        {
-            match sources.get_mut(&counts.source) {
-                Some(all) => add_counts(all, &counts),
-                None => drop(sources.insert(counts.source.clone(), counts)),
+struct Upload {
+    writer: ColdHolderClient,
+    parameters: String,
+    /// Whether batches say that the import's end will be reported, which workers before release 0.4.0 reject.
+    announces_finish: bool,
+    sources: BTreeMap<String, ImportedRows>,
+}
+
+impl Upload {
+    async fn send_files(
+        &mut self,
+        files: &[FileReport],
+        options: Arc<ImportOptions>,
+        context: &mut Context,
+    ) -> Result<(), Failure> {
+        let rows = files.iter().map(|it| it.rows).sum();
+        let bar =
+            progress_bar("sending {human_pos} of {human_len} rows, {eta} left", rows, context);
+        let inputs: Vec<_> = files.iter().filter_map(|file| file.source.clone()).collect();
+        let (to, mut batches) = mpsc::channel(READ_AHEAD_BATCHES);
+        let read = spawn_blocking(move || send_batches(&inputs, &options, &to));
+        bar.tick();
+        while let Some((kind, batch)) = batches.recv().await {
+            for counts in self.send_batch(kind, batch.bytes.into(), context).await? {
+                match self.sources.get_mut(&counts.source) {
+                    Some(all) => add_counts(all, &counts),
+                    None => drop(self.sources.insert(counts.source.clone(), counts)),
+                }
+            }
+            bar.inc(batch.rows as u64);
+        }
+        bar.finish_and_clear();
+        read.await.map_err(|_| Failure::usage("a file was damaged during the import"))?
+    }
+
+    async fn send_batch(
+        &mut self,
+        kind: RowKind,
+        body: Bytes,
+        context: &mut Context,
+    ) -> Result<Vec<ImportedRows>, Failure> {
+        let route = match kind {
+            RowKind::Trades => "import",
+            RowKind::Candles => "import/candles",
+        };
+        loop {
+            let flag = if self.announces_finish { "&will_finish=true" } else { "" };
+            let parameters = format!("{}{flag}", self.parameters);
+            match self.writer.post(route, &parameters, body.clone(), context).await {
+                Err(Failure::Refused(problem))
+                    if self.announces_finish && problem.name() == "malformed_query" =>
+                {
+                    self.announces_finish = false;
+                }
+                Err(Failure::Refused(mut problem))
+                    if kind == RowKind::Candles
+                        && problem.status == 404
+                        && problem.name() != "no_scope" =>
+                {
+                    problem.detail =
+                        "cannot import candles: the scope's holder runs an older release"
+                            .to_owned();
+                    problem.hint = Some("upgrade the cluster first".to_owned());
+                    return Err(Failure::Refused(problem));
+                }
+                response => return response,
             }
         }
     }
-    join_with_progress(read, &bar, &done).await.map_err(|_| damaged_file_error(&path))?
 }
 
 fn add_counts(all: &mut ImportedRows, more: &ImportedRows) {
@@ -240,20 +299,17 @@ fn add_counts(all: &mut ImportedRows, more: &ImportedRows) {
     all.known += more.known;
     all.overlapping += more.overlapping;
     all.conflicting += more.conflicting;
+    all.repeated += more.repeated;
     all.overlapping_from = all.overlapping_from.into_iter().chain(more.overlapping_from).min();
 }
 
-fn progress_bar(verb: &'static str, file: &std::path::Path, context: &Context) -> ProgressBar {
-    let size = file.metadata().map_or(0, |about| about.len());
+fn progress_bar(template: &str, length: u64, context: &Context) -> ProgressBar {
     if !context.screen.terminal.stderr_terminal {
         return ProgressBar::hidden();
     }
-    let style = "{prefix} {msg} {bytes} of {total_bytes}, {eta} left";
     let style =
-        ProgressStyle::with_template(style).unwrap_or_else(|_| ProgressStyle::default_bar());
-    let name =
-        cryptorun_view::render::text::escape_hidden(&file.display().to_string()).into_owned();
-    ProgressBar::new(size).with_style(style).with_prefix(verb).with_message(name)
+        ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::new(length).with_style(style)
 }
 
 /// Waits for a file-reading thread while updating the progress bar.
@@ -269,9 +325,4 @@ async fn join_with_progress<T>(
         }
         bar.set_position(done.load(Ordering::Relaxed));
     }
-}
-
-/// Returns the error for a reading thread that panicked. The Parquet reader panics on corrupt input.
-fn damaged_file_error(path: &std::path::Path) -> Failure {
-    Failure::usage(format!("{} is damaged", path.display()))
 }

@@ -5,10 +5,10 @@ use crate::output::screen::Screen;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_archive::import::batch::parse_import_id;
-use cryptorun_archive::responses::ImportStatus;
+use cryptorun_archive::imports::{self, ImportKind, ImportStatus};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_view::client::query;
-use cryptorun_view::render::table::Table;
+use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::format_time;
 
 #[derive(Clone, Debug, Args)]
@@ -48,12 +48,16 @@ pub async fn revert(args: Revert, context: &mut Context) -> CommandResult {
         })
     };
     let import = find(context).await?;
-    let description = format!(
-        "the {} trades that {} imported from {}",
-        import.rows.values().sum::<u64>(),
-        import.by,
-        import.name
-    );
+    let (trades, candles) = row_counts(&import);
+    let rows = match (trades, candles) {
+        (_, 0) => format!("{trades} trades"),
+        (0, _) => format!("{candles} candles"),
+        _ => format!("{trades} trades and {candles} candles"),
+    };
+    let description = match import.kind.is_run_by_holder() {
+        true => format!("the {rows} of the {} {} ({})", import.kind, import.id, import.name),
+        false => format!("the {rows} that {} imported from {}", import.by, import.name),
+    };
     if !args.yes && !context.screen.terminal.interactive {
         return Err(Failure::usage(format!("removing {description} in a script needs --yes")));
     }
@@ -84,7 +88,7 @@ fn table(imports: &[ImportStatus], screen: &Screen) -> String {
     if imports.is_empty() {
         return "no imports\n".to_owned();
     }
-    let mut table = Table::new(&["ID", "AT", "BY", "STATE", "TRADES"])
+    let mut table = Table::new(&["ID", "AT", "BY", "KIND", "STATE", "TRADES", "CANDLES"])
         .text_column("SOURCES")
         .text_column("FILES");
     for it in imports {
@@ -93,10 +97,52 @@ fn table(imports: &[ImportStatus], screen: &Screen) -> String {
             [first, ref more @ ..] => format!("{first} and {} more", more.len()),
             [] => String::new(),
         };
-        let state =
-            it.reverted_by.as_ref().map_or(it.state.clone(), |by| format!("{} by {by}", it.state));
-        let trades: u64 = it.rows.values().sum();
-        table.row(&[&it.id, &format_time(it.at), &it.by, &state, &trades, &sources, &it.name]);
+        let state = it
+            .reverted_by
+            .as_ref()
+            .map_or(it.state.replace('_', " "), |by| format!("{} by {by}", it.state));
+        let tone = if it.state == imports::UNFINISHED { Tone::Warn } else { Tone::Plain };
+        let (state, (trades, candles)) = (Cell::toned(state, tone), row_counts(it));
+        table.row(&[
+            &it.id,
+            &format_time(it.at),
+            &it.by,
+            &it.kind,
+            &state,
+            &trades,
+            &candles,
+            &sources,
+            &it.name,
+        ]);
     }
-    table.draw(&screen.terminal)
+    table.draw(&screen.terminal) + &imports.iter().filter_map(next_step).collect::<String>()
+}
+
+/// Returns the numbers of trades and of candles that an import added.
+fn row_counts(import: &ImportStatus) -> (u64, u64) {
+    (import.rows.values().sum::<u64>().saturating_sub(import.candles), import.candles)
+}
+
+/// Returns a line of advice for an import that is neither stored nor reverted.
+fn next_step(import: &ImportStatus) -> Option<String> {
+    let ImportStatus { id, kind, .. } = import;
+    let advice = match (import.state.as_str(), kind) {
+        (imports::RUNNING, ImportKind::Fetch | ImportKind::Lookback) => {
+            "is running; see its progress with: cryptorun cold fetches".to_owned()
+        }
+        (imports::UNFINISHED, ImportKind::Fetch | ImportKind::Lookback) => {
+            "stopped before its end; see why with: cryptorun cold fetches".to_owned()
+        }
+        (imports::UNFINISHED, _) => format!(
+            "stopped before its end; run the same command again to add the rest, or remove it with: cryptorun cold revert {id}"
+        ),
+        (imports::BUILDING_CANDLES, _) => {
+            "has all its trades; the holder is still computing their candles".to_owned()
+        }
+        (imports::REVERTING, _) => format!(
+            "is partly removed; if no revert is running, finish it with: cryptorun cold revert {id}"
+        ),
+        _ => return None,
+    };
+    Some(format!("{id} {advice}\n"))
 }

@@ -1,22 +1,20 @@
-//! Reads import files: one pass to validate them, and a second to send their rows.
+//! The first pass over the files of an import, which validates them.
 
-use crate::Failure;
-use bytes::Bytes;
-use cryptorun_archive::file::SCALE;
-use cryptorun_archive::import::batch::{Group, encode};
+use super::preview::RowPreview;
+use cryptorun_archive::import::candle_collect::{CandleCollector, CandleOmissions};
+use cryptorun_archive::import::candle_rows::{CandleReader, CandleState};
 use cryptorun_archive::import::collect::{
     CollectError, Collector, IdRuns, OrderDetector, RowOrder,
 };
+use cryptorun_archive::import::columns::{ColumnRole, RowKind};
 use cryptorun_archive::import::files::{ImportFile, is_by_pair, list_import_files};
-use cryptorun_archive::import::rows::{DetectedFormat, ImportReader, ImportRow};
-use cryptorun_archive::import::{ImportError, ImportOptions};
-use cryptorun_archive::trades::TableTrade;
-use cryptorun_core::types::decimal::render;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_archive::import::rows::{ImportReader, ImportRow};
+use cryptorun_archive::import::table::{DetectedFormat, ImportTable};
+use cryptorun_archive::import::{ImportError, ImportErrorKind, ImportOptions};
 use glob::Pattern;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 /// Maximum number of unreadable rows reported individually; the rest are only counted.
@@ -51,6 +49,7 @@ pub struct FileReport {
     pub source: Option<ValidatedInput>,
     /// The format that was detected in the file.
     pub understood: Option<DetectedFormat>,
+    /// The number of trades, or of finished candles with trades.
     pub rows: u64,
     /// The first row, as it would be stored.
     pub first: Option<RowPreview>,
@@ -60,8 +59,13 @@ pub struct FileReport {
     pub refusals: Vec<ImportProblem>,
     #[serde(skip)]
     pub repeated: BTreeMap<String, u64>,
+    /// The candles that are not imported; `None` for trades.
+    pub left_out: Option<CandleOmissions>,
+    /// The number of candles whose interval is not supported.
+    pub unsupported: u64,
+    /// Whether the import can go on without this file, although it is refused.
     #[serde(skip)]
-    pub is_empty: bool,
+    pub is_skippable: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -73,30 +77,12 @@ pub struct ImportProblem {
     pub hint: Option<String>,
 }
 
-/// A trade as it would be stored in the table, formatted for display.
-#[derive(Clone, Debug, Serialize)]
-pub struct RowPreview {
-    pub source: String,
-    /// The trade id; `None` if it is derived from the time.
-    pub id: Option<u64>,
-    pub time: String,
-    pub price: String,
-    pub quantity: String,
-    pub taker: &'static str,
-}
-
 /// A validated file or archive member, ready to be sent.
 #[derive(Clone, Debug)]
 pub struct ValidatedInput {
-    path: PathBuf,
-    import_file: ImportFile,
-    order: Option<RowOrder>,
-}
-
-impl ValidatedInput {
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
+    pub file: ImportFile,
+    /// The order of trades without ids.
+    pub order: Option<RowOrder>,
 }
 
 impl FileReport {
@@ -106,13 +92,31 @@ impl FileReport {
         self.refusals.iter().all(|it| skips && it.line.is_some() && self.rows > 0)
     }
 
+    /// Records a row's error, or returns the error if the file cannot be read further.
+    fn record_unreadable_row(
+        &mut self,
+        error: ImportError,
+        filter: &InputFilter,
+    ) -> Result<(), ImportError> {
+        if error.line.is_none() {
+            return Err(error);
+        }
+        self.record_error(error);
+        if self.refused == UNREADABLE_MAX && !filter.skips_unreadable {
+            return Err(ImportError::for_whole_file(format!(
+                "reading stopped after {UNREADABLE_MAX} unreadable rows"
+            )));
+        }
+        Ok(())
+    }
+
     fn record_error(&mut self, refused: ImportError) {
         self.refused += u64::from(refused.line.is_some());
         // Errors with the same hint are fixed by the same option, so only the first of them is reported.
         let is_duplicate =
             self.refusals.iter().any(|it| it.hint.is_some() && it.hint == refused.hint);
         if refused.line.is_none() || self.refusals.len() < MAX_REPORTED_ERRORS && !is_duplicate {
-            let ImportError { line, reason, hint } = refused;
+            let ImportError { line, reason, hint, .. } = refused;
             self.refusals.push(ImportProblem { line, why: reason, hint });
         }
     }
@@ -131,9 +135,8 @@ pub fn validate_file(
         let is_by_pair = is_by_pair(&all, options);
         all.retain(|import_file| filter.selects(import_file));
         if all.is_empty() && !filter.members.is_empty() {
-            let hint = Some("list its members with unzip -l".to_owned());
-            let reason = "no member matches --member".to_owned();
-            return Err(ImportError { line: None, reason, hint });
+            return Err(ImportError::for_whole_file("no member matches --member")
+                .hint("list its members with unzip -l"));
         }
         Ok((all, is_by_pair))
     });
@@ -149,22 +152,39 @@ pub fn validate_file(
     let of = |import_file: ImportFile| {
         let mut report = report(import_file.name.clone());
         let read = import_file.read(done, |body| {
-            let rows = ImportReader::open(body, &import_file.name, options)?;
-            if !rows.has_pair_column() {
+            let table = ImportTable::open(body, &import_file.name, options)?;
+            if !table.has_column(ColumnRole::Symbol) {
                 import_file.check_pair(options, is_by_pair)?;
             }
-            scan_rows(rows, filter, &mut report, &mut runs)
+            match table.kind() {
+                RowKind::Trades => {
+                    scan_trades(ImportReader::new(table)?, filter, &mut report, &mut runs)
+                }
+                RowKind::Candles => {
+                    let rows = CandleReader::new(table, import_file.saved_us)?;
+                    scan_candles(rows, options, filter, &mut report).map(|()| None)
+                }
+            }
         });
         match read {
-            Ok(order) => {
-                report.source = Some(ValidatedInput { path: path.to_owned(), import_file, order })
-            }
+            Ok(order) => report.source = Some(ValidatedInput { file: import_file, order }),
             Err(mut refused) => {
-                report.is_empty = refused.is_empty_file();
+                let lacks_pair = is_one_of_many && refused.kind == ImportErrorKind::UnknownPair;
+                // A venue's archive has an empty file for each pair without trades, and files of all its intervals.
+                report.is_skippable = lacks_pair && filter.skips_unreadable
+                    || matches!(
+                        refused.kind,
+                        ImportErrorKind::Empty | ImportErrorKind::UnsupportedInterval
+                    );
                 if is_one_of_many {
+                    let skip = if lacks_pair {
+                        ", or skip those like it with --skip-unreadable"
+                    } else {
+                        ""
+                    };
                     let own = refused.hint.map(|hint| format!("; for this one alone, {hint}"));
                     refused.hint = Some(format!(
-                        "select members with --member PATTERN{}",
+                        "select members with --member PATTERN{skip}{}",
                         own.unwrap_or_default()
                     ));
                 }
@@ -176,9 +196,9 @@ pub fn validate_file(
     (all.into_iter().map(of).collect(), runs)
 }
 
-/// Reads all rows and records their counts and errors in `report`. For rows without trade ids, returns the order in
+/// Reads all trades and records their counts and errors in `report`. For rows without trade ids, returns the order in
 /// which they are sorted by time.
-fn scan_rows(
+fn scan_trades(
     mut rows: ImportReader<'_>,
     filter: &InputFilter,
     report: &mut FileReport,
@@ -191,34 +211,29 @@ fn scan_rows(
     while let Some(row) = rows.next() {
         let trade = match row {
             Ok(ImportRow { trade, .. }) => trade,
-            Err(refused) if refused.line.is_none() => return Err(refused),
-            Err(refused) => {
-                report.record_error(refused);
-                if report.refused == UNREADABLE_MAX && !filter.skips_unreadable {
-                    let reason = format!("reading stopped after {UNREADABLE_MAX} unreadable rows");
-                    return Err(ImportError { line: None, reason, hint: None });
-                }
+            Err(error) => {
+                report.record_unreadable_row(error, filter)?;
                 continue;
             }
         };
         if report.rows == 0 {
             report.understood = Some(rows.detected_format());
-            report.first = Some(RowPreview::of(&trade, is_numbered));
+            report.first = Some(RowPreview::of_trade(&trade, is_numbered));
         }
         report.rows += 1;
         match &mut numbers {
             Some(numbers) => {
-                let batches = numbers.add(trade.clone()).map_err(to_import_error)?;
-                batches.iter().flatten().for_each(|group| runs.add(group));
+                let groups = numbers.add(trade.clone()).map_err(to_import_error)?;
+                groups.iter().for_each(|group| runs.add(group));
             }
             None => order_detector.add(&trade).map_err(to_import_error)?,
         }
         last = Some(trade);
     }
-    report.last = last.as_ref().map(|trade| RowPreview::of(trade, is_numbered));
+    report.last = last.as_ref().map(|trade| RowPreview::of_trade(trade, is_numbered));
     match numbers {
-        Some(mut numbers) => numbers.finish().map(|batches| {
-            batches.iter().flatten().for_each(|group| runs.add(group));
+        Some(mut numbers) => numbers.finish().map(|groups| {
+            groups.iter().for_each(|group| runs.add(group));
             report.repeated = numbers.repeated_rows;
             None
         }),
@@ -227,79 +242,45 @@ fn scan_rows(
     .map_err(to_import_error)
 }
 
-/// Reads a validated file again and passes its rows in batches to the callback `to`. Stops early if the callback
-/// returns false.
-pub fn send_batches(
-    source: &ValidatedInput,
+/// Reads all candles and records their counts and errors in `report`.
+fn scan_candles(
+    mut rows: CandleReader<'_>,
     options: &ImportOptions,
-    done: &AtomicU64,
-    to: &dyn Fn(Bytes) -> bool,
-) -> Result<(), Failure> {
-    let ValidatedInput { import_file, order, .. } = source;
-    let out = |batches: Vec<Vec<Group>>| batches.iter().all(|batch| to(encode(batch).into()));
-    let read = import_file.read(done, |body| {
-        let mut collector = Collector::new(*order);
-        for row in ImportReader::open(body, &import_file.name, options)? {
-            let trade = match row {
-                Ok(ImportRow { trade, .. }) => trade,
-                Err(refused) if refused.line.is_none() => return Err(refused),
-                Err(_) => continue, // The validation pass has already reported this unreadable row.
-            };
-            if !out(collector.add(trade).map_err(to_import_error)?) {
-                return Ok(());
+    filter: &InputFilter,
+    report: &mut FileReport,
+) -> Result<(), ImportError> {
+    let (mut collector, mut last, mut unsupported) = (CandleCollector::new(options), None, None);
+    report.understood = Some(rows.detected_format());
+    for row in &mut rows {
+        match row {
+            Ok(row) => {
+                if row.state == CandleState::Traded {
+                    report.first.get_or_insert_with(|| RowPreview::of_candle(&row.candle));
+                    report.rows += 1;
+                    last = Some(row.candle.clone());
+                }
+                collector.add(row)?;
+            }
+            Err(error) if error.kind == ImportErrorKind::UnsupportedInterval => {
+                report.unsupported += 1;
+                unsupported = Some(error);
+            }
+            Err(error) => {
+                report.record_unreadable_row(error, filter)?;
+                collector.skip_row();
             }
         }
-        out(collector.finish().map_err(to_import_error)?);
-        Ok(())
-    });
-    read.map_err(|refused| Failure::usage(format!("{}: {refused}", import_file.name)))
-}
-
-fn to_import_error(reason: CollectError) -> ImportError {
-    ImportError { line: None, reason: reason.to_string(), hint: None }
-}
-
-impl RowPreview {
-    fn of(trade: &TableTrade, is_numbered: bool) -> Self {
-        Self {
-            source: trade.source(),
-            id: is_numbered.then_some(trade.id),
-            time: time(trade.at_us),
-            price: format_amount(trade.price),
-            quantity: format_amount(trade.quantity),
-            taker: trade.taker.as_str(),
-        }
     }
-}
-
-fn time(at_us: u64) -> String {
-    let second = WallTime(at_us / 1_000_000 * 1_000).to_string();
-    match at_us % 1_000_000 {
-        0 => second,
-        part => {
-            let part = format!("{part:06}");
-            format!("{}.{}Z", second.trim_end_matches('Z'), part.trim_end_matches('0'))
-        }
+    collector.flush()?;
+    report.understood = Some(rows.detected_format());
+    if let Some(error) = unsupported.filter(|_| report.rows == 0) {
+        return Err(ImportError { line: None, ..error });
     }
+    report.last = last.as_ref().map(RowPreview::of_candle);
+    (report.left_out, report.repeated) = (Some(collector.omissions), collector.repeated_rows);
+    Ok(())
 }
 
-/// Formats an amount without trailing zeros.
-fn format_amount(value: i128) -> String {
-    render(value, SCALE).trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_shown_as_they_are_stored() {
-        assert_eq!(format_amount(45_281_100_000_000_000_000_000), "45281.1");
-        assert_eq!(
-            (format_amount(5), format_amount(0)),
-            ("0.000000000000000005".to_owned(), "0".to_owned())
-        );
-        assert_eq!(time(1_767_323_045_000_000), "2026-01-02T03:04:05Z");
-        assert_eq!(time(1_767_323_045_012_300), "2026-01-02T03:04:05.0123Z");
-    }
+pub fn to_import_error(reason: CollectError) -> ImportError {
+    ImportError::for_whole_file(reason.to_string())
 }

@@ -1,19 +1,36 @@
 //! Renders the detected file formats and the result of an import.
 
 use super::Report;
-use super::reading::{FileReport, ImportProblem, RowPreview};
+use super::reading::{FileReport, ImportProblem};
 use crate::Failure;
 use crate::output::screen::Screen;
+use cryptorun_archive::import::candle_collect::CandleOmissions;
 use cryptorun_archive::import::numbers::DecimalSign;
-use cryptorun_archive::import::rows::DetectedFormat;
+use cryptorun_archive::import::table::DetectedFormat;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{format_time, one_line};
+use std::collections::BTreeMap;
 use std::fmt::Write;
+
+/// The number of files that a dry run describes, and of refused files that an error lists.
+const FILES_SHOWN_MAX: usize = 20;
 
 pub fn report(report: &Report, screen: &Screen) -> String {
     let mut text = String::new();
     if report.dry_run {
-        report.files.iter().for_each(|it| append_file_summary(&mut text, it));
+        let mut files: Vec<&FileReport> = report.files.iter().collect();
+        if files.len() > FILES_SHOWN_MAX {
+            files.sort_by_key(|it| it.refusals.is_empty());
+        }
+        files.iter().take(FILES_SHOWN_MAX).for_each(|it| append_file_summary(&mut text, it));
+        if let Some(more) = files.get(FILES_SHOWN_MAX..).filter(|it| !it.is_empty()) {
+            let refused = more.iter().filter(|it| !it.refusals.is_empty()).count();
+            let _ = writeln!(
+                text,
+                "{} more files, {refused} with refusals; -o json describes all\n",
+                more.len()
+            );
+        }
     }
     if !report.sources.is_empty() {
         let mut table = Table::new(&["SOURCE", "NEW", "KNOWN", "LEFT OUT"]);
@@ -32,7 +49,7 @@ pub fn report(report: &Report, screen: &Screen) -> String {
                     "from {from} on, the table has trades of the same time, and only one side has ids"
                 ),
             ),
-            (it.conflicting, "they contradict stored trades".to_owned()),
+            (it.conflicting, "they contradict stored rows".to_owned()),
             (it.repeated, "their file has them twice".to_owned()),
         ] {
             if count > 0 {
@@ -49,6 +66,7 @@ pub fn report(report: &Report, screen: &Screen) -> String {
             file.refused
         );
     }
+    append_candle_omissions(&mut text, &report.files);
     if let Some(id) = &report.id {
         let _ = writeln!(text, "imported as {id}; to undo it: cryptorun cold revert {id}");
     }
@@ -58,9 +76,58 @@ pub fn report(report: &Report, screen: &Screen) -> String {
     text
 }
 
+/// Returns one line for each reason why files are left out.
+pub fn skipped_files(files: &[FileReport]) -> Vec<String> {
+    let mut by_reason = BTreeMap::<&str, Vec<&FileReport>>::new();
+    for (file, refusal) in files.iter().filter_map(|it| Some((it, it.refusals.last()?))) {
+        by_reason.entry(&refusal.why).or_default().push(file);
+    }
+    by_reason
+        .into_iter()
+        .map(|(why, files)| one_line(&format!("skipped {}: {why}", name_files(&files))))
+        .collect()
+}
+
+fn name_files(files: &[&FileReport]) -> String {
+    match files {
+        [] => String::new(),
+        [only] => only.file.clone(),
+        [first, more @ ..] => format!("{} and {} more", first.file, more.len()),
+    }
+}
+
+/// Describes the candles that were left out and the holes, summed over all files.
+fn append_candle_omissions(text: &mut String, files: &[FileReport]) {
+    let mut line = |count: &dyn Fn(&FileReport, &CandleOmissions) -> u64, what: &str| {
+        let count = |file: &FileReport| file.left_out.as_ref().map_or(0, |it| count(file, it));
+        let affected: Vec<&FileReport> = files.iter().filter(|file| count(file) > 0).collect();
+        if !affected.is_empty() {
+            let sum: u64 = files.iter().map(count).sum();
+            let _ = writeln!(text, "{}: {what}: {sum}", one_line(&name_files(&affected)));
+        }
+    };
+    line(&|_, it| it.without_trades, "left out, candles without trades");
+    line(&|_, it| it.unfinished, "left out, candles that were unfinished when the file was saved");
+    line(&|_, it| it.contradictory, "left out, candles that contradict each other");
+    line(&|file, _| file.unsupported, "left out, candles of an unsupported interval");
+    line(&|_, it| it.holes, "holes that stay unknown, since data may be missing");
+    let holes = files
+        .iter()
+        .filter_map(|file| Some((file, file.left_out.as_ref()?.longest_hole.as_ref()?)));
+    if let Some((file, hole)) = holes.max_by_key(|(_, it)| it.end.0 - it.start.0) {
+        let (name, start, end) =
+            (one_line(&file.file), format_time(hole.start), format_time(hole.end));
+        let _ = writeln!(text, "  the longest is from {start} to {end}, in {name}");
+        text.push_str("  if nothing was traded in such holes, import with --quiet-holes\n");
+    }
+}
+
 fn append_file_summary(text: &mut String, file: &FileReport) {
-    let _ = writeln!(text, "{}: {} rows", one_line(&file.file), file.rows);
-    if let Some(DetectedFormat { separator, decimal, columns, unit }) = &file.understood {
+    let kind = file.understood.as_ref().map_or("rows", |it| it.kind.as_str());
+    let _ = writeln!(text, "{}: {} {kind}", one_line(&file.file), file.rows);
+    if let Some(DetectedFormat { separator, decimal, columns, unit, interval, .. }) =
+        &file.understood
+    {
         let decimal = match decimal {
             DecimalSign::Point => "point",
             DecimalSign::Comma => "comma",
@@ -77,14 +144,13 @@ fn append_file_summary(text: &mut String, file: &FileReport) {
         let _ = writeln!(text, "  form     {form}, decimal {decimal}");
         let _ = writeln!(text, "  columns  {}", columns.join(", "));
         let _ = writeln!(text, "  times    {unit}");
+        if let Some(interval) = interval {
+            let _ = writeln!(text, "  interval {interval}");
+        }
     }
     for (name, row) in [("first", &file.first), ("last", &file.last)] {
-        if let Some(RowPreview { source, id, time, price, quantity, taker }) = row {
-            let id = id.map_or("no number".to_owned(), |id| format!("number {id}"));
-            let _ = writeln!(
-                text,
-                "  {name:<7}  {time}  {source}  price {price}, quantity {quantity}, taker {taker}, {id}"
-            );
+        if let Some(row) = row {
+            let _ = writeln!(text, "  {name:<7}  {row}");
         }
     }
     if file.refused > 0 {
@@ -106,7 +172,8 @@ fn format_import_problem(ImportProblem { line, why, hint }: &ImportProblem) -> S
 pub fn unreadable_input_error(files: &[FileReport], skips: bool) -> Failure {
     let mut text = String::new();
     let mut hint = None;
-    for file in files.iter().filter(|file| !file.is_readable(skips)) {
+    let refused: Vec<&FileReport> = files.iter().filter(|file| !file.is_readable(skips)).collect();
+    for file in refused.iter().take(FILES_SHOWN_MAX) {
         for ImportProblem { line, why, hint: fix } in &file.refusals {
             let line = line.map(|line| format!(":{line}")).unwrap_or_default();
             let _ = write!(text, "{}{line}: {}\n  ", one_line(&file.file), one_line(why));
@@ -115,6 +182,9 @@ pub fn unreadable_input_error(files: &[FileReport], skips: bool) -> Failure {
         if file.refused > file.refusals.len() as u64 {
             let _ = write!(text, "{}: {} rows like these\n  ", one_line(&file.file), file.refused);
         }
+    }
+    if refused.len() > FILES_SHOWN_MAX {
+        let _ = write!(text, "{} more files are refused\n  ", refused.len() - FILES_SHOWN_MAX);
     }
     text.push_str("nothing was imported");
     let skip = "skip such rows with --skip-unreadable, or see how the file is read with --dry-run";

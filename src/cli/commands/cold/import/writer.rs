@@ -10,11 +10,12 @@ use cryptorun_view::client::query;
 use cryptorun_view::failure::FailedEndpoint;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long to keep retrying while the cold scope moves to another worker.
 const HOLDER_CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct ColdHolderClient {
     scope: ScopeId,
@@ -76,6 +77,15 @@ impl ColdHolderClient {
             self.worker = None;
             sleep(RETRY_AFTER).await;
         }
+    }
+
+    /// Tells the holder that an import has stopped before its end. If that fails, the holder concludes it from the
+    /// import's silence.
+    pub async fn report_stop(&mut self, id: &str, context: &Context) {
+        let parameters = format!("&id={id}&stopped=true");
+        let sent =
+            self.try_post::<ImportProgress>("imports/finish", &parameters, Bytes::new(), context);
+        let _ = timeout(STOP_TIMEOUT, sent).await;
     }
 
     async fn try_post<T: DeserializeOwned>(
