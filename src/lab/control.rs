@@ -113,3 +113,6 @@ pub async fn send_request(
 ) -> Result<LabResponse, LabHttpError> {
     http::post(control, CONTROL_API_PATH, request, REQUEST_TIMEOUT).await
 }
+
+#[cfg(test)]
+mod tests;
