@@ -1,10 +1,10 @@
 //! The arguments and output of `cryptorun demo` and `cryptorun lab`.
 
 use crate::demo::{self, BASE_PORT, DemoOptions, RegionLinks};
-use crate::http::LabHttpError;
+use crate::http::{self, LabHttpError};
 use crate::protocol::{
     Direction, Exchange, KillSignal, LabRequest, LabResponse, LabStatus, LinkCommand, PairFault,
-    ProcessStatus, VenueChannel, VenueFault,
+    ProcessStatus, VenueChannel, VenueFault, VenueStatus,
 };
 use crate::venue::{MarketShape, PAIRS_MAX, VenueSimulatorSettings, run_venue};
 use clap::{Args, Subcommand, ValueEnum};
@@ -15,6 +15,9 @@ use cryptorun_platform::shutdown::Shutdown;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+
+const VENUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LabOutputFormat {
@@ -64,6 +67,9 @@ pub struct DemoArgs {
     /// Number of simulated pairs: two trade often, four moderately, and the rest rarely
     #[arg(long, default_value_t = 24, conflicts_with = "live", value_parser = clap::value_parser!(u16).range(2..=PAIRS_MAX as i64))]
     pub pairs: u16,
+    /// Simulate the most traded pairs of a whole market, with plausible names, volatile prices and deep books
+    #[arg(long, conflicts_with_all = ["live", "frames"])]
+    pub whole_market: bool,
     /// First of a block of 64 ports on loopback
     #[arg(long, default_value_t = BASE_PORT, value_name = "PORT")]
     pub base_port: u16,
@@ -152,7 +158,7 @@ pub struct VenueArgs {
     /// REST address
     #[arg(long, value_name = "ADDR")]
     pub rest: Option<SocketAddr>,
-    /// Control address
+    /// Control address; without --websocket, of a running venue to act on or to show
     #[arg(long, value_name = "ADDR")]
     pub control: Option<SocketAddr>,
     /// Seed of the generated market
@@ -162,8 +168,11 @@ pub struct VenueArgs {
     #[arg(long, default_value_t = 1, value_name = "TIMES")]
     pub busy: u32,
     /// Number of pairs: BTC/USD, ETH/USD, and then fictional, rarely traded pairs named C002/USD, C003/USD and so on
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=PAIRS_MAX as i64))]
+    #[arg(long, default_value_t = 2, default_value_if("whole_market", "true", "600"), value_parser = clap::value_parser!(u16).range(1..=PAIRS_MAX as i64))]
     pub pairs: u16,
+    /// Simulate a whole market instead: 600 pairs unless --pairs is given, with plausible names, volatile prices and deep books
+    #[arg(long, requires = "websocket", conflicts_with_all = ["busy", "frames"])]
+    pub whole_market: bool,
     /// Recorded book frames
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,
@@ -197,10 +206,16 @@ pub struct VenueArgs {
     /// Skip N trade ids of one pair at one venue
     #[arg(long, value_name = "N", requires_all = ["symbol", "at"], group = "of_pair")]
     pub skip_ids: Option<u32>,
+    /// Begin trading in new or delisted pairs, separated by commas
+    #[arg(long, value_name = "BASE/QUOTE", value_delimiter = ',', group = "of_pair")]
+    pub list: Vec<String>,
+    /// Delist pairs, separated by commas
+    #[arg(long, value_name = "BASE/QUOTE", value_delimiter = ',', group = "of_pair")]
+    pub delist: Vec<String>,
     /// Pair for --pair-fault or --skip-ids
-    #[arg(long, value_name = "BASE/QUOTE", requires = "of_pair")]
+    #[arg(long, value_name = "BASE/QUOTE", requires = "of_pair", conflicts_with_all = ["list", "delist"])]
     pub symbol: Option<String>,
-    /// Venue for --pair-fault or --skip-ids
+    /// Venue for --pair-fault or --skip-ids, or for --list or --delist instead of all venues
     #[arg(long, value_enum, value_name = "VENUE", requires = "of_pair")]
     pub at: Option<Exchange>,
     /// Acknowledge a venue's subscriptions 15 s late
@@ -250,6 +265,7 @@ impl DemoArgs {
             history: !self.no_history && !self.live,
             // Only the first two pairs exist at the real venue.
             pairs: if self.live { 2 } else { self.pairs },
+            whole_market: self.whole_market,
             auto_tiers: vec![Tier::Cold],
             ..DemoOptions::lab(program, self.data, self.base_port)
         };
@@ -279,6 +295,13 @@ impl LabArgs {
         {
             return run_venue_command(venue, websocket, rest, control).await;
         }
+        if let LabVerb::Venue(venue @ VenueArgs { control: Some(control), .. }) = &self.verb {
+            return exit_code(
+                control_venue(*control, venue.fault(), self.output).await,
+                "venue",
+                *control,
+            );
+        }
         let Some(lab) = self.lab else {
             eprintln!("error: no demo is named; source its demo.env, or pass --lab");
             return 2;
@@ -287,21 +310,53 @@ impl LabArgs {
             eprintln!("error: no fault given; `cryptorun lab venue --help` lists them");
             return 2;
         };
-        match crate::control::send_request(lab, &request).await {
-            Ok(response) => {
-                print_response(&response, self.output);
-                0
-            }
-            Err(LabHttpError::Refused { reason, .. }) => {
-                eprintln!("refused: {reason}");
-                3
-            }
-            Err(error) => {
-                eprintln!("error: the demo at {lab} does not answer: {error}");
-                4
-            }
+        let response = crate::control::send_request(lab, &request).await;
+        exit_code(response.map(|response| print_response(&response, self.output)), "demo", lab)
+    }
+}
+
+/// Prints the error of a request to a demo or a venue, and returns the exit code.
+fn exit_code(result: Result<(), LabHttpError>, server: &str, address: SocketAddr) -> u8 {
+    match result {
+        Ok(()) => 0,
+        Err(LabHttpError::Refused { reason, .. }) => {
+            eprintln!("refused: {reason}");
+            3
+        }
+        Err(error) => {
+            eprintln!("error: the {server} at {address} does not answer: {error}");
+            4
         }
     }
+}
+
+/// Injects a fault into a venue simulator that runs without a demo, or prints its counters.
+async fn control_venue(
+    control: SocketAddr,
+    fault: Option<VenueFault>,
+    output: LabOutputFormat,
+) -> Result<(), LabHttpError> {
+    if let Some(fault) = fault {
+        let response = http::post(control, "/fault", &fault, VENUE_TIMEOUT).await?;
+        print_response(&LabResponse::Fault(response), output);
+        return Ok(());
+    }
+    let status: VenueStatus = http::get(control, "/status", VENUE_TIMEOUT).await?;
+    if output == LabOutputFormat::Json {
+        print_json(&status);
+        return Ok(());
+    }
+    println!("{} pairs, {} connections", status.pairs.len(), status.connections);
+    for (route, count) in &status.requests {
+        println!("{count:>8} requests: {route}");
+    }
+    for (limit, count) in &status.limits_exceeded {
+        println!("{count:>8} over the limit: {limit}");
+    }
+    if status.limits_exceeded.is_empty() {
+        println!("no limit was exceeded");
+    }
+    Ok(())
 }
 
 /// Installs the signal handlers. Prints the error if that fails.
@@ -323,7 +378,10 @@ async fn run_venue_command(
         rest,
         control,
         seed: args.seed,
-        shape: MarketShape::Realistic { pairs: args.pairs.into(), busy: args.busy },
+        shape: match args.whole_market {
+            true => MarketShape::Whole { pairs: args.pairs.into() },
+            false => MarketShape::Realistic { pairs: args.pairs.into(), busy: args.busy },
+        },
         frames: args.frames.clone(),
         clock: Arc::new(SystemClock),
     };
@@ -376,6 +434,12 @@ impl VenueArgs {
         if let Some(ms) = self.stall {
             return Some(VenueFault::Stall { ms, client });
         }
+        if !self.list.is_empty() {
+            return Some(VenueFault::List { symbols: self.list.clone(), venue: self.at });
+        }
+        if !self.delist.is_empty() {
+            return Some(VenueFault::Delist { symbols: self.delist.clone(), venue: self.at });
+        }
         let ms = u64::from(self.seconds) * 1_000;
         if let (Some(kind), Some(symbol), Some(venue)) = (self.pair_fault, &self.symbol, self.at) {
             return Some(VenueFault::Pair { venue, symbol: symbol.to_uppercase(), kind, ms });
@@ -395,13 +459,16 @@ impl VenueArgs {
     }
 }
 
+fn print_json(response: &impl serde::Serialize) {
+    match serde_json::to_string_pretty(response) {
+        Ok(text) => println!("{text}"),
+        Err(error) => eprintln!("error: the answer cannot be shown as JSON: {error}"),
+    }
+}
+
 fn print_response(response: &LabResponse, output: LabOutputFormat) {
     if output == LabOutputFormat::Json {
-        match serde_json::to_string_pretty(response) {
-            Ok(text) => println!("{text}"),
-            Err(error) => eprintln!("error: the answer cannot be shown as JSON: {error}"),
-        }
-        return;
+        return print_json(response);
     }
     match response {
         LabResponse::Status(status) => print_status(status),

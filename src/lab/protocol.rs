@@ -2,6 +2,8 @@
 //!
 //! `cryptorun lab -o json` prints these types, so fields may be added but never renamed.
 
+pub use cryptorun_platform::supervisor::{Addresses, KillSignal, ProcessState, ProcessStatus};
+
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -102,6 +104,16 @@ pub enum VenueFault {
         #[serde(default)]
         rest_only: bool,
     },
+    /// New, suspended or delisted pairs begin to trade at `venue`, or at all venues.
+    List {
+        symbols: Vec<String>,
+        venue: Option<Exchange>,
+    },
+    /// Pairs are delisted at `venue`, or at all venues, until they are listed again.
+    Delist {
+        symbols: Vec<String>,
+        venue: Option<Exchange>,
+    },
 }
 
 /// A simulated venue.
@@ -168,6 +180,20 @@ pub struct ListedTrade {
     pub unreadable: bool,
 }
 
+/// A candle in the simulator's reference list, as returned by `GET /candles` on its control port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedCandle {
+    pub start_us: u64,
+    pub open: String,
+    pub high: String,
+    pub low: String,
+    pub close: String,
+    pub volume: String,
+    pub quote_volume: String,
+    pub taker_buy_volume: String,
+    pub trades: u64,
+}
+
 impl VenueFault {
     /// Returns the client that the fault targets: a `?client=` name with an optional venue, such as `us-east-1` or
     /// `us-east-1/okx`. `None` targets all connections.
@@ -187,6 +213,8 @@ impl VenueFault {
             | Self::Pair { .. }
             | Self::SkipIds { .. }
             | Self::LateAcks { .. }
+            | Self::List { .. }
+            | Self::Delist { .. }
             | Self::Block { .. } => None,
         }
     }
@@ -214,6 +242,9 @@ pub struct VenueStatus {
     /// The number of times that clients exceeded each rate limit.
     #[serde(default)]
     pub limits_exceeded: BTreeMap<String, u64>,
+    /// The number of REST requests by venue and last part of the route, such as `kraken OHLC`.
+    #[serde(default)]
+    pub requests: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,9 +288,6 @@ pub struct VenueFaultResponse {
     /// The number of connections that were open when the fault was injected.
     pub connections: usize,
 }
-
-/// The addresses that a process listens on, by purpose.
-pub type Addresses = BTreeMap<String, SocketAddr>;
 
 /// The direction of a link between regions `a` and `b`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -361,14 +389,6 @@ pub enum LabRequest {
     },
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum KillSignal {
-    #[default]
-    Kill,
-    Term,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub enum LabResponse {
@@ -387,32 +407,4 @@ pub struct LabStatus {
     pub links: Vec<LinkStatus>,
     /// The status of each venue by name, or `None` if it did not respond.
     pub venues: BTreeMap<String, Option<VenueStatus>>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProcessStatus {
-    pub name: String,
-    pub role: String,
-    pub region: Option<String>,
-    pub state: ProcessState,
-    pub pid: Option<i32>,
-    /// The time since the process last started.
-    pub up_ms: Option<u64>,
-    pub starts: u64,
-    /// How the process last ended: `exit 8`, `signal 9`, or the reason that it could not start.
-    pub last_end: Option<String>,
-    pub addresses: Addresses,
-    pub log: std::path::PathBuf,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ProcessState {
-    Running,
-    /// Stopped by SIGSTOP. The process keeps its sockets and locks.
-    Frozen,
-    /// Exited, and about to be restarted.
-    Restarting,
-    /// Exited, and not restarted automatically.
-    Down,
 }

@@ -36,6 +36,7 @@ struct DemoFile {
 /// Writes the connection files, then serves the console and `cryptorun lab` commands until shutdown.
 pub async fn serve_until_shutdown(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
     if options.history
+        && !options.whole_market
         && let Err(error) = super::history::import(lab).await
     {
         eprintln!("warning: {}", cryptorun_platform::tls::error_chain(&error));

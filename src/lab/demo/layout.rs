@@ -311,7 +311,10 @@ impl Lab {
             if options.trade_rate_factor != 1 {
                 args.extend(["--busy".into(), options.trade_rate_factor.to_string()]);
             }
-            if options.pairs != FIRST_RELEASE_PAIR_COUNT {
+            if options.whole_market {
+                args.push("--whole-market".into());
+            }
+            if options.whole_market || options.pairs != FIRST_RELEASE_PAIR_COUNT {
                 args.extend(["--pairs".into(), options.pairs.to_string()]);
             }
             if let Some(frames) = &options.frames {

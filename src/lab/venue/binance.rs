@@ -1,9 +1,11 @@
 //! Simulates Binance.US: its combined WebSocket streams and the REST routes that a client needs.
 
+mod statistics;
+
 use super::book::{BookLevels, PriceAndQuantity};
 use super::limits::Limit;
 use super::market::{ALL_LEVELS, SimulatedBookSnapshot, TradeListRow};
-use super::pair::{PAIRS, Pair, format_fixed};
+use super::pair::{Pair, PairName, format_fixed};
 use super::profile::PairListingStatus;
 use super::rest::{Cost, Params, number_param};
 use super::schedule::SimulatedTrade;
@@ -53,9 +55,10 @@ impl SimulatorSession {
             _ => return self.send_response(answer(json!([]))).await,
         };
         for (name, kind) in request.params.iter().filter_map(|stream| stream.split_once('@')) {
-            let Some(index) = index_by_binance_name(&name.to_uppercase()) else { continue };
+            let name = PairName::Joined(&name.to_uppercase());
+            let Some(index) = self.market.listed(name) else { continue };
             // Binance acknowledges any stream name, and sends nothing for a stream that it does not serve.
-            match (kind, subscribe && self.market.subscribable(Some(index)).is_some()) {
+            match (kind, subscribe && self.market.subscribable(name).is_some()) {
                 ("aggTrade", true) => {
                     self.trades.insert(index, self.market.last_published(index));
                 }
@@ -89,6 +92,8 @@ pub fn routes() -> Router<Arc<SimulatorState>> {
         .route("/api/v3/exchangeInfo", get(pairs))
         .route("/api/v3/depth", get(depth))
         .route("/api/v3/aggTrades", get(trades))
+        .route("/api/v3/klines", get(statistics::candles))
+        .route("/api/v3/ticker/24hr", get(statistics::tickers))
 }
 
 pub fn request_cost(path: &str, params: &Params) -> Cost<'static> {
@@ -96,6 +101,7 @@ pub fn request_cost(path: &str, params: &Params) -> Cost<'static> {
         ("/api/v3/exchangeInfo", _) | ("/api/v3/depth", 501..=1_000) => 10,
         ("/api/v3/depth", 101..=500) => 5,
         ("/api/v3/depth", 1_001..) => 50,
+        ("/api/v3/ticker/24hr", _) => statistics::tickers_weight(params),
         _ => 1,
     };
     (REQUEST_WEIGHT_LIMIT, "", weight)
@@ -139,16 +145,21 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Res
         Some(first) => market.oldest_rows(index, first..end, limit),
         None => market.newest_rows(index, 1..end, limit),
     };
-    let row = |row: TradeListRow| row.to_json("q", |trade| trade_json(&PAIRS[index], trade));
+    let pair = market.pair(index);
+    let row = |row: TradeListRow| row.to_json("q", |trade| trade_json(&pair, trade));
     axum::Json(rows.into_iter().map(row).collect::<Vec<_>>()).into_response()
 }
 
 fn named_pair(shared: &SimulatorState, params: &Params) -> Option<usize> {
-    shared.market(Binance).listed(index_by_binance_name(params.get("symbol")?))
+    shared.market(Binance).listed(PairName::Joined(params.get("symbol")?))
 }
 
 fn invalid_symbol_response() -> Response {
-    let body = json!({ "code": -1121, "msg": "Invalid symbol." });
+    error_response(-1121, "Invalid symbol.")
+}
+
+fn error_response(code: i32, message: &str) -> Response {
+    let body = json!({ "code": code, "msg": message });
     (StatusCode::BAD_REQUEST, axum::Json(body)).into_response()
 }
 
@@ -161,13 +172,9 @@ fn binance_name(pair: &Pair) -> String {
     format!("{}{}", pair.base, pair.quote)
 }
 
-fn index_by_binance_name(text: &str) -> Option<usize> {
-    PAIRS.iter().position(|pair| text.strip_prefix(pair.base) == Some(pair.quote))
-}
-
 /// Formats a number with eight decimals, as Binance does regardless of the pair's precision.
-fn format_eight_decimals(value: i64, decimals: u8) -> String {
-    format_fixed(value * 10i64.pow(u32::from(8 - decimals)), 8)
+fn format_eight_decimals(value: impl Into<i128>, decimals: u8) -> String {
+    format_fixed(value.into() * 10i128.pow(u32::from(8 - decimals)), 8)
 }
 
 fn levels(pair: &Pair, levels: &[PriceAndQuantity]) -> Vec<[String; 2]> {

@@ -1,9 +1,11 @@
 //! Simulates Coinbase: the sequenced WebSocket frames of Advanced Trade, and the REST routes of Coinbase Exchange.
 
+mod statistics;
+
 use super::book::{BookLevels, PriceAndQuantity};
 use super::limits::Limit;
 use super::market::{ALL_LEVELS, SimulatedBookSnapshot, TradeListRow};
-use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
+use super::pair::{Pair, PairName, format_fixed};
 use super::profile::PairListingStatus;
 use super::rest::{Cost, Params, number_param, trade_range_from_params};
 use super::schedule::SimulatedTrade;
@@ -45,8 +47,11 @@ impl SimulatorSession {
             return self.send_response(refusal("Malformed JSON")).await;
         };
         let (subscribe, at_us) = (request.kind == "subscribe", self.catch_up().await?);
-        let named: Vec<usize> =
-            request.product_ids.iter().filter_map(|it| index_by_dashed_name(it)).collect();
+        let named: Vec<usize> = request
+            .product_ids
+            .iter()
+            .filter_map(|it| self.market.listed(PairName::Dashed(it)))
+            .collect();
         let added = named.iter().filter(|index| !self.books.contains_key(index)).count();
         if subscribe && request.channel == "level2" && self.books.len() + added > BOOKS_MAX {
             self.shared.limits.count_exceeded("coinbase books");
@@ -56,8 +61,10 @@ impl SimulatorSession {
         }
         let mut snapshots = Vec::new();
         for index in named {
+            let pair = self.market.pair(index);
             // A product that the venue does not serve is omitted from the response.
-            let is_served = subscribe && self.market.subscribable(Some(index)).is_some();
+            let is_served =
+                subscribe && self.market.subscribable(PairName::Symbol(pair.symbol)).is_some();
             match (request.channel.as_str(), is_served) {
                 ("level2", true) => {
                     let SimulatedBookSnapshot { pair, top_levels, .. } =
@@ -68,7 +75,7 @@ impl SimulatorSession {
                 ("market_trades", true) => {
                     let (recent, last) = self.market.recent_trades(index);
                     self.trades.insert(index, last);
-                    let event = trades_event(&PAIRS[index], "snapshot", &recent);
+                    let event = trades_event(&pair, "snapshot", &recent);
                     snapshots.push((VenueChannel::Trade, "market_trades", event));
                 }
                 ("level2", false) => drop(self.books.remove(&index)),
@@ -77,7 +84,7 @@ impl SimulatorSession {
             }
         }
         self.has_status_subscription |= request.channel == "heartbeats" && subscribe;
-        let dashed = |index: &usize| PAIRS[*index].dashed_name();
+        let dashed = |index: &usize| self.market.pair(*index).dashed_name();
         let all = json!({ "level2": Vec::from_iter(self.books.keys().map(dashed)),
             "market_trades": Vec::from_iter(self.trades.keys().map(dashed)) });
         let response =
@@ -130,6 +137,9 @@ pub fn routes() -> Router<Arc<SimulatorState>> {
     Router::new()
         .route("/products", get(products))
         .route("/products/{product}/trades", get(trade_page))
+        .route("/products/{product}/candles", get(statistics::candles))
+        .route("/products/{product}/stats", get(statistics::product_stats))
+        .route("/products/stats", get(statistics::all_stats))
 }
 
 async fn products(State(shared): State<Arc<SimulatorState>>) -> Response {
@@ -152,17 +162,25 @@ async fn trade_page(
     Query(params): Query<Params>,
 ) -> Response {
     let market = shared.market(Coinbase);
-    let Some(index) = market.listed(index_by_dashed_name(&product)) else {
-        return (StatusCode::NOT_FOUND, axum::Json(json!({ "message": "NotFound" })))
-            .into_response();
+    let Some(index) = market.listed(PairName::Dashed(&product)) else {
+        return not_found_response();
     };
+    let pair = market.pair(index);
     let limit = number_param(&params, "limit").unwrap_or(TRADES_MAX).clamp(1, TRADES_MAX);
     let rows = market.newest_rows(index, trade_range_from_params(market, index, &params), limit);
     let cursors = rows.first().zip(rows.last()).map(|(oldest, newest)| {
         [("cb-after", oldest.trade.id.to_string()), ("cb-before", newest.trade.id.to_string())]
     });
-    let row = |row: TradeListRow| row.to_json("size", |trade| trade_json(&PAIRS[index], trade));
+    let row = |row: TradeListRow| row.to_json("size", |trade| trade_json(&pair, trade));
     (cursors, axum::Json(rows.into_iter().rev().map(row).collect::<Vec<_>>())).into_response()
+}
+
+fn not_found_response() -> Response {
+    error_response(StatusCode::NOT_FOUND, "NotFound")
+}
+
+fn error_response(status: StatusCode, message: &str) -> Response {
+    (status, axum::Json(json!({ "message": message }))).into_response()
 }
 
 /// Returns a trade as JSON. Coinbase reports the maker's side.

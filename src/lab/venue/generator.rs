@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn subscribers_stay_in_sync_and_the_book_never_crosses() {
-        let (mut generator, walk) = (BookGenerator::new(11, 1_100), PriceWalk::new(11, 600_000));
+        let mut generator = BookGenerator::new(11, 1_100);
+        let mut walk = PriceWalk::new(11, 600_000).cursor();
         let (mut book, mut whole) = (SimulatedBook::default(), SimulatedBook::default());
         generator.step(&mut book, walk.mid(1_800_000_000_000));
         for depth in [10, 25, 100, 1_000] {

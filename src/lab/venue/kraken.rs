@@ -2,11 +2,12 @@
 
 pub mod frames;
 pub mod rest;
+mod statistics;
 
 use super::book::checksum;
 use super::limits::Limit;
 use super::market::SimulatedBookSnapshot;
-use super::pair::{PAIRS, index_by_symbol};
+use super::pair::PairName;
 use super::session::{SessionResult, SimulatorSession};
 use crate::protocol::VenueChannel;
 use frames::Envelope;
@@ -76,8 +77,8 @@ impl SimulatorSession {
                 }
                 for symbol in &params.symbol {
                     let pair = match subscribe {
-                        true => self.market.subscribable(index_by_symbol(symbol)),
-                        false => self.market.listed(index_by_symbol(symbol)),
+                        true => self.market.subscribable(PairName::Symbol(symbol)),
+                        false => self.market.listed(PairName::Symbol(symbol)),
                     };
                     match (pair, subscribe) {
                         (None, _) => {
@@ -108,7 +109,7 @@ impl SimulatorSession {
         params: &Params,
         envelope: &Envelope,
     ) -> SessionResult {
-        let symbol = PAIRS[pair].symbol;
+        let symbol = self.market.pair(pair).symbol;
         let book = channel == "book";
         let taken =
             if book { self.books.contains_key(&pair) } else { self.trades.contains_key(&pair) };
@@ -140,7 +141,7 @@ impl SimulatorSession {
             let (trades, last) = self.market.recent_trades(pair);
             self.trades.insert(pair, last);
             if wanted {
-                let snapshot = frames::trades(&PAIRS[pair], "snapshot", &trades);
+                let snapshot = frames::trades(&self.market.pair(pair), "snapshot", &trades);
                 self.send_market_data(VenueChannel::Trade, trades.len() as u64, snapshot).await?;
             }
         }
@@ -153,7 +154,7 @@ impl SimulatorSession {
         pair: usize,
         envelope: &Envelope,
     ) -> SessionResult {
-        let symbol = PAIRS[pair].symbol;
+        let symbol = self.market.pair(pair).symbol;
         let result = if channel == "book" {
             let removed = self.books.remove(&pair);
             removed.map(|book| json!({"channel": "book", "depth": book.depth, "symbol": symbol}))

@@ -9,12 +9,14 @@
 
 mod faults;
 mod listing;
+mod membership;
 
 pub use faults::FaultError;
 pub use listing::{ALL_LEVELS, SimulatedBookFrame};
 
 use super::book::BookLevels;
-use super::pair::Pair;
+use super::candles::{DAY_US, PairHistory};
+use super::pair::{Pair, PairName};
 use super::profile::{MarketShape, PairListingStatus};
 use super::rest::BAD_QTY;
 use super::schedule::SimulatedTrade;
@@ -24,7 +26,7 @@ use cryptorun_platform::clock::Clock;
 use listing::{BookSource, ListedPair};
 use serde_json::Value;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::broadcast;
 
@@ -37,6 +39,8 @@ const LATE_TRADES_MAX: u64 = 2_000;
 /// The longest sleep between two checks for due events. It is limited because faults expire at a set time, and because
 /// the wall clock may jump.
 const SLEEP_MAX_US: u64 = 100_000;
+/// The age of the oldest trade that OKX lists.
+const OKX_HISTORY_US: u64 = 80 * DAY_US;
 /// The number of trades in a subscription's snapshot.
 pub const SNAPSHOT_TRADES: u64 = 50;
 
@@ -85,6 +89,7 @@ impl TradeListRow {
 
 pub struct SimulatedMarket {
     exchange: Exchange,
+    seed: u64,
     clock: Arc<dyn Clock>,
     delay_us: u64,
     state: Mutex<State>,
@@ -94,6 +99,16 @@ pub struct SimulatedMarket {
 struct State {
     pairs: Vec<ListedPair>,
     maintenance_until_us: Option<u64>,
+}
+
+impl State {
+    fn position(&self, name: PairName) -> Option<usize> {
+        self.pairs.iter().position(|it| it.pair.is_named(name))
+    }
+
+    fn listed(&self, name: PairName) -> Option<usize> {
+        self.position(name).filter(|it| self.pairs[*it].listing_status != PairListingStatus::Absent)
+    }
 }
 
 impl SimulatedMarket {
@@ -107,10 +122,19 @@ impl SimulatedMarket {
         let delay_us = shape.publishing_delay(exchange).as_micros() as u64;
         let now_us = clock.wall().0 * 1_000 - delay_us;
         let tapes = tapes.into_iter().chain(std::iter::repeat_with(|| None));
-        let listed = |(index, tape)| ListedPair::new((exchange, index), shape, seed, tape, now_us);
+        let listed = |(index, tape)| {
+            ListedPair::new((exchange, index), shape.profile(exchange, index), seed, tape, now_us)
+        };
         let pairs = (0..shape.pairs()).zip(tapes).map(listed).collect();
         let state = Mutex::new(State { pairs, maintenance_until_us: None });
-        Self { exchange, clock, delay_us, state, events: broadcast::Sender::new(LAG_EVENTS_MAX) }
+        Self {
+            exchange,
+            seed,
+            clock,
+            delay_us,
+            state,
+            events: broadcast::Sender::new(LAG_EVENTS_MAX),
+        }
     }
 
     pub fn subscribe(&self) -> broadcast::Receiver<MarketEvent> {
@@ -132,21 +156,37 @@ impl SimulatedMarket {
         listed.map(|it| (it.pair, it.listing_status)).collect()
     }
 
-    /// Returns the pair index in `found` if this venue lists that pair, and otherwise `None`.
-    pub fn listed(&self, found: Option<usize>) -> Option<usize> {
-        let state = self.lock();
-        found.filter(|index| {
-            state.pairs.get(*index).is_some_and(|it| it.listing_status != PairListingStatus::Absent)
-        })
+    /// Returns the index of a pair that this venue lists, with any status.
+    pub fn listed(&self, name: PairName) -> Option<usize> {
+        self.lock().listed(name)
     }
 
-    /// Returns the pair index in `found` if this venue accepts subscriptions to that pair, and otherwise `None`.
-    pub fn subscribable(&self, found: Option<usize>) -> Option<usize> {
+    /// Returns the index of a pair to which this venue accepts subscriptions.
+    pub fn subscribable(&self, name: PairName) -> Option<usize> {
         let (state, now_us) = (self.lock(), self.now_us());
         let is_open = |it: &ListedPair| {
             it.listing_status == PairListingStatus::Trading && now_us >= it.faults.refused_until_us
         };
-        found.filter(|index| state.pairs.get(*index).is_some_and(is_open))
+        state.position(name).filter(|index| is_open(&state.pairs[*index]))
+    }
+
+    /// Returns a pair with its current precision.
+    pub fn pair(&self, index: usize) -> Pair {
+        self.lock().pairs[index].pair
+    }
+
+    pub fn history(&self, index: usize) -> PairHistory {
+        let mut state = self.lock();
+        let now_us = self.advance_locked(&mut state);
+        state.pairs[index].history(now_us)
+    }
+
+    /// Returns the history of every listed pair.
+    pub fn histories(&self) -> Vec<PairHistory> {
+        let mut state = self.lock();
+        let now_us = self.advance_locked(&mut state);
+        let listed = state.pairs.iter().filter(|it| it.listing_status != PairListingStatus::Absent);
+        listed.map(|it| it.history(now_us)).collect()
     }
 
     /// Returns whether a fault currently makes a pair's book frames fail verification.
@@ -161,7 +201,7 @@ impl SimulatedMarket {
     /// Returns whether Kraken offers this book depth. A recorded book is limited to the depth of its recording.
     pub fn serves_depth(&self, index: usize, depth: usize) -> bool {
         let is_held = match &self.lock().pairs[index].source {
-            BookSource::Generated(_) => true,
+            BookSource::Generated(_) | BookSource::Ladder(_) => true,
             BookSource::Recorded(tape) => depth <= tape.depth,
         };
         DEPTHS.contains(&depth) && is_held
@@ -176,9 +216,7 @@ impl SimulatedMarket {
         let mut state = self.lock();
         let at_us = self.advance_locked(&mut state);
         let listed = &mut state.pairs[index];
-        let token =
-            listed.subscribed_depths.get(&depth).and_then(Weak::upgrade).unwrap_or_default();
-        listed.subscribed_depths.insert(depth, Arc::downgrade(&token));
+        let token = listed.watch(depth, at_us);
         let top_levels = listed.book.top_levels(depth);
         (SimulatedBookSnapshot { pair: listed.pair, top_levels, step: listed.step, at_us }, token)
     }
@@ -229,8 +267,14 @@ impl SimulatedMarket {
     /// Narrows the range of schedule positions `numbers` to the trades that clients can still fetch. After a restart of
     /// the trade ids, only Kraken still lists the earlier trades, because it pages by time.
     fn still_listed(&self, index: usize, numbers: Range<u64>) -> Range<u64> {
-        let oldest =
-            if self.exchange == Exchange::Kraken { 1 } else { self.first_trade_from_id(index, 1) };
+        let oldest = match self.exchange {
+            Exchange::Kraken => 1,
+            Exchange::Binance | Exchange::Coinbase => self.first_trade_from_id(index, 1),
+            Exchange::Okx => {
+                let kept = self.first_trade_at(index, self.now_us() - OKX_HISTORY_US);
+                self.first_trade_from_id(index, 1).max(kept)
+            }
+        };
         let start = numbers.start.max(oldest).max(self.lock().pairs[index].faults.oldest_listed);
         start..numbers.end.min(self.last_published(index) + 1)
     }

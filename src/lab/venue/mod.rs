@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. Every book frame verifies, unless a fault was injected.
-//! 2. All clients of a venue see the same trades with the same ids, even across a restart with the same seed and shape
+//! 2. All clients of a venue see the same trades with the same ids, and candles that are their sums, even across a restart with the same seed and shape
 //!    (`schedule.rs`).
 //! 3. A client that does not read is disconnected, never waited for.
 //!
@@ -13,10 +13,12 @@
 
 mod binance;
 mod book;
+mod candles;
 mod coinbase;
 mod control;
 mod generator;
 mod kraken;
+mod ladder;
 mod limits;
 mod market;
 mod numbering;
@@ -31,6 +33,7 @@ mod stamp;
 mod tape;
 #[cfg(test)]
 mod tests;
+mod whole;
 
 pub use pair::{PAIRS, PAIRS_MAX};
 pub use profile::{Activity, MarketShape, PairListingStatus};

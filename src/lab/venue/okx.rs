@@ -1,9 +1,11 @@
 //! Simulates OKX: its WebSocket channels for books and individual trades, and its REST routes.
 
+mod statistics;
+
 use super::book::{BookLevels, PriceAndQuantity};
 use super::limits::Limit;
 use super::market::{SimulatedBookSnapshot, TradeListRow};
-use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
+use super::pair::{Pair, PairName, format_fixed};
 use super::profile::PairListingStatus;
 use super::rest::{Cost, Params, number_param, trade_range_from_params};
 use super::schedule::SimulatedTrade;
@@ -50,8 +52,8 @@ impl SimulatorSession {
         };
         for Argument { channel, product } in args {
             let index = match op.as_str() {
-                "subscribe" => self.market.subscribable(index_by_dashed_name(&product)),
-                _ => self.market.listed(index_by_dashed_name(&product)),
+                "subscribe" => self.market.subscribable(PairName::Dashed(&product)),
+                _ => self.market.listed(PairName::Dashed(&product)),
             };
             let Some(index) = index else {
                 let text =
@@ -132,11 +134,18 @@ pub fn routes() -> Router<Arc<SimulatorState>> {
         .route("/api/v5/public/instruments", get(instruments))
         .route("/api/v5/market/trades", get(latest_trades))
         .route("/api/v5/market/history-trades", get(trade_history))
+        .route("/api/v5/market/candles", get(statistics::recent_candles))
+        .route("/api/v5/market/history-candles", get(statistics::candle_history))
+        .route("/api/v5/market/tickers", get(statistics::tickers))
 }
 
 /// Returns a request's rate limit cost. Each route has its own limit.
 pub fn request_cost(path: &str) -> Cost<'_> {
-    let weight = if path == "/api/v5/market/trades" { 100 } else { 20 };
+    let weight = match path {
+        "/api/v5/market/trades" => 100,
+        "/api/v5/market/candles" => 40,
+        _ => 20,
+    };
     (Limit::new("okx requests", weight, 2), path, 1)
 }
 
@@ -168,20 +177,25 @@ async fn trade_history(State(shared): SharedState, Query(params): Query<Params>)
 /// Lists the trades with ids between `before` and `after`, newest first. With `type=2`, `after` is a timestamp.
 fn trade_page(shared: &SimulatorState, params: &Params, limit_max: u64) -> Response {
     let market = shared.market(Okx);
-    let Some(index) =
-        market.listed(params.get("instId").and_then(|name| index_by_dashed_name(name)))
-    else {
-        let refusal = json!({ "code": "51001", "msg": "Instrument ID does not exist", "data": [] });
-        return axum::Json(refusal).into_response();
-    };
+    let Some(index) = named_pair(shared, params) else { return unknown_instrument_response() };
+    let pair = market.pair(index);
     let limit = number_param(params, "limit").unwrap_or(TRADES_MAX).clamp(1, limit_max);
     let numbers = match (number_param(params, "type"), number_param(params, "after")) {
         (Some(2), Some(ms)) => 1..market.first_trade_at(index, ms.saturating_mul(1_000)),
         _ => trade_range_from_params(market, index, params),
     };
     let rows = market.newest_rows(index, numbers, limit);
-    let row = |row: TradeListRow| row.to_json("sz", |trade| trade_json(&PAIRS[index], trade));
+    let row = |row: TradeListRow| row.to_json("sz", |trade| trade_json(&pair, trade));
     success_response(rows.into_iter().rev().map(row).collect())
+}
+
+fn named_pair(shared: &SimulatorState, params: &Params) -> Option<usize> {
+    shared.market(Okx).listed(PairName::Dashed(params.get("instId")?))
+}
+
+fn unknown_instrument_response() -> Response {
+    let refusal = json!({ "code": "51001", "msg": "Instrument ID does not exist", "data": [] });
+    axum::Json(refusal).into_response()
 }
 
 fn success_response(data: Vec<Value>) -> Response {

@@ -29,7 +29,7 @@ pub const REST_PRICE_DECIMALS: u8 = 5;
 
 pub const PAIRS_MAX: usize = 1000;
 
-/// All pairs: the real ones first, then fictional ones. A market that is configured for N pairs uses the first N.
+/// The pairs of every market but the whole one: the real ones first, then fictional ones. A market that is configured for N pairs uses the first N.
 pub static PAIRS: LazyLock<Vec<Pair>> = LazyLock::new(|| {
     REAL_PAIRS.into_iter().chain((REAL_PAIRS.len()..PAIRS_MAX).map(fictional_pair)).collect()
 });
@@ -86,37 +86,81 @@ const REAL_PAIRS: [Pair; 2] = [
     },
 ];
 
+/// A pair's name in one of the venues' notations.
+#[derive(Clone, Copy, Debug)]
+pub enum PairName<'a> {
+    /// `BTC/USD`, as in Kraken's WebSocket v2 API.
+    Symbol(&'a str),
+    /// `BTC-USD`, as at Coinbase and OKX.
+    Dashed(&'a str),
+    /// `BTCUSD`, as at Binance.
+    Joined(&'a str),
+    /// Any name that Kraken's REST API accepts.
+    KrakenRest(&'a str),
+}
+
 impl Pair {
+    /// Creates a pair whose price, given with eight decimals, has about six digits. Its names are leaked, so the caller
+    /// must limit the number of pairs.
+    pub fn new(base: &str, quote: &str, price: i64) -> Self {
+        let name = |text: String| -> &'static str { text.leak() };
+        let dropped_decimals = price.ilog10().saturating_sub(5).min(7);
+        let price_decimals = 8 - dropped_decimals as u8;
+        let ((short_base, rest_base), (short_quote, rest_quote)) =
+            (kraken_codes(base), kraken_codes(quote));
+        let altname = name(format!("{short_base}{short_quote}"));
+        // Only Kraken's oldest pairs have the long codes in their keys.
+        let has_long_key = (rest_base != short_base && base != "DOGE" && rest_quote != short_quote)
+            || (base, quote) == ("USDT", "USD");
+        Self {
+            symbol: name(format!("{base}/{quote}")),
+            base: name(base.into()),
+            quote: name(quote.into()),
+            rest_key: if has_long_key { name(format!("{rest_base}{rest_quote}")) } else { altname },
+            altname,
+            wsname: name(format!("{short_base}/{short_quote}")),
+            rest_base: name(rest_base),
+            rest_quote: name(rest_quote),
+            price_decimals,
+            qty_decimals: if price_decimals > 6 { 5 } else { 8 },
+            central_price: price / 10i64.pow(dropped_decimals),
+            qty_min: "0.0001",
+        }
+    }
+
+    pub fn is_named(&self, name: PairName) -> bool {
+        match name {
+            PairName::Symbol(text) => text == self.symbol,
+            PairName::Dashed(text) => text.split_once('-') == Some((self.base, self.quote)),
+            PairName::Joined(text) => text.strip_prefix(self.base) == Some(self.quote),
+            PairName::KrakenRest(text) => {
+                [self.rest_key, self.altname, self.wsname, self.symbol].contains(&text)
+                    || self.is_named(PairName::Joined(text))
+            }
+        }
+    }
+
     /// Returns the name that Coinbase and OKX use, such as `BTC-USD`.
     pub fn dashed_name(&self) -> String {
         format!("{}-{}", self.base, self.quote)
     }
 }
 
-/// Returns the index in [`PAIRS`] of a name such as `BTC-USD`.
-pub fn index_by_dashed_name(name: &str) -> Option<usize> {
-    let names = name.split_once('-')?;
-    PAIRS.iter().position(|pair| (pair.base, pair.quote) == names)
-}
-
-/// Returns the index in [`PAIRS`] of a WebSocket v2 symbol.
-pub fn index_by_symbol(symbol: &str) -> Option<usize> {
-    PAIRS.iter().position(|pair| pair.symbol == symbol)
-}
-
-/// Returns the index in [`PAIRS`] of any name that Kraken's REST API accepts.
-pub fn index_by_rest_name(name: &str) -> Option<usize> {
-    PAIRS.iter().position(|pair| {
-        [pair.rest_key, pair.altname, pair.wsname, pair.symbol].contains(&name)
-            || (name.len() == pair.base.len() + pair.quote.len()
-                && name.starts_with(pair.base)
-                && name.ends_with(pair.quote))
-    })
+/// Returns Kraken's short and long code of a currency.
+fn kraken_codes(currency: &str) -> (&str, String) {
+    match currency {
+        "BTC" => ("XBT", "XXBT".into()),
+        "DOGE" => ("XDG", "XXDG".into()),
+        "ETH" | "XRP" | "LTC" | "XLM" | "XMR" | "ZEC" | "ETC" => (currency, format!("X{currency}")),
+        "USD" | "EUR" | "GBP" => (currency, format!("Z{currency}")),
+        _ => (currency, currency.into()),
+    }
 }
 
 /// Formats `value` with exactly `decimals` decimals.
-pub fn format_fixed(value: i64, decimals: u8) -> String {
-    let (unit, width) = (10u64.pow(u32::from(decimals)), usize::from(decimals));
+pub fn format_fixed(value: impl Into<i128>, decimals: u8) -> String {
+    let value: i128 = value.into();
+    let (unit, width) = (10u128.pow(u32::from(decimals)), usize::from(decimals));
     let (sign, magnitude) = (if value < 0 { "-" } else { "" }, value.unsigned_abs());
     match decimals {
         0 => value.to_string(),
@@ -179,8 +223,14 @@ mod tests {
     #[test]
     fn rest_knows_a_pair_by_all_its_names() {
         for name in ["XBTUSD", "XXBTZUSD", "XBT/USD", "BTC/USD", "BTCUSD"] {
-            assert_eq!(index_by_rest_name(name), Some(0), "{name}");
+            assert!(PAIRS[0].is_named(PairName::KrakenRest(name)), "{name}");
         }
-        assert_eq!(index_by_rest_name("XBTEUR"), None);
+        assert!(!PAIRS[0].is_named(PairName::KrakenRest("XBTEUR")));
+        let key = |(base, quote)| Pair::new(base, quote, 100_000_000).rest_key;
+        assert_eq!(
+            [("ETH", "BTC"), ("DOGE", "USD"), ("USDT", "USD"), ("BTC", "USDT"), ("SOL", "EUR")]
+                .map(key),
+            ["XETHXXBT", "XDGUSD", "USDTZUSD", "XBTUSDT", "SOLEUR"]
+        );
     }
 }

@@ -6,9 +6,12 @@
 //! | 2 to 5 | one in 1 to 4 s | 1,100 levels |
 //! | from 6 | one in 15 s to 16 min; every tenth once a day; every tenth never | 60 levels; every seventh is static |
 //!
-//! From position 6 on, each venue also lacks some pairs, and has delisted or suspended others.
+//! From position 6 on, each venue also lacks some pairs, and has delisted or suspended others. `whole.rs`
+//! describes the whole market.
 
+use super::pair::{PAIRS, Pair};
 use super::schedule::seeded_hash;
+use super::whole::{self, PairTraits};
 use crate::protocol::Exchange;
 use std::time::Duration;
 
@@ -23,6 +26,18 @@ pub enum MarketShape {
     Realistic { pairs: usize, busy: u32 },
     /// Every pair is traded at every venue, at the same rates.
     Uniform { pairs: usize, activity: Activity },
+    /// Pairs with plausible names, in order of turnover, with volatile prices and deep books.
+    Whole { pairs: usize },
+}
+
+/// Everything that determines a pair's trades and book at one venue, besides the seed.
+#[derive(Clone, Copy, Debug)]
+pub struct PairProfile {
+    pub pair: Pair,
+    pub activity: Activity,
+    pub listing_status: PairListingStatus,
+    /// The traits of a pair in the whole market, or of a new listing.
+    pub traits: Option<PairTraits>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,21 +63,34 @@ pub enum PairListingStatus {
 impl MarketShape {
     pub fn pairs(self) -> usize {
         match self {
-            Self::Realistic { pairs, .. } | Self::Uniform { pairs, .. } => pairs,
+            Self::Realistic { pairs, .. } | Self::Uniform { pairs, .. } | Self::Whole { pairs } => {
+                pairs
+            }
         }
     }
 
-    pub fn activity(self, exchange: Exchange, pair: usize) -> Activity {
-        match self {
+    /// Returns the symbol of the pair at a position.
+    pub fn symbol(self, pair: usize) -> &'static str {
+        self.profile(Exchange::Kraken, pair).pair.symbol
+    }
+
+    pub(super) fn profile(self, exchange: Exchange, pair: usize) -> PairProfile {
+        let activity = match self {
+            Self::Whole { .. } => return whole::profile(exchange, pair),
             Self::Uniform { activity, .. } => activity,
             Self::Realistic { busy, .. } => {
                 let usual = realistic_activity(exchange, pair);
                 Activity { trade_every: usual.trade_every.map(|it| it / busy.max(1)), ..usual }
             }
-        }
+        };
+        let listing_status = self.listing_status(exchange, pair);
+        PairProfile { pair: PAIRS[pair], activity, listing_status, traits: None }
     }
 
     pub fn listing_status(self, exchange: Exchange, pair: usize) -> PairListingStatus {
+        if matches!(self, Self::Whole { .. }) {
+            return whole::listing_status(exchange, pair);
+        }
         if pair < FIRST_QUIET_PAIR || matches!(self, Self::Uniform { .. }) {
             return PairListingStatus::Trading;
         }

@@ -28,7 +28,7 @@ pub const BAD_QTY: &str = "0.-1";
 
 pub fn router(shared: Arc<SimulatorState>) -> Router {
     let guarded = |exchange, routes: Router<Arc<SimulatorState>>| {
-        routes.layer(from_fn_with_state((shared.clone(), exchange), apply_faults_and_limits))
+        routes.route_layer(from_fn_with_state((shared.clone(), exchange), apply_faults_and_limits))
     };
     guarded(Exchange::Kraken, kraken::rest::routes())
         .merge(guarded(Exchange::Binance, binance::routes()))
@@ -36,6 +36,20 @@ pub fn router(shared: Arc<SimulatorState>) -> Router {
         .merge(guarded(Exchange::Okx, okx::routes()))
         .fallback(|| async { kraken::rest::error_response("EGeneral:Unknown method") })
         .with_state(shared.clone())
+}
+
+/// Builds a response on another thread, because summing trades can take seconds and must not delay the streams.
+pub async fn compute(build: impl FnOnce() -> Response + Send + 'static) -> Response {
+    let built = tokio::task::spawn_blocking(build).await;
+    built.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+/// Removes the trailing zeros of a number's fraction, as Coinbase and OKX do.
+pub fn trim_zeros(number: String) -> String {
+    match number.contains('.') {
+        true => number.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        false => number,
+    }
 }
 
 pub fn number_param(params: &Params, key: &str) -> Option<u64> {
@@ -61,6 +75,7 @@ async fn apply_faults_and_limits(
     next: Next,
 ) -> Response {
     let path = request.uri().path();
+    shared.count_request(exchange, path.rsplit('/').next().unwrap_or_default());
     let client = SimulatorClient { name: params.get("client").cloned(), exchange };
     if let Some(status) = shared.block_status(&client, true) {
         return status.into_response();

@@ -12,11 +12,14 @@
 //! A different seed or rate gives a different history, so both must stay the same across restarts. Pauses, tick size
 //! changes and id changes (`numbering.rs`) are injected faults, which a restart forgets.
 
+use super::whole::PairTraits;
 use std::ops::Range;
 use std::time::Duration;
 
 /// 2025-01-01T00:00:00Z, the start of every trade schedule.
 pub const EPOCH_US: u64 = 1_735_689_600_000_000;
+/// The end of a pause that lasts until further notice.
+pub const NEVER_US: u64 = u64::MAX / 2;
 
 /// Trades are generated in blocks of four. One block in eight is a sweep, in which one taker trades through four price
 /// levels.
@@ -52,6 +55,14 @@ impl SimulatedTrade {
     }
 }
 
+/// The prices in ticks at which a taker sells and buys.
+#[derive(Clone, Copy, Debug)]
+pub struct TouchPrices {
+    pub bid: i64,
+    pub ask: i64,
+    pub decimals: u8,
+}
+
 /// The trades of one pair at one venue.
 #[derive(Clone, Debug)]
 pub struct TradeSchedule {
@@ -60,6 +71,7 @@ pub struct TradeSchedule {
     block_us: Option<u64>,
     walk: PriceWalk,
     price_decimals: u8,
+    traits: Option<PairTraits>,
     /// Periods without trading, sorted and disjoint. Each one postpones all later trades.
     pauses: Vec<Range<u64>>,
     /// Periods in which prices have one decimal less.
@@ -75,8 +87,24 @@ impl TradeSchedule {
             block_us,
             walk,
             price_decimals,
+            traits: None,
             pauses: Vec::new(),
             large_tick_periods: Vec::new(),
+        }
+    }
+
+    /// Applies the spread, trade sizes and listing time of `traits`.
+    pub fn with_traits(mut self, traits: PairTraits) -> Self {
+        if traits.listed_at_us > EPOCH_US {
+            self.pause(EPOCH_US..traits.listed_at_us);
+        }
+        Self { traits: Some(traits), ..self }
+    }
+
+    /// Ends the current pause at `us`.
+    pub fn resume(&mut self, us: u64) {
+        if let Some(last) = self.pauses.last_mut() {
+            last.end = last.end.min(us).max(last.start);
         }
     }
 
@@ -93,48 +121,30 @@ impl TradeSchedule {
         self.large_tick_periods.push(span);
     }
 
-    /// Returns the mid price at an instant, and the number of its decimals.
-    pub fn mid(&self, us: u64) -> (i64, u8) {
-        let mid = self.walk.mid(us / 1_000);
-        match self.large_tick_periods.iter().any(|span| span.contains(&us)) {
-            true => (mid / 10, self.price_decimals - 1),
-            false => (mid, self.price_decimals),
-        }
+    pub fn touch(&self, us: u64) -> TouchPrices {
+        self.touch_with(us, &mut self.walk.cursor())
     }
 
     /// Returns when trade `id` happens, or `u64::MAX` if never. Ids start at 1.
     pub fn at_us(&self, id: u64) -> u64 {
         let Some(block_us) = self.block_us else { return u64::MAX };
-        self.pauses.iter().fold(self.unpaused_at_us(block_us, id), |at, pause| {
-            if at >= pause.start { at.saturating_add(pause.end - pause.start) } else { at }
-        })
+        let mut at = self.unpaused_at_us(block_us, id);
+        for pause in &self.pauses {
+            if at >= pause.start {
+                at = at.saturating_add(pause.end - pause.start);
+            }
+        }
+        at
     }
 
     pub fn trade(&self, id: u64) -> SimulatedTrade {
-        let (block, place) = block_and_offset(id);
-        let sweep = self.is_sweep(block);
-        let at_us = self.at_us(id);
-        let leader =
-            if sweep { seeded_hash(self.seed, 4, block) } else { seeded_hash(self.seed, 5, id) };
-        let buy = leader & 1 == 1;
-        let reach = if sweep { place as i64 } else { 0 };
-        let (mid, price_decimals) = self.mid(at_us);
-        let draw = seeded_hash(self.seed, 6, id);
-        // Choose the quantity's order of magnitude first and then its value, which gives many small trades and few
-        // large ones.
-        let size = 1i64 << (12 + draw % 16);
-        SimulatedTrade {
-            number: id,
-            series: 0,
-            id,
-            at_us,
-            nanos: seeded_hash(self.seed, 12, id) % 1_000,
-            price: if buy { mid + 1 + reach } else { mid - reach },
-            price_decimals,
-            qty: size + ((draw >> 8) as i64 & (size - 1)),
-            buy,
-            is_market_order: sweep || leader & 6 == 0,
-        }
+        self.trade_with(id, &mut self.walk.cursor())
+    }
+
+    /// Returns consecutive trades, at a fraction of the cost of calling [`Self::trade`] for each.
+    pub fn trades(&self, ids: Range<u64>) -> impl Iterator<Item = SimulatedTrade> {
+        let mut cursor = self.walk.cursor();
+        ids.map(move |id| self.trade_with(id, &mut cursor))
     }
 
     /// Returns the id of the last trade at or before time `us`, or 0 if there is none.
@@ -149,6 +159,57 @@ impl TradeSchedule {
         let ids = (first..first + TRADES_PER_BLOCK)
             .take_while(|id| self.unpaused_at_us(block_us, *id) <= us);
         ids.last().unwrap_or(first - 1)
+    }
+
+    fn trade_with(&self, id: u64, cursor: &mut PriceCursor) -> SimulatedTrade {
+        let (block, place) = block_and_offset(id);
+        let sweep = self.is_sweep(block);
+        let at_us = self.at_us(id);
+        let leader =
+            if sweep { seeded_hash(self.seed, 4, block) } else { seeded_hash(self.seed, 5, id) };
+        let buy = leader & 1 == 1;
+        let reach = if sweep { place as i64 } else { 0 };
+        let touch = self.touch_with(at_us, cursor);
+        let draw = seeded_hash(self.seed, 6, id);
+        // Choose the quantity's order of magnitude first and then its value, which gives many small trades and few
+        // large ones.
+        let size = 1i64 << (12 + draw % 16);
+        SimulatedTrade {
+            number: id,
+            series: 0,
+            id,
+            at_us,
+            nanos: seeded_hash(self.seed, 12, id) % 1_000,
+            price: if buy { touch.ask + reach } else { touch.bid - reach },
+            price_decimals: touch.decimals,
+            qty: self.scale_qty(size + ((draw >> 8) as i64 & (size - 1)), at_us),
+            buy,
+            is_market_order: sweep || leader & 6 == 0,
+        }
+    }
+
+    fn touch_with(&self, us: u64, cursor: &mut PriceCursor) -> TouchPrices {
+        let (mut mid, mut decimals) = (cursor.mid(us / 1_000), self.price_decimals);
+        if self.large_tick_periods.iter().any(|span| span.contains(&us)) {
+            (mid, decimals) = (mid / 10, decimals - 1);
+        }
+        let half_spread = match &self.traits {
+            Some(traits) => mid * traits.half_spread_ppm / 1_000_000,
+            None => 0,
+        };
+        TouchPrices { bid: mid - half_spread, ask: mid + 1 + half_spread, decimals }
+    }
+
+    /// Scales a drawn quantity to the pair's mean, and to the activity of the hour. About one hour a day is five times
+    /// as active as usual, at all venues at once.
+    fn scale_qty(&self, drawn: i64, at_us: u64) -> i64 {
+        /// The mean of `drawn` times the mean of `activity`.
+        const MEAN_PRODUCT: i64 = 25_165_000 * 18;
+        let Some(traits) = &self.traits else { return drawn };
+        let draw = seeded_hash(self.walk.seed, 13, at_us / 3_600_000_000);
+        let activity = (8 + draw % 16) as i64 * if (draw >> 8).is_multiple_of(24) { 5 } else { 1 };
+        let share = ((drawn * activity) << 20) / MEAN_PRODUCT;
+        1 + ((share as i128 * traits.mean_qty as i128) >> 20) as i64
     }
 
     fn unpaused_at_us(&self, block_us: u64, id: u64) -> u64 {
@@ -170,44 +231,77 @@ impl TradeSchedule {
 
 /// The mid price as a function of time.
 ///
-/// It sums layers of noise, each with twice the period and about √2 times the amplitude of the previous one. The result
-/// resembles a random walk over short periods, but stays bounded.
+/// It sums layers of noise whose amplitude grows with the square root of their period. The result resembles a random
+/// walk over short periods, but stays bounded.
 #[derive(Clone, Debug)]
 pub struct PriceWalk {
     seed: u64,
     central_price: i64,
+    /// The amplitude of the slowest layer, in ticks.
+    swing: i64,
+    /// The layers, each given as log2 of its period in milliseconds, slowest last.
+    levels: &'static [u32],
 }
 
 impl PriceWalk {
-    /// The layers of noise that make up the price. Each is given as log2 of its period in milliseconds, from 256 ms to
-    /// about three days.
-    const LEVELS: std::ops::RangeInclusive<u32> = 8..=28;
-
-    /// Creates a price series that stays within about ±6 % of `anchor`.
+    /// Creates a price series that stays within about ±6 % of `anchor`, with periods from 256 ms to three days.
     pub fn new(seed: u64, anchor: i64) -> Self {
-        Self { seed, central_price: anchor.max(10_000) }
+        let levels =
+            &[8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28];
+        let central_price = anchor.max(10_000);
+        Self { seed, central_price, swing: central_price / 60, levels }
     }
 
-    /// Returns the price in ticks at which a sell trades. A buy trades one tick higher.
-    pub fn mid(&self, ms: u64) -> i64 {
-        let top = self.central_price / 60;
-        let mut sum = 0i64;
-        for level in Self::LEVELS {
-            let below = Self::LEVELS.end() - level;
-            let half_step = if below % 2 == 1 { 181 } else { 256 }; // The factor 181/256 approximates 1/√2, the amplitude ratio between adjacent layers.
-            let reach = (top * half_step / 256) >> (below / 2);
-            let cell = ms >> level;
-            let within = (ms & ((1 << level) - 1)) as i64;
-            let (from, to) = (self.noise(level, cell), self.noise(level, cell + 1));
-            let value = (from * ((1i64 << level) - within) + to * within) >> level;
-            sum += value * reach;
+    /// Creates a price series that stays within twice `swing_permille` of `anchor`, with periods from 16 s to 50 days.
+    pub fn trending(seed: u64, anchor: i64, swing_permille: i64) -> Self {
+        let levels = &[14, 16, 18, 20, 22, 24, 26, 28, 30, 32];
+        Self { seed, central_price: anchor, swing: anchor * swing_permille / 1_000, levels }
+    }
+
+    pub fn cursor(&self) -> PriceCursor {
+        let slowest = self.levels.last().copied().unwrap_or_default();
+        let layer = |&level: &u32| {
+            let below = slowest - level;
+            let half_step = if below % 2 == 1 { 181 } else { 256 }; // The factor 181/256 approximates 1/√2.
+            let reach = (self.swing * half_step / 256) >> (below / 2);
+            NoiseLayer { level, reach, cell: u64::MAX, from: 0, to: 0 }
+        };
+        let layers = self.levels.iter().map(layer).collect();
+        PriceCursor { seed: self.seed, central_price: self.central_price, layers }
+    }
+}
+
+/// Evaluates a [`PriceWalk`]. It keeps each layer's current cell, so that nearby times need few hashes.
+pub struct PriceCursor {
+    seed: u64,
+    central_price: i64,
+    layers: Vec<NoiseLayer>,
+}
+
+struct NoiseLayer {
+    level: u32,
+    reach: i64,
+    cell: u64,
+    /// The values at the start and the end of the cell, within ±1024.
+    from: i64,
+    to: i64,
+}
+
+impl PriceCursor {
+    /// Returns the mid price in ticks.
+    pub fn mid(&mut self, ms: u64) -> i64 {
+        let (seed, mut sum) = (self.seed, 0i64);
+        for layer in &mut self.layers {
+            let (level, cell) = (layer.level, ms >> layer.level);
+            if cell != layer.cell {
+                let noise =
+                    |cell| (seeded_hash(seed, 64 + level as u64, cell) % 2_049) as i64 - 1_024;
+                (layer.cell, layer.from, layer.to) = (cell, noise(cell), noise(cell + 1));
+            }
+            let within = (ms - (cell << level)) as i64;
+            sum += (layer.from + (((layer.to - layer.from) * within) >> level)) * layer.reach;
         }
         self.central_price + (sum >> 10)
-    }
-
-    /// Returns a pseudo-random value within ±1024.
-    fn noise(&self, level: u32, cell: u64) -> i64 {
-        (seeded_hash(self.seed, 64 + u64::from(level), cell) % 2_049) as i64 - 1_024
     }
 }
 
@@ -278,7 +372,7 @@ mod tests {
 
     #[test]
     fn price_wanders_but_neither_jumps_nor_leaves_its_band() {
-        let walk = PriceWalk::new(3, 600_000);
+        let mut walk = PriceWalk::new(3, 600_000).cursor();
         let start = EPOCH_US / 1_000;
         let (mut low, mut high) = (i64::MAX, i64::MIN);
         for second in 0..200_000u64 {

@@ -10,7 +10,6 @@ use super::limits::Limit;
 use super::market::{
     MarketEvent, SimulatedBookFrame, SimulatedBookSnapshot, SimulatedMarket, TradeFrame,
 };
-use super::pair::PAIRS;
 use super::shared::{Counters, SimulatorClient, SimulatorState};
 use super::{binance, coinbase, kraken, okx};
 use crate::protocol::{Exchange, VenueChannel, VenueFault};
@@ -356,7 +355,7 @@ impl SimulatorSession {
             return Ok(());
         }
         *last = newest.number;
-        let (pair, trades) = (&PAIRS[frame.pair_index], &frame.trades);
+        let (pair, trades) = (&self.market.pair(frame.pair_index), &frame.trades);
         let text = match self.client.exchange {
             Exchange::Kraken => kraken::frames::trades(pair, "update", trades),
             Exchange::Binance => {

@@ -3,13 +3,16 @@
 use super::VenueSimulatorSettings;
 use super::limits::VenueRateLimiter;
 use super::market::{FaultError, SimulatedMarket};
+use super::pair::PairName;
 use super::schedule::seeded_hash;
 use super::tape::BookRecording;
 use crate::protocol::{
     Exchange, VenueFault, VenueFaultCounts, VenueFaultResponse, VenueSentCounts, VenueStatus,
 };
 use axum::http::StatusCode;
+use cryptorun_core::types::symbol::Symbol;
 use cryptorun_platform::clock::{BootTime, Clock};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -47,6 +50,7 @@ pub struct SimulatorState {
     /// Timed faults, each with its end time. They also apply to connections that are opened later.
     timed_faults: Mutex<Vec<(VenueFault, BootTime)>>,
     pub counters: Counters,
+    requests: Mutex<BTreeMap<String, u64>>,
 }
 
 /// A guard that counts a connection as open until it is dropped.
@@ -116,11 +120,17 @@ impl SimulatorState {
             connections_total: AtomicU64::new(0),
             timed_faults: Mutex::new(Vec::new()),
             counters: Counters::default(),
+            requests: Mutex::default(),
         }
     }
 
     pub fn market(&self, exchange: Exchange) -> &Arc<SimulatedMarket> {
         &self.markets[exchange as usize]
+    }
+
+    pub fn count_request(&self, exchange: Exchange, route: &str) {
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        *requests.entry(format!("{} {route}", exchange.name())).or_default() += 1;
     }
 
     /// Returns the time until which a stall fault withholds market data from `client`.
@@ -172,6 +182,12 @@ impl SimulatorState {
             VenueFault::SkipIds { venue, symbol, ids } => {
                 self.market(*venue).skip_ids(symbol, *ids)?;
             }
+            VenueFault::List { symbols, venue } => {
+                for symbol in parse_symbols(symbols)? {
+                    self.markets_of(*venue).try_for_each(|market| market.list(&symbol))?;
+                }
+            }
+            VenueFault::Delist { symbols, venue } => self.delist(symbols, *venue)?,
             VenueFault::LateAcks { ms, .. } => self.add_timed_fault(&fault, *ms),
             VenueFault::Block { status, .. } if !(400..600).contains(status) => {
                 return Err(FaultError::NotAnErrorStatus(*status));
@@ -184,6 +200,29 @@ impl SimulatorState {
             }
         }
         Ok(VenueFaultResponse { connections })
+    }
+
+    /// Delists all of `symbols`, or none if one of them is listed at none of the venues.
+    fn delist(&self, symbols: &[String], venue: Option<Exchange>) -> Result<(), FaultError> {
+        let symbols = parse_symbols(symbols)?;
+        let is_unknown = |symbol: &&Symbol| {
+            let name = PairName::Symbol(symbol.as_str());
+            self.markets_of(venue).all(|market| market.listed(name).is_none())
+        };
+        if let Some(unknown) = symbols.iter().find(is_unknown) {
+            return Err(FaultError::NotListed(unknown.to_string()));
+        }
+        for symbol in &symbols {
+            self.markets_of(venue).for_each(|market| market.delist(symbol));
+        }
+        Ok(())
+    }
+
+    /// Returns the market of `venue`, or all markets.
+    fn markets_of(&self, venue: Option<Exchange>) -> impl Iterator<Item = &Arc<SimulatedMarket>> {
+        let named =
+            Exchange::ALL.into_iter().filter(move |it| venue.is_none_or(|only| only == *it));
+        named.map(|exchange| self.market(exchange))
     }
 
     fn add_timed_fault(&self, fault: &VenueFault, ms: u64) {
@@ -231,6 +270,11 @@ impl SimulatorState {
                 slow_readers: read(&counters.slow_readers),
             },
             limits_exceeded: self.limits.exceeded(),
+            requests: self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }
+}
+
+fn parse_symbols(symbols: &[String]) -> Result<Vec<Symbol>, FaultError> {
+    Ok(symbols.iter().map(|text| text.parse()).collect::<Result<_, _>>()?)
 }

@@ -5,7 +5,7 @@
 //! rejected with a line number if a checksum fails, because every subscriber would otherwise resubscribe forever.
 
 use super::book::{BookLevels, PriceAndQuantity, SimulatedBook, checksum};
-use super::pair::{PAIRS, Pair, index_by_symbol, parse_fixed};
+use super::pair::{PAIRS, Pair, parse_fixed};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -141,7 +141,7 @@ fn read_line(line: &str, readers: &mut [Reader]) -> Result<(), LineError> {
     let books: Vec<WireBook> = serde_json::from_str(data.get())
         .map_err(|error| format!("book data is not as Kraken sends it: {error}"))?;
     for book in &books {
-        let Some(pair) = index_by_symbol(&book.symbol) else { continue };
+        let Some(pair) = PAIRS.iter().position(|pair| pair.symbol == book.symbol) else { continue };
         readers[pair].read(line.recv_ns, snapshot, book)?;
     }
     Ok(())

@@ -1,7 +1,9 @@
 //! Tests of the venue simulator through real sockets.
 
 mod behaviours;
+mod candles;
 mod kraken;
+mod whole_market;
 mod worker;
 
 use super::*;
@@ -38,11 +40,20 @@ async fn start_with_slow_books() -> RunningVenue {
 }
 
 async fn start_with(
-    (websocket, rest): (SocketAddr, SocketAddr),
+    ports: (SocketAddr, SocketAddr),
     shape: MarketShape,
     frames: Option<PathBuf>,
 ) -> RunningVenue {
-    let (name, clock, control) = ("kraken".into(), Arc::new(SystemClock), ANY_LOOPBACK_PORT);
+    start_with_clock(ports, shape, frames, Arc::new(SystemClock)).await
+}
+
+async fn start_with_clock(
+    (websocket, rest): (SocketAddr, SocketAddr),
+    shape: MarketShape,
+    frames: Option<PathBuf>,
+    clock: Arc<dyn Clock>,
+) -> RunningVenue {
+    let (name, control) = ("kraken".into(), ANY_LOOPBACK_PORT);
     let settings =
         VenueSimulatorSettings { name, websocket, rest, control, seed: 42, shape, frames, clock };
     let venue = VenueSimulator::bind(settings).await.unwrap();

@@ -69,9 +69,20 @@ impl Lab {
         let pages = self.pager_log().display().to_string();
         let pager = serde_json::json!(["/bin/sh", "-c", PAGER_SCRIPT, "page", pages]);
         let (warm_mode, cold_mode) = (options.mode(Tier::Warm), options.mode(Tier::Cold));
+        let venues = if options.all_venues { "kraken, binance, coinbase, okx" } else { "kraken" };
+        let (rule, cold_keys) = match options.whole_market {
+            true => (
+                format!("    symbols: [BTC/USD, \"*/USD\"]\n    venues: [{venues}]\n"),
+                match options.hold && options.history {
+                    true => "    quotes: true\n    lookback: 8d\n",
+                    false => "    quotes: true\n",
+                },
+            ),
+            false => (String::new(), ""),
+        };
         let cold = match options.cold_tables {
             true => format!(
-                "  cold/global:\n    primary: us-east-1\n    mode: {cold_mode}\n    people: 2\n"
+                "  cold/global:\n{rule}{cold_keys}    primary: us-east-1\n    mode: {cold_mode}\n    people: 2\n"
             ),
             false => String::new(),
         };
@@ -86,7 +97,7 @@ impl Lab {
         format!(
             "cluster: {CLUSTER}\n{signed}profile: {profile}\nrtt: {rtt}ms\nregions:\n{regions}people:\n  \
              ana: {{ roles: [admin] }}\n  ben: {{ roles: [approver] }}\n  eve: {{ roles: [approver] }}\n\
-             scopes:\n  warm/global:\n    primary: us-east-1\n    mode: {warm_mode}\n    people: 2\n  \
+             scopes:\n  warm/global:\n{rule}    primary: us-east-1\n    mode: {warm_mode}\n    people: 2\n  \
              warm/eu:\n    primary: eu-west-1\n    members: [eu-west-1]\n    residency: eu-west-1\n    \
              mode: approve\n    people: 2\n{cold}{feeds}notify:\n  drivers:\n    pager: {{ command: {pager} }}\nlimits:\n  \
              report_fresh: {fresh}\n  detection: {}ms\n",
@@ -158,7 +169,13 @@ impl Lab {
             ["kraken"] => String::new(),
             names => format!(", venues: [{}]", names.join(", ")),
         };
-        let symbols = options.symbols().join(", ");
+        // A rule is part of the cluster's configuration, not of a worker's.
+        let (pairs, quotes) = match options.whole_market {
+            true => (String::new(), ""),
+            false => {
+                (format!("symbols: [{}]{from}", options.symbols().join(", ")), ", quotes: true")
+            }
+        };
         let venues = match options.use_live_venue {
             true => String::new(), // Without a `venues` section, the worker connects to the venue's public endpoint.
             false => format!("venues:\n{}", all.map(venue_yaml).collect::<String>()),
@@ -171,7 +188,7 @@ impl Lab {
         let every = options.batch_interval().0;
         let (cold, times) = match options.cold_tables {
             true => (
-                format!("  cold/global: {{ symbols: [{symbols}]{from}, quotes: true }}\n"),
+                format!("  cold/global: {{ {pairs}{quotes} }}\n"),
                 // Short intervals make compaction, checkpoints and cleanup happen within a minute instead of a day.
                 format!(
                     "cold: {{ commit_every: {}ms, look_every: {every}ms, keep: {}ms }}\nscrub_every: {every}ms\n",
@@ -189,7 +206,7 @@ impl Lab {
         format!(
             "region: {}\ndata: {}\n{}listen:\n  api: {}\n  data: {}\n  health: {}\n\
              control:\n{control}peers:\n{peers}{venues}scopes:\n  \
-             warm/global: {{ symbols: [{symbols}]{from} }}\n{eu}{cold}{feeds}{times}log: info\n",
+             warm/global: {{ {pairs} }}\n{eu}{cold}{feeds}{times}log: info\n",
             site.name,
             self.folder.join(site.worker_process_name()).display(),
             tls_yaml(&self.identity_folder(&site.worker_process_name())),

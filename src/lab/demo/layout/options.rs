@@ -4,7 +4,7 @@ use super::REGIONS;
 use crate::demo::DemoError;
 use crate::netns::Namespaces;
 use crate::protocol::Exchange;
-use crate::venue::{MarketShape, PAIRS, PairListingStatus};
+use crate::venue::{MarketShape, PairListingStatus};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Millis, Profile, Timing};
 use std::path::PathBuf;
@@ -70,12 +70,14 @@ pub struct DemoOptions {
     pub application: bool,
     /// Give each user a signing key, and enroll the keys in a roster during setup.
     pub signed_approvals: bool,
-    /// Import simulated history when `hold` is set.
+    /// Import simulated history when `hold` is set. For the whole market, fetch it from the venues instead.
     pub history: bool,
     /// The multiplier of the simulated trade rate.
     pub trade_rate_factor: u32,
     /// The number of pairs that are simulated and ingested.
     pub pairs: u16,
+    /// Take the pairs from the whole market, and follow those in dollars by the rule `*/USD`.
+    pub whole_market: bool,
     /// The tiers whose `global` scope is in mode `auto`, in which it fails over without approvals.
     pub auto_tiers: Vec<Tier>,
     /// Keep the default timers from `config/`: profile `wan`, and a table commit every three minutes.
@@ -114,6 +116,7 @@ impl DemoOptions {
             trade_rate_factor: 1,
             // Enough pairs to include an idle order book, a pair that trades once a day, and a pair that never trades.
             pairs: 12,
+            whole_market: false,
             auto_tiers: Vec::new(),
             shipped_timers: false,
             is_old_release: false,
@@ -141,13 +144,21 @@ impl DemoOptions {
 
     /// Returns the symbols that workers ingest: those that at least one enabled venue trades.
     pub fn symbols(&self) -> Vec<&'static str> {
-        let shape =
-            MarketShape::Realistic { pairs: self.pairs.into(), busy: self.trade_rate_factor };
+        let shape = match self.whole_market {
+            true => MarketShape::Whole { pairs: self.pairs.into() },
+            false => {
+                MarketShape::Realistic { pairs: self.pairs.into(), busy: self.trade_rate_factor }
+            }
+        };
         let is_traded = |index: &usize| {
             self.all_venues
                 || shape.listing_status(Exchange::Kraken, *index) == PairListingStatus::Trading
         };
-        (0..shape.pairs()).filter(is_traded).map(|index| PAIRS[index].symbol).collect()
+        (0..shape.pairs())
+            .filter(is_traded)
+            .map(|index| shape.symbol(index))
+            .filter(|it| it.ends_with("/USD"))
+            .collect()
     }
 
     pub(super) fn mode(&self, tier: Tier) -> &'static str {

@@ -1,11 +1,12 @@
 //! Simulates Kraken's public REST API.
 
 use super::frames::{pair_status, system_status};
+use super::statistics;
 use crate::protocol::Exchange::Kraken;
 use crate::venue::book::PriceAndQuantity;
 use crate::venue::limits::Limit;
 use crate::venue::market::{SimulatedBookSnapshot, SimulatedMarket, TradeListRow};
-use crate::venue::pair::{PAIRS, Pair, REST_PRICE_DECIMALS, format_fixed, index_by_rest_name};
+use crate::venue::pair::{Pair, PairName, REST_PRICE_DECIMALS, format_fixed};
 use crate::venue::rest::{BAD_QTY, Cost, Params};
 use crate::venue::shared::{SharedState, SimulatorState};
 use crate::venue::stamp::{rfc1123, rfc3339};
@@ -21,11 +22,11 @@ const DEPTH_MAX: usize = 500;
 
 /// An invalid request, displayed as Kraken's error code.
 #[derive(Debug, thiserror::Error)]
-enum RequestError {
+pub(super) enum RequestError {
     #[error("EQuery:Unknown asset pair")]
     UnknownPair,
     #[error("EGeneral:Invalid arguments")]
-    NoPair,
+    Arguments,
     #[error("EGeneral:Invalid arguments:{0}")]
     Invalid(&'static str),
 }
@@ -36,7 +37,7 @@ impl IntoResponse for RequestError {
     }
 }
 
-type Reply = Result<Response, RequestError>;
+pub(super) type Reply = Result<Response, RequestError>;
 
 pub fn routes() -> Router<Arc<SimulatorState>> {
     Router::new()
@@ -45,11 +46,14 @@ pub fn routes() -> Router<Arc<SimulatorState>> {
         .route("/0/public/AssetPairs", get(asset_pairs))
         .route("/0/public/Depth", get(depth))
         .route("/0/public/Trades", get(trades))
+        .route("/0/public/OHLC", get(statistics::candles))
+        .route("/0/public/Ticker", get(statistics::tickers))
 }
 
-/// Returns a request's rate limit cost. Kraken documents one request a second as safe, and counts `Trades` per pair.
+/// Returns a request's rate limit cost. Kraken documents one request a second as safe, and counts `Trades` and
+/// `OHLC` per pair.
 pub fn request_cost<'a>(path: &str, params: &'a Params) -> Cost<'a> {
-    let pair = params.get("pair").filter(|_| path.ends_with("/Trades"));
+    let pair = params.get("pair").filter(|_| path.ends_with("/Trades") || path.ends_with("/OHLC"));
     (Limit::new("kraken requests", 12, 10), pair.map_or("", String::as_str), 1)
 }
 
@@ -68,8 +72,7 @@ async fn asset_pairs(State(shared): SharedState, Query(params): Query<Params>) -
     let mut wanted = shared.market(Kraken).listing();
     if let Some(names) = params.get("pair") {
         let listed = |name| {
-            let symbol = PAIRS[index_by_rest_name(name)?].symbol;
-            wanted.iter().find(|(pair, _)| pair.symbol == symbol).copied()
+            wanted.iter().find(|(pair, _)| pair.is_named(PairName::KrakenRest(name))).copied()
         };
         let named: Option<_> = names.split(',').map(listed).collect();
         wanted = named.ok_or(RequestError::UnknownPair)?;
@@ -127,7 +130,7 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Rep
         }
         None => market.newest_rows(index, 1..u64::MAX, count),
     };
-    Ok(success_response(trade_page(&PAIRS[index], &rows, params.get("since"))))
+    Ok(success_response(trade_page(&market.pair(index), &rows, params.get("since"))))
 }
 
 /// Formats a page of trades. Its cursor is the last trade's time in nanoseconds, and the next page has only later
@@ -157,7 +160,7 @@ fn format_seconds_f64(ns: u64) -> String {
 }
 
 /// Parses `since` into nanoseconds. Kraken accepts nanoseconds, or seconds with an optional fraction.
-fn since_ns(text: &str) -> Option<u64> {
+pub(super) fn since_ns(text: &str) -> Option<u64> {
     const LONGEST_SECONDS: usize = 11;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let number: u64 = whole.parse().ok()?;
@@ -168,14 +171,14 @@ fn since_ns(text: &str) -> Option<u64> {
     number.checked_mul(1_000_000_000)?.checked_add(digits.parse().ok()?)
 }
 
-fn rest_price(price: i64, decimals: u8) -> String {
+pub(super) fn rest_price(price: i64, decimals: u8) -> String {
     let more = u32::from(REST_PRICE_DECIMALS.saturating_sub(decimals));
     format_fixed(price * 10i64.pow(more), REST_PRICE_DECIMALS.max(decimals))
 }
 
-fn pair_of(params: &Params, market: &SimulatedMarket) -> Result<usize, RequestError> {
-    let name = params.get("pair").ok_or(RequestError::NoPair)?;
-    market.listed(index_by_rest_name(name)).ok_or(RequestError::UnknownPair)
+pub(super) fn pair_of(params: &Params, market: &SimulatedMarket) -> Result<usize, RequestError> {
+    let name = params.get("pair").ok_or(RequestError::Arguments)?;
+    market.listed(PairName::KrakenRest(name)).ok_or(RequestError::UnknownPair)
 }
 
 fn count_of(params: &Params, default: u64) -> Result<u64, RequestError> {
@@ -188,7 +191,7 @@ pub fn error_response(error: &str) -> Response {
     json(format!(r#"{{"error":["{error}"]}}"#))
 }
 
-fn success_response(result: String) -> Response {
+pub(super) fn success_response(result: String) -> Response {
     json(format!(r#"{{"error":[],"result":{result}}}"#))
 }
 

@@ -3,8 +3,9 @@
 use super::listing::{BookSource, ListedPair};
 use super::{MarketEvent, SimulatedMarket, State};
 use crate::protocol::{PairFault, VenueFault};
-use crate::venue::pair::index_by_symbol;
+use crate::venue::pair::PairName;
 use crate::venue::profile::PairListingStatus;
+use cryptorun_core::types::symbol::SymbolError;
 use std::sync::Arc;
 
 /// The reason that a fault cannot be injected.
@@ -16,6 +17,12 @@ pub enum FaultError {
     RecordedBook(String),
     #[error("{0} is not an HTTP error status")]
     NotAnErrorStatus(u16),
+    #[error(transparent)]
+    Symbol(#[from] SymbolError),
+    #[error("cannot delist {0}: the venue does not list it")]
+    NotListed(String),
+    #[error("cannot list another pair: the venue has {0}; restart it to forget the listings")]
+    TooManyPairs(usize),
 }
 
 impl SimulatedMarket {
@@ -119,7 +126,7 @@ impl SimulatedMarket {
     /// Replaces the order book with a new book that uses the tick size in effect at `at_us`.
     fn apply_tick_size(&self, listed: &mut ListedPair, at_us: u64) {
         self.publish_book(listed.clear_book(at_us));
-        listed.pair.price_decimals = listed.schedule.mid(at_us).1;
+        listed.pair.price_decimals = listed.schedule.touch(at_us).decimals;
         self.publish(MarketEvent::Listing(listed.pair, listed.listing_status));
         self.publish_book(listed.step_book(at_us));
     }
@@ -129,7 +136,7 @@ fn find_trading_pair<'a>(
     state: &'a mut State,
     symbol: &str,
 ) -> Result<&'a mut ListedPair, FaultError> {
-    let listed = index_by_symbol(symbol).and_then(|index| state.pairs.get_mut(index));
+    let listed = state.position(PairName::Symbol(symbol)).map(|index| &mut state.pairs[index]);
     let listed = listed.filter(|it| it.listing_status == PairListingStatus::Trading);
     listed.ok_or_else(|| FaultError::NotTrading(symbol.to_owned()))
 }

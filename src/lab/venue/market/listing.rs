@@ -2,15 +2,18 @@
 
 use crate::protocol::{Exchange, VenuePair};
 use crate::venue::book::{BookLevels, SimulatedBook, checksum, difference};
+use crate::venue::candles::{PairHistory, SumCache};
 use crate::venue::generator::BookGenerator;
+use crate::venue::ladder::LadderGenerator;
 use crate::venue::numbering::TradeIdMap;
-use crate::venue::pair::{PAIRS, Pair};
-use crate::venue::profile::{MarketShape, PairListingStatus};
-use crate::venue::schedule::{PriceWalk, SimulatedTrade, TradeSchedule, seeded_hash};
+use crate::venue::pair::Pair;
+use crate::venue::profile::{PairListingStatus, PairProfile};
+use crate::venue::schedule::{NEVER_US, PriceWalk, SimulatedTrade, TradeSchedule, seeded_hash};
 use crate::venue::tape::{BookRecording, ReplayedFrame};
+use crate::venue::whole::{HALTED_AT_US, name_hash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The depth of a subscription that receives changes at every level.
@@ -35,6 +38,8 @@ pub struct SimulatedBookFrame {
 
 pub enum BookSource {
     Generated(BookGenerator),
+    /// A deep book, which exists and moves only while a client watches it.
+    Ladder(LadderGenerator),
     Recorded(BookRecording),
 }
 
@@ -43,6 +48,8 @@ pub struct ListedPair {
     seed: u64,
     /// The pair, with its current precision.
     pub pair: Pair,
+    /// The precision without a fault.
+    usual_price_decimals: u8,
     pub listing_status: PairListingStatus,
     pub schedule: TradeSchedule,
     pub numbering: TradeIdMap,
@@ -58,6 +65,7 @@ pub struct ListedPair {
     /// holds a strong reference to its entry.
     pub subscribed_depths: BTreeMap<usize, Weak<()>>,
     pub faults: PairFaults,
+    sums: SumCache,
 }
 
 #[derive(Default)]
@@ -80,34 +88,54 @@ pub struct PairFaults {
 impl ListedPair {
     pub fn new(
         (exchange, index): (Exchange, usize),
-        shape: MarketShape,
+        PairProfile { pair, activity, listing_status, traits }: PairProfile,
         seed: u64,
         tape: Option<BookRecording>,
         now_us: u64,
     ) -> Self {
-        let (pair, activity) = (PAIRS[index], shape.activity(exchange, index));
         // All venues share the price seed, but each has its own trades.
-        let price_seed = seeded_hash(seed, 0, index as u64);
-        let seed = price_seed.wrapping_add(exchange as u64);
-        let walk = PriceWalk::new(
-            price_seed,
-            tape.as_ref().map_or(pair.central_price, BookRecording::mid),
-        );
+        let anchor = tape.as_ref().map_or(pair.central_price, BookRecording::mid);
+        let (seed, walk, halted_at_us) = match traits {
+            Some(traits) => {
+                let price_seed = seeded_hash(seed, 0, name_hash(pair.base));
+                let walk = PriceWalk::trending(price_seed, anchor, traits.swing_permille);
+                (
+                    seeded_hash(price_seed, exchange as u64, name_hash(pair.quote)),
+                    walk,
+                    HALTED_AT_US,
+                )
+            }
+            None => {
+                let price_seed = seeded_hash(seed, 0, index as u64);
+                let halted_at_us = (now_us / HALTED_SINCE_US - 1) * HALTED_SINCE_US;
+                (
+                    price_seed.wrapping_add(exchange as u64),
+                    PriceWalk::new(price_seed, anchor),
+                    halted_at_us,
+                )
+            }
+        };
         let mut schedule =
             TradeSchedule::new(seed, activity.trade_every, walk, pair.price_decimals);
-        let listing_status = shape.listing_status(exchange, index);
-        if listing_status != PairListingStatus::Trading {
-            schedule.pause((now_us / HALTED_SINCE_US - 1) * HALTED_SINCE_US..u64::MAX / 2);
+        if let Some(traits) = traits {
+            schedule = schedule.with_traits(traits);
         }
-        let source = match tape {
-            Some(tape) => BookSource::Recorded(tape),
-            None => BookSource::Generated(BookGenerator::new(seed, activity.levels)),
+        if listing_status != PairListingStatus::Trading {
+            schedule.pause(halted_at_us..NEVER_US);
+        }
+        let source = match (tape, traits) {
+            (Some(tape), _) => BookSource::Recorded(tape),
+            (None, Some(traits)) => {
+                BookSource::Ladder(LadderGenerator::new(seed, activity.levels, traits))
+            }
+            (None, None) => BookSource::Generated(BookGenerator::new(seed, activity.levels)),
         };
         let last_published_trade = schedule.last_trade_at(now_us);
         let mut listed = Self {
             index,
             seed,
             pair,
+            usual_price_decimals: pair.price_decimals,
             listing_status,
             next_trade_us: schedule.at_us(last_published_trade + 1),
             schedule,
@@ -120,6 +148,7 @@ impl ListedPair {
             next_step_us: now_us,
             subscribed_depths: BTreeMap::new(),
             faults: PairFaults::default(),
+            sums: SumCache::default(),
         };
         listed.step_book(now_us);
         listed
@@ -130,11 +159,50 @@ impl ListedPair {
         SimulatedTrade { series, id, ..self.schedule.trade(number) }
     }
 
+    /// Returns a copy of the pair's past. All trades up to `now_us` must be published.
+    pub fn history(&self, now_us: u64) -> PairHistory {
+        let (touch, top) = (self.schedule.touch(now_us), self.book.top_levels(1));
+        let scale = 10i64.pow((self.usual_price_decimals - self.pair.price_decimals).into());
+        let best = [(top.bids, touch.bid), (top.asks, touch.ask)].map(|(levels, price)| {
+            let one_unit = 10i64.pow(self.pair.qty_decimals.into());
+            let (price, qty) = levels.first().copied().unwrap_or((price, one_unit));
+            (price * scale, qty)
+        });
+        PairHistory {
+            pair: Pair { price_decimals: self.usual_price_decimals, ..self.pair },
+            listing_status: self.listing_status,
+            now_us,
+            best,
+            last_id: self.numbering.id(self.last_published_trade).1,
+            schedule: self.schedule.clone(),
+            cache: self.sums.clone(),
+        }
+    }
+
+    /// Returns a guard that has frames of `depth` published, and builds the book if no client watched it.
+    pub fn watch(&mut self, depth: usize, now_us: u64) -> Arc<()> {
+        let token = self.subscribed_depths.get(&depth).and_then(Weak::upgrade).unwrap_or_default();
+        self.subscribed_depths.insert(depth, Arc::downgrade(&token));
+        if matches!(self.source, BookSource::Ladder(_)) && self.next_step_us == u64::MAX {
+            self.step_book(now_us); // The caller is the only subscriber, and begins with a snapshot.
+        }
+        token
+    }
+
     /// Advances the book by one step, and returns a frame for each subscribed depth that changed.
     pub fn step_book(&mut self, now_us: u64) -> Vec<SimulatedBookFrame> {
+        let is_watched = self.subscribed_depths.values().any(|token| token.strong_count() > 0);
+        if matches!(self.source, BookSource::Ladder(_)) && !is_watched {
+            (self.book, self.next_step_us) = (SimulatedBook::default(), u64::MAX);
+            return Vec::new();
+        }
         let frames = self.change_book(now_us, |listed| match &mut listed.source {
             BookSource::Generated(generator) => {
-                generator.step(&mut listed.book, listed.schedule.mid(now_us).0);
+                generator.step(&mut listed.book, listed.schedule.touch(now_us).bid);
+                None
+            }
+            BookSource::Ladder(generator) => {
+                generator.step(&mut listed.book, listed.schedule.touch(now_us));
                 None
             }
             BookSource::Recorded(tape) => match tape.step(&mut listed.book) {
@@ -145,11 +213,11 @@ impl ListedPair {
         let pause_us = match (&self.source, self.book_every) {
             (BookSource::Recorded(tape), _) => tape.pause_ns() / 1_000,
             // Vary the interval between 0.5 and 1.5 times the mean, because real venues do not update at a fixed rate.
-            (BookSource::Generated(_), Some(every)) => {
+            (_, Some(every)) => {
                 let mean_us = (every.as_micros() as u64).max(500);
                 mean_us / 2 + seeded_hash(self.seed, 8, self.step) % mean_us
             }
-            (BookSource::Generated(_), None) => u64::MAX,
+            (_, None) => u64::MAX,
         };
         // After a long pause, resume from now instead of catching up on the missed steps.
         let from_us =
@@ -201,8 +269,7 @@ impl ListedPair {
     }
 
     fn maybe_duplicate_level(&self, mut changes: BookLevels, before: &BookLevels) -> BookLevels {
-        let generated = matches!(self.source, BookSource::Generated(_));
-        if !generated
+        if matches!(self.source, BookSource::Recorded(_))
             || !seeded_hash(self.seed, 7, self.step).is_multiple_of(DUPLICATE_LEVEL_ONE_IN)
         {
             return changes;
@@ -223,7 +290,7 @@ impl ListedPair {
 
     pub fn status(&self) -> VenuePair {
         let book = match self.source {
-            BookSource::Generated(_) => "generated",
+            BookSource::Generated(_) | BookSource::Ladder(_) => "generated",
             BookSource::Recorded(_) => "recorded",
         };
         let last_trade_id = self.numbering.id(self.last_published_trade).1;

@@ -350,6 +350,33 @@ async fn rest_responses_have_krakens_format() {
 }
 
 #[tokio::test]
+async fn each_subscription_to_a_deep_book_has_its_own_depth() {
+    let market = whole_market::Paused::start(2, whole_market::NOW_MS).await;
+    let mut followers = Vec::new();
+    for depth in [10, 100, 1_000] {
+        let mut client = market.venue.client("one").await;
+        client.subscribe("book", &format!(r#","depth":{depth}"#)).await;
+        followers.push((client, TextBook::default(), depth));
+    }
+    for step in 0..100 {
+        for (client, book, depth) in &mut followers {
+            let is_verified = loop {
+                if let Some(is_verified) = book.apply(&client.text().await, *depth) {
+                    break is_verified;
+                }
+            };
+            assert!(is_verified, "step {step} at depth {depth}");
+            assert_eq!((book.bids.len(), book.asks.len()), (*depth, *depth));
+            assert!(book.bids.keys().next_back() < book.asks.keys().next());
+        }
+        // Each leap is one step of the book, and every tenth moves the price by many levels.
+        market.clock.advance(Duration::from_secs(if step % 10 == 0 { 600 } else { 2 }));
+        market.venue.rest("/0/public/Trades?pair=XBTUSD&count=1").await;
+    }
+    market.venue.stop().await;
+}
+
+#[tokio::test]
 async fn faults_affect_only_the_named_client_and_are_counted() {
     let venue = start(None).await;
     let mut hit = venue.client("hit").await;
