@@ -66,6 +66,17 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
     if parts.negative { Ok(mantissa) } else { mantissa.checked_neg().ok_or_else(overflow) }
 }
 
+/// Reads a non-negative number as an integer of `10^-18` units, the scale of the history tables. Finer digits, which
+/// only a venue's floating-point sums have, are dropped.
+pub fn parse_wide(text: &str) -> Option<i128> {
+    let parts = split_decimal(text).filter(|parts| !parts.negative)?;
+    let keep = parts.whole.len() as i64 + parts.exponent + i64::from(SCALE_MAX);
+    let digits = parts.whole.bytes().chain(parts.fraction.bytes()).chain(std::iter::repeat(b'0'));
+    digits.take(usize::try_from(keep).unwrap_or(0)).try_fold(0_i128, |number, digit| {
+        number.checked_mul(10)?.checked_add((digit - b'0').into())
+    })
+}
+
 /// Parses the common case quickly: a few digits with an optional decimal point. Returns `None` for anything else.
 fn parse_plain(text: &str, scale: u8) -> Option<i64> {
     const TEXT_MAX: usize = 18; // 18 digits always fit an `i64`.

@@ -1,12 +1,20 @@
-//! A venue's REST trade history: the last resort for filling a gap, and the authority when regions disagree.
+//! A venue's REST history: the last resort for filling a gap, the authority when regions disagree, and the source of
+//! fetched candles and trades.
 
+mod walk;
+
+pub use walk::TradeWalk;
+
+use super::candles::{self, CandlePage, CandleRequest};
 use super::rest::{Priority, RestClient, RestError};
+use super::tickers::{VenueMarket, read_market};
 use super::venue::{DecodeError, Paging, TradeCursor, TradePage, VenueAdapter};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
+use cryptorun_core::types::time::WallTime;
 use futures_util::future::join_all;
 
 use super::ids::IdSet;
@@ -49,6 +57,26 @@ pub enum HistoryError {
     /// A trade history that does not use REST, such as a simulated history, is unavailable.
     #[error("{0}")]
     Unavailable(&'static str),
+    #[error("the venue's candle at {at} is unusable: {fault}")]
+    InvalidCandle { at: WallTime, fault: &'static str },
+}
+
+impl HistoryError {
+    /// Returns whether the venue is unreachable or overloaded, as opposed to unable to serve this request.
+    pub fn is_temporary(&self) -> bool {
+        // Kraken's and OKX's codes for their own faults, which they send with status 200.
+        const OUTAGES: [&str; 4] = ["EService", "EGeneral:Internal", "EGeneral:Temporary", "500"];
+        match self {
+            Self::Rest(RestError::Status { status, .. }) => !matches!(status, 400 | 404),
+            Self::Rest(_) | Self::Unavailable(_) | Self::Decode(DecodeError::NotJson { .. }) => {
+                true
+            }
+            Self::Decode(DecodeError::ErrorResponse { reason }) => {
+                OUTAGES.iter().any(|code| reason.starts_with(code))
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A venue's response to a request for a range of ids.
@@ -79,6 +107,36 @@ pub trait TradeHistory: Send + Sync + 'static {
         ids: IdRange,
         times_us: RangeInclusive<u64>,
     ) -> Result<ListedTrades, HistoryError>;
+
+    /// Returns the finished candles of one page, with one request.
+    async fn candles(
+        &self,
+        source: &Source,
+        _request: CandleRequest,
+        _priority: Priority,
+    ) -> Result<CandlePage, HistoryError> {
+        Err(HistoryError::NoVenue(source.clone()))
+    }
+
+    /// Advances `walk` by one request, and returns the trades that it found, except those in `stored`. If the call
+    /// fails or is cancelled, `walk` is unchanged.
+    async fn walk_trades(
+        &self,
+        source: &Source,
+        _walk: &mut TradeWalk,
+        _stored: &IdSet,
+    ) -> Result<Vec<Trade>, HistoryError> {
+        Err(HistoryError::NoVenue(source.clone()))
+    }
+
+    /// Returns a venue's pairs with their status and, if `with_turnover` is set, their turnover.
+    async fn market(
+        &self,
+        _venue: VenueId,
+        _with_turnover: bool,
+    ) -> Result<VenueMarket, HistoryError> {
+        Err(HistoryError::Unavailable("this venue has no list of pairs"))
+    }
 
     /// Returns the pairs that each venue currently trades, or the reason why its list is unavailable.
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
@@ -115,6 +173,34 @@ impl TradeHistory for VenueHistories {
         self.history_for(source)?.trades_by_id(source, ids, times_us).await
     }
 
+    async fn candles(
+        &self,
+        source: &Source,
+        request: CandleRequest,
+        priority: Priority,
+    ) -> Result<CandlePage, HistoryError> {
+        self.history_for(source)?.candles(source, request, priority).await
+    }
+
+    async fn walk_trades(
+        &self,
+        source: &Source,
+        walk: &mut TradeWalk,
+        stored: &IdSet,
+    ) -> Result<Vec<Trade>, HistoryError> {
+        self.history_for(source)?.walk_trades(source, walk, stored).await
+    }
+
+    async fn market(
+        &self,
+        venue: VenueId,
+        with_turnover: bool,
+    ) -> Result<VenueMarket, HistoryError> {
+        let disabled =
+            HistoryError::Unavailable("the venue is disabled in this region's worker.yaml");
+        self.0.get(&venue).ok_or(disabled)?.market(venue, with_turnover).await
+    }
+
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
         let requests = self.0.values().map(|history| history.pairs());
         join_all(requests).await.into_iter().flatten().collect()
@@ -138,7 +224,11 @@ impl VenueHistory {
         Self { rest, adapter: Mutex::new(Adapter { venue, loaded_symbols: BTreeSet::new() }) }
     }
 
-    async fn load_instrument(&self, symbol: &Symbol) -> Result<(), HistoryError> {
+    async fn load_instrument(
+        &self,
+        symbol: &Symbol,
+        priority: Priority,
+    ) -> Result<(), HistoryError> {
         let path = {
             let adapter = self.adapter();
             if adapter.loaded_symbols.contains(symbol) {
@@ -146,7 +236,12 @@ impl VenueHistory {
             }
             adapter.venue.instrument_path(symbol)
         };
-        let body = self.rest.cached_listing(&path).await?.body;
+        // The list of all pairs is requested once, but a request for each pair must not overtake live repairs.
+        let is_shared = priority == Priority::Listing || path == self.adapter().venue.pairs_path();
+        let body = match is_shared {
+            true => self.rest.cached_listing(&path).await?.body,
+            false => self.rest.get(priority, "", &path).await?.body,
+        };
         let mut adapter = self.adapter();
         for instrument in adapter.venue.decode_instruments(symbol, &body)? {
             adapter.loaded_symbols.insert(instrument.symbol.clone());
@@ -168,11 +263,12 @@ impl VenueHistory {
         &self,
         source: &Source,
         from: TradeCursor,
+        priority: Priority,
     ) -> Result<TradePage, HistoryError> {
         let symbol = &source.symbol;
         let path = self.adapter().venue.trades_path(symbol, from);
         let path = path.ok_or_else(|| HistoryError::NotListedByTime(source.clone()))?;
-        let body = self.rest.get(Priority::GapRepair, symbol.as_str(), &path).await?.body;
+        let body = self.rest.get(priority, symbol.as_str(), &path).await?.body;
         Ok(self.adapter().venue.decode_trades(symbol, &body)?)
     }
 
@@ -189,7 +285,7 @@ impl VenueHistory {
         let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
         let mut from = early;
         for _ in 0..SEARCH_STEPS_MAX {
-            let mut page = self.fetch_page(source, from).await?;
+            let mut page = self.fetch_page(source, from, Priority::GapRepair).await?;
             // The venue may have restarted its trade numbering within this page. Keep only the run of trades whose ids
             // are closest to the wanted id.
             page.trades.sort_by_key(|trade| (trade.at_us, trade.id));
@@ -230,11 +326,11 @@ impl TradeHistory for VenueHistory {
         to_us: u64,
     ) -> Result<Vec<Trade>, HistoryError> {
         let symbol = &source.symbol;
-        self.load_instrument(symbol).await?;
+        self.load_instrument(symbol, Priority::Listing).await?;
         let mut trades: Vec<Trade> = Vec::new();
         let mut from = TradeCursor { at_us: from_us, id: None };
         for _ in 0..PAGES_MAX {
-            let page = self.fetch_page(source, from).await?;
+            let page = self.fetch_page(source, from, Priority::GapRepair).await?;
             if page.unreadable_rows > 0 {
                 return Err(HistoryError::UnreadableRows(source.clone()));
             }
@@ -262,14 +358,15 @@ impl TradeHistory for VenueHistory {
         ids: IdRange,
         times_us: RangeInclusive<u64>,
     ) -> Result<ListedTrades, HistoryError> {
-        self.load_instrument(&source.symbol).await?;
+        self.load_instrument(&source.symbol, Priority::Listing).await?;
         let paging = self.adapter().venue.capabilities().paging;
         let mut page = match paging {
             Paging::ByTime => {
                 self.search_page_by_id(source, venue_id(ids.first), &times_us).await?
             }
             Paging::Forwards(_) | Paging::Backwards(_) => {
-                self.fetch_page(source, paging.cursor(ids, *times_us.start())).await?
+                let from = paging.cursor(ids, *times_us.start());
+                self.fetch_page(source, from, Priority::GapRepair).await?
             }
         };
         page.trades = page.trades.into_iter().map(|trade| in_series_of(ids.first, trade)).collect();
@@ -293,6 +390,51 @@ impl TradeHistory for VenueHistory {
         let skipped_ids = covered_ids.within(&page.skipped_ids());
         page.trades.retain(|trade| ids.contains(trade.id));
         Ok(ListedTrades { trades: page.trades, covered_ids, skipped_ids })
+    }
+
+    async fn candles(
+        &self,
+        source: &Source,
+        request: CandleRequest,
+        priority: Priority,
+    ) -> Result<CandlePage, HistoryError> {
+        let path = candles::path(source, &request);
+        let response = self.rest.get_dated(priority, source.symbol.as_str(), &path).await?;
+        candles::decode(source.venue, &request, &response)
+    }
+
+    async fn walk_trades(
+        &self,
+        source: &Source,
+        walk: &mut TradeWalk,
+        stored: &IdSet,
+    ) -> Result<Vec<Trade>, HistoryError> {
+        let symbol = &source.symbol;
+        self.load_instrument(symbol, Priority::Bulk).await?;
+        let paging = self.adapter().venue.capabilities().paging;
+        let page = match walk.cursor(paging) {
+            Some(from) => self.fetch_page(source, from, Priority::Bulk).await?,
+            None => {
+                let path = self.adapter().venue.latest_trades_path(symbol);
+                let body = self.rest.get(Priority::Bulk, symbol.as_str(), &path).await?.body;
+                self.adapter().venue.decode_trades(symbol, &body)?
+            }
+        };
+        if page.unreadable_rows > 0 {
+            return Err(HistoryError::UnreadableRows(source.clone()));
+        }
+        walk.advance(paging, page, stored).ok_or_else(|| HistoryError::TooManyPages(source.clone()))
+    }
+
+    async fn market(
+        &self,
+        venue: VenueId,
+        with_turnover: bool,
+    ) -> Result<VenueMarket, HistoryError> {
+        let path = self.adapter().venue.pairs_path();
+        let list = self.rest.cached_listing(path).await?.body;
+        let pairs = self.adapter().venue.decode_pairs(&list)?;
+        Ok(read_market(&self.rest, venue, (pairs, &list), with_turnover).await)
     }
 
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {

@@ -15,6 +15,7 @@
 
 pub mod binance;
 pub mod book;
+pub mod candles;
 pub mod coinbase;
 pub mod connections;
 pub mod decimal;
@@ -25,6 +26,7 @@ pub mod history;
 pub mod ids;
 pub mod intake;
 pub mod kraken;
+pub mod liquidity;
 pub mod model;
 mod next_connection;
 pub mod okx;
@@ -38,6 +40,7 @@ pub mod session;
 pub mod settings;
 mod socket;
 pub mod stream;
+pub mod tickers;
 pub mod venue;
 pub mod venue_time;
 

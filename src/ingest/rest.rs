@@ -36,7 +36,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
 /// Recurring checks for missed trades may use at most the venue's request budget divided by this value.
 const CONFIRMATION_BUDGET_DIVISOR: u32 = 2;
 
-/// The purpose of a REST request, most urgent first. A request is not sent while a more urgent request is waiting.
+/// Requests for history leave a burst divided by this value to live requests.
+const LIVE_BURST_DIVISOR: u32 = 2;
+
+/// The purpose of a REST request, most urgent first. A request is not sent while a more urgent request is waiting,
+/// except that history may use the part of the budget that recurring checks may not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     Listing,
@@ -48,6 +52,31 @@ pub enum Priority {
     Candle,
     /// The periodic check that no trade of a quiet pair was missed.
     Refresh,
+    /// The candles that fill a scope's look-back.
+    LookBack,
+    /// History that a user has requested.
+    Bulk,
+}
+
+impl Priority {
+    const ALL: [Self; 8] = [
+        Self::Listing,
+        Self::GapRepair,
+        Self::Book,
+        Self::Subscription,
+        Self::Candle,
+        Self::Refresh,
+        Self::LookBack,
+        Self::Bulk,
+    ];
+
+    fn is_recurring(self) -> bool {
+        matches!(self, Self::Candle | Self::Refresh)
+    }
+
+    fn is_history(self) -> bool {
+        self >= Self::LookBack
+    }
 }
 
 /// A venue's REST limits for one IP address, with a margin.
@@ -115,9 +144,9 @@ pub struct RestClient {
     limits: RestLimits,
     pacing: Mutex<Pacing>,
     /// One lock per priority, held by the first request of that priority that waits for the budget.
-    priority_queues: [tokio::sync::Mutex<()>; Priority::Refresh as usize + 1],
-    /// The last list of pairs: its path, when it arrived, and the response.
-    cached_listing: tokio::sync::Mutex<Option<(String, BootTime, RestResponse)>>,
+    priority_queues: [tokio::sync::Mutex<()>; Priority::ALL.len()],
+    /// The recent lists of pairs and tickers by path, with the time at which each arrived.
+    cached_listing: tokio::sync::Mutex<BTreeMap<String, (BootTime, RestResponse)>>,
 }
 
 struct Pacing {
@@ -161,14 +190,12 @@ impl RestClient {
     /// Requests a list of pairs, or returns a recent cached response.
     pub async fn cached_listing(&self, path: &str) -> Result<RestResponse, RestError> {
         let mut cached = self.cached_listing.lock().await;
-        if let Some((known, at, response)) = &*cached
-            && known == path
-            && self.clock.boot() - *at < LISTING_MAX_AGE
-        {
+        cached.retain(|_, (at, _)| self.clock.boot() - *at < LISTING_MAX_AGE);
+        if let Some((_, response)) = cached.get(path) {
             return Ok(response.clone());
         }
         let response = self.get(Priority::Listing, "", path).await?;
-        *cached = Some((path.to_owned(), self.clock.boot(), response.clone()));
+        cached.insert(path.to_owned(), (self.clock.boot(), response.clone()));
         Ok(response)
     }
 
@@ -179,18 +206,47 @@ impl RestClient {
         pair: &str,
         path: &str,
     ) -> Result<RestResponse, RestError> {
+        Ok(self.send_in_turn(priority, pair, path).await?.0)
+    }
+
+    /// Sends a request like [`Self::get`], but fails if the response lacks the venue's time. The result therefore
+    /// never depends on this host's clock.
+    pub async fn get_dated(
+        &self,
+        priority: Priority,
+        pair: &str,
+        path: &str,
+    ) -> Result<RestResponse, RestError> {
+        match self.send_in_turn(priority, pair, path).await? {
+            (response, true) => Ok(response),
+            (_, false) => {
+                let cause = io::Error::other("the response has no Date header; check the proxy");
+                Err(RestError::Failed { to: self.endpoint.authority(), cause })
+            }
+        }
+    }
+
+    /// Returns the response, and whether its time is the venue's.
+    async fn send_in_turn(
+        &self,
+        priority: Priority,
+        pair: &str,
+        path: &str,
+    ) -> Result<(RestResponse, bool), RestError> {
         self.wait_for_turn(priority, pair, (self.limits.weight)(path)).await?;
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(path)).await;
         let response =
             response.unwrap_or_else(|_| Err(RestError::TimedOut { to: self.endpoint.authority() }));
-        self.pacing().last_error = match &response {
-            Ok(_) | Err(RestError::RateLimited { .. }) => None,
-            Err(error) => Some(error.to_string()),
-        };
+        if !priority.is_history() {
+            self.pacing().last_error = match &response {
+                Ok(_) | Err(RestError::RateLimited { .. }) => None,
+                Err(error) => Some(error.to_string()),
+            };
+        }
         response
     }
 
-    /// Returns why the last request failed, unless it was for a rate limit.
+    /// Returns why the last request for live data failed, unless it was for a rate limit.
     pub fn last_error(&self) -> Option<String> {
         self.pacing().last_error.clone()
     }
@@ -203,8 +259,9 @@ impl RestClient {
         pair: &str,
         weight: u32,
     ) -> Result<(), RestError> {
-        let (higher, own) =
-            (&self.priority_queues[..priority as usize], &self.priority_queues[priority as usize]);
+        let own = &self.priority_queues[priority as usize];
+        // History waits longer for a pair, so that a live request for the same pair is in its queue by then.
+        let deference = self.limits.interval_per_weight_unit * u32::from(priority.is_history());
         let mut head = None;
         loop {
             self.check_pause()?;
@@ -212,13 +269,13 @@ impl RestClient {
                 .pacing()
                 .next_request_at_by_pair
                 .get(pair)
-                .map_or(Duration::ZERO, |at| *at - self.clock.boot());
+                .map_or(Duration::ZERO, |at| *at + deference - self.clock.boot());
             if !pair_wait.is_zero() {
                 head = None; // Leave the queue, so that requests for other pairs do not wait for this pair's rate limit.
                 sleep(pair_wait).await;
             } else if head.is_none() {
                 head = Some(own.lock().await);
-            } else if higher.iter().any(|queue| queue.try_lock().is_err()) {
+            } else if self.must_yield(priority) {
                 sleep(self.limits.interval_per_weight_unit).await;
             } else {
                 match self.take_budget(priority, pair, weight) {
@@ -229,12 +286,25 @@ impl RestClient {
         }
     }
 
+    /// Returns whether a more urgent request is waiting. History ignores recurring checks that have used up their
+    /// share, because with many quiet pairs such a check is always waiting.
+    fn must_yield(&self, priority: Priority) -> bool {
+        let ignores_checks = priority.is_history()
+            && !self.pacing().confirmation_budget.available_in(self.clock.boot(), 1).is_zero();
+        Priority::ALL[..priority as usize]
+            .iter()
+            .filter(|higher| !(ignores_checks && higher.is_recurring()))
+            .any(|higher| self.priority_queues[*higher as usize].try_lock().is_err())
+    }
+
     /// Charges a request to the rate limits and returns zero, or returns how long to wait if the limits do not allow it
     /// yet.
     fn take_budget(&self, priority: Priority, pair: &str, weight: u32) -> Duration {
         let (now, mut pacing) = (self.clock.boot(), self.pacing());
-        let is_recurring = priority >= Priority::Candle;
-        let mut wait = pacing.weight_budget.available_in(now, weight);
+        let is_recurring = priority.is_recurring();
+        let reserve =
+            if priority.is_history() { self.limits.burst / LIVE_BURST_DIVISOR } else { 0 };
+        let mut wait = pacing.weight_budget.available_in(now, weight + reserve);
         if is_recurring {
             wait = wait.max(pacing.confirmation_budget.available_in(now, 1));
         }
@@ -258,7 +328,7 @@ impl RestClient {
         }
     }
 
-    async fn send_request(&self, path: &str) -> Result<RestResponse, RestError> {
+    async fn send_request(&self, path: &str) -> Result<(RestResponse, bool), RestError> {
         let to = self.endpoint.authority();
         let mut url = format!("{}{path}", self.endpoint.origin());
         if let Some(query) = &self.query {
@@ -286,7 +356,8 @@ impl RestClient {
         if !head.status.is_success() {
             return Err(RestError::Status { to, status: head.status.as_u16() });
         }
-        Ok(RestResponse { body, at: server_time(&head.headers).unwrap_or(sent_at) })
+        let dated = server_time(&head.headers);
+        Ok((RestResponse { body, at: dated.unwrap_or(sent_at) }, dated.is_some()))
     }
 
     fn pacing(&self) -> MutexGuard<'_, Pacing> {

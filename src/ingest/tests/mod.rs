@@ -1,11 +1,13 @@
 //! Integration tests of ingestion, with recorded frames and mock venues.
 
 mod binance;
+mod candles;
 mod coinbase;
 mod containment;
 mod damaged_input;
 mod harness;
 mod history;
+mod liquidity;
 mod numbering;
 mod okx;
 mod region_updates;
@@ -14,3 +16,4 @@ mod rest;
 mod samples;
 mod session;
 mod subscriptions;
+mod trade_walk;

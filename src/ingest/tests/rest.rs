@@ -127,3 +127,70 @@ async fn recurring_trade_checks_yield_to_urgent_requests_and_keep_their_budget_s
         assert!(begun.elapsed().as_secs().abs_diff(seconds) <= 1, "{:?}", begun.elapsed());
     }
 }
+
+/// Requests pages of distinct pairs at `priority` from eight tasks, for ever.
+async fn keep_busy(rest: &RestClient, priority: Priority, path: &str) {
+    let requests = async |task: u32| {
+        for round in 0.. {
+            rest.get(priority, &format!("{priority:?}{task}-{round}"), path).await.unwrap();
+        }
+    };
+    join_all((0..8).map(requests)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_gets_the_budget_that_recurring_checks_may_not_use() {
+    let (rest, server) = client(VenueId::Kraken, Vec::new());
+    let all = async {
+        tokio::join!(
+            keep_busy(&rest, Priority::Refresh, "/check"),
+            keep_busy(&rest, Priority::LookBack, "/lookback"),
+            keep_busy(&rest, Priority::Bulk, "/bulk"),
+        )
+    };
+    tokio::time::timeout(Duration::from_secs(60), all).await.unwrap_err();
+    let requests = server.requests.lock().unwrap();
+    let count = |path| requests.iter().filter(|it| it.1.contains(path)).count();
+    let (checks, lookback) = (count("/check"), count("/lookback"));
+    assert!(checks >= 235 && lookback >= 235, "{checks} checks, {lookback} for the look-back");
+    assert!(requests.len() <= 8 * 60 + 1, "{} requests", requests.len());
+    assert!(count("/bulk") <= 8, "{} bulk requests", count("/bulk"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_overtakes_history_of_the_same_pair() {
+    let (rest, server) = client(VenueId::Kraken, Vec::new());
+    let history = async {
+        for _ in 0..20 {
+            rest.get(Priority::Bulk, "BTC/USD", "/bulk").await.unwrap();
+        }
+    };
+    let repair = async {
+        sleep(Duration::from_millis(3_500)).await;
+        let sent = server.requests.lock().unwrap().len();
+        rest.get(Priority::GapRepair, "BTC/USD", "/repair").await.unwrap();
+        assert_eq!(server.requests.lock().unwrap().len(), sent + 1);
+    };
+    tokio::join!(history, repair);
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_leaves_half_of_a_burst_to_live_requests() {
+    let (rest, _) = client(VenueId::Binance, Vec::new());
+    let history = keep_busy(&rest, Priority::LookBack, "/api/v3/klines");
+    tokio::time::timeout(Duration::from_secs(30), history).await.unwrap_err();
+    let begun = Instant::now();
+    for pair in ["A", "B"] {
+        rest.get(Priority::Book, pair, "/api/v3/depth?symbol=A&limit=5000").await.unwrap();
+    }
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_for_history_is_no_fault_of_the_feed() {
+    let (rest, _) = client(VenueId::Coinbase, vec![response(404, None, "")]);
+    rest.get(Priority::Bulk, "TYPO/USD", "/").await.unwrap_err();
+    assert_eq!(rest.last_error(), None);
+    let undated = rest.get_dated(Priority::Bulk, "A", "/").await.unwrap_err();
+    assert!(undated.to_string().contains("no Date header"), "{undated}");
+}
