@@ -2,7 +2,7 @@
 
 use super::{ApiCall, ApiResult, ScopeData, ScopeHandle, ScopeQuery, warm};
 use crate::replication::forks;
-use crate::tiers::cold::{TRADES, writer};
+use crate::tiers::cold::{EXTERNAL, TRADES, writer};
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::reconcile::{self, MinuteMerge};
 use axum::Json;
@@ -42,8 +42,10 @@ pub(super) async fn reconciliation(
             minutes = reconcile::plan_minute_merges(candles, &cut_off, |_| None).await?;
         }
         ScopeData::Tables(replica) => {
-            let known = replica.copier.versions.run_query(|store| store.ids(TRADES)).await;
-            let taken = writer::preview_fork_merge(&known?, &found.records);
+            let known = replica.copier.versions.run_query(|store| {
+                Ok(store.ids(TRADES)?.into_iter().chain(store.ids(EXTERNAL)?).collect())
+            });
+            let taken = writer::preview_fork_merge(&known.await?, &found.records);
             (fates, trades) = (taken.row_counts, taken.recovered_events);
         }
         ScopeData::None => {}

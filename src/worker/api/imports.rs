@@ -1,18 +1,26 @@
-//! The routes that import trades, list imports and revert them.
+//! The routes that import trades and candles, list imports and revert them.
 
 use super::cold::{audit, tables_of, writable_tables};
 use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
-use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob};
+use crate::ingest::model::Source;
+use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
+use crate::tiers::cold::versions::ImportRecord;
 use axum::Json;
-use axum::extract::State;
 use bytes::Bytes;
+use cryptorun_archive::candles::CandleOrigin;
+use cryptorun_archive::external::{self, CandleGroup};
 use cryptorun_archive::import::batch::{self, FUTURE_TOLERANCE_US, Group};
-use cryptorun_archive::responses::{ImportProgress, ImportStatus};
+use cryptorun_archive::imports::{
+    ImportKind, ImportPhase, ImportStatus, REVERTED, RUNNING, UNFINISHED,
+};
+use cryptorun_archive::responses::ImportProgress;
 use cryptorun_archive::version::ImportNote;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::feature::CHECKS_SINCE;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::feature::{CHECKS_SINCE, UNIVERSE_SINCE};
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::ImportedRows;
+use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 
 /// Maximum sources named in an audit entry.
@@ -21,6 +29,8 @@ const NAME_CHARS_MAX: usize = 200;
 /// If a source has no live trades yet, imports must not cover this most recent span of time, which is left to the live
 /// feed.
 const RESERVED_FOR_LIVE_FEED_US: u64 = 60_000_000;
+/// An open import counts as unfinished after this long without a batch, which is longer than a request may take.
+const CLIENT_SILENCE_MAX: Millis = Millis::mins(2);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -33,6 +43,20 @@ pub(super) struct ImportQuery {
     name: String,
     #[serde(default)]
     skip_conflicts: bool,
+    /// Whether the client will announce the import's end with [`finish`].
+    #[serde(default)]
+    will_finish: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FinishQuery {
+    scope: String,
+    /// The import that has sent its last batch.
+    id: Option<String>,
+    /// Whether that import ended before all of its rows were sent.
+    #[serde(default)]
+    stopped: bool,
 }
 
 #[derive(Deserialize)]
@@ -50,6 +74,10 @@ impl From<BatchImportError> for ErrorResponse {
             BatchImportError::NotReplicated => (503, "one_copy"),
             BatchImportError::NotWriter => (409, "not_the_writer"),
             BatchImportError::ConflictingTrade { .. } => (409, "other_trade"),
+            BatchImportError::ConflictingCandle { .. } => (409, "other_candle"),
+            BatchImportError::InvalidCandles(_) => (400, "invalid_candle"),
+            BatchImportError::NeedsUpgrade => (409, "needs_upgrade"),
+            BatchImportError::Reverted(_) => (409, "reverted"),
             BatchImportError::Interleaved(_) => (409, "interleaved"),
             BatchImportError::UnknownImport(_) => (404, "no_such_import"),
             BatchImportError::Failed(_) => (500, "store"),
@@ -60,16 +88,14 @@ impl From<BatchImportError> for ErrorResponse {
 
 /// Adds a batch to the trades table, and responds once a second region has the batch.
 pub(super) async fn import(
-    ApiCall { api, peer }: ApiCall,
+    call: ApiCall,
     query: ApiResult<Params<ImportQuery>>,
     body: Bytes,
 ) -> ApiResult<Json<Vec<ImportedRows>>> {
-    let Params(q) = query?;
-    let (handle, replica) = writable_tables(&api, &q.scope)?;
+    let (Params(q), api) = (query?, &call.api);
+    let (handle, replica) = writable_tables(api, &q.scope)?;
     let scope = handle.sink.scope();
-    let id = checked_id(
-        q.id.unwrap_or_else(|| batch::format_import_id(api.platform.random.next_u64())),
-    )?;
+    let note = batch_note(api, &call.peer, &q, ImportKind::Trades)?;
     let (worker, admitted_to) = (api.clone(), scope.clone());
     let decode = move || {
         let malformed = |reason| {
@@ -81,38 +107,71 @@ pub(super) async fn import(
     };
     let groups =
         replica.copier.versions.run_blocking(decode).await.ok_or(BatchImportError::NotWriter)??;
-    let name: String = q.name.chars().filter(|it| !it.is_control()).take(NAME_CHARS_MAX).collect();
-    let sources: Vec<String> = groups.iter().take(AUDITED_SOURCES_MAX).map(Group::source).collect();
-    let content = format!("of {name:?}, beginning with trades of {}", sources.join(", "));
-    let detail = audit_detail(&api, scope, &id, &content);
+    let sources = groups.iter().map(Group::source).collect();
     let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(RESERVED_FOR_LIVE_FEED_US);
     let live_from = |source| {
         (ToString::to_string(source), api.hot.ledger().first_time_us(source).unwrap_or(recent_us))
     };
-    let note = ImportNote { id: id.clone(), by: peer.id.id.clone(), name, ..ImportNote::default() };
+    let live = api.hot.sources();
     let batch = ImportBatch {
-        live_from_us: api.hot.sources().iter().map(live_from).collect(),
+        live_from_us: live.iter().map(live_from).collect(),
         groups,
-        note: api.session.has_cluster_version(CHECKS_SINCE).then_some(note),
+        note: api.session.has_cluster_version(CHECKS_SINCE).then(|| note.clone()),
         is_dry_run: q.dry_run,
         skips_conflicts: q.skip_conflicts,
     };
-    let record = async || audit(&api, &peer, scope, "import", detail).await;
-    let job = ImportJob::Batch(batch);
-    let rows = replica.copier.submit(&handle.sink, &api.session, job, record).await?.rows;
-    for ImportedRows { source, new, .. } in rows.iter().filter(|it| !q.dry_run && it.new > 0) {
-        tracing::info!(%scope, id, source, new, by = %peer.id, "imported");
-    }
-    Ok(Json(rows))
+    submit_batch(&call, &q, &note, sources, ImportJob::Batch(batch)).await
 }
 
-/// Rebuilds some of the candles that are out of date because trades were imported or an import was reverted. The client
-/// repeats the request until all are rebuilt.
+/// Adds a batch of a file's candles to `external_candles`, and responds once a second region has the batch.
+pub(super) async fn import_candles(
+    call: ApiCall,
+    query: ApiResult<Params<ImportQuery>>,
+    body: Bytes,
+) -> ApiResult<Json<Vec<ImportedRows>>> {
+    let (Params(q), api) = (query?, &call.api);
+    let (handle, replica) = writable_tables(api, &q.scope)?;
+    let note = batch_note(api, &call.peer, &q, ImportKind::Candles)?;
+    let decoded = replica.copier.versions.run_blocking(move || external::decode(&body)).await;
+    let groups = decoded.ok_or(BatchImportError::NotWriter)?.map_err(|reason| {
+        problem(400, "malformed", format!("the body is not a batch of candles: {reason}"))
+    })?;
+    for CandleGroup { venue, symbol, .. } in &groups {
+        ensure_residency(api, handle.sink.scope(), venue, symbol)?;
+    }
+    let sources = groups.iter().map(CandleGroup::source).collect();
+    let batch = CandleBatch {
+        groups,
+        origin: CandleOrigin::File,
+        note: note.clone(),
+        is_dry_run: q.dry_run,
+        skips_conflicts: q.skip_conflicts,
+    };
+    submit_batch(&call, &q, &note, sources, ImportJob::Candles(batch)).await
+}
+
+/// Records the end of the import `id`, and rebuilds some of the candles that are out of date because trades were imported
+/// or an import was reverted. The client repeats the request until all are rebuilt.
 pub(super) async fn finish(
-    State(api): State<WorkerApi>,
-    Params(q): Params<StepQuery>,
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<FinishQuery>,
 ) -> ApiResult<Json<ImportProgress>> {
     let (handle, replica) = writable_tables(&api, &q.scope)?;
+    let record = match q.id.map(checked_id).transpose()? {
+        Some(id) => {
+            replica.copier.versions.run_query(move |store| store.import_record(&id)).await?
+        }
+        None => None,
+    };
+    if let Some(ImportRecord { status, phase: Some(ImportPhase::Open), .. }) = record
+        && status.reverted_by.is_none()
+        && !status.kind.is_run_by_holder()
+    {
+        let phase = Some(if q.stopped { ImportPhase::Stopped } else { ImportPhase::Finished });
+        let (id, by, kind) = (status.id, peer.id.id.clone(), Some(status.kind));
+        let end = ImportJob::Note(ImportNote { id, by, kind, phase, ..ImportNote::default() });
+        replica.copier.submit(&handle.sink, &api.session, end, async || Ok(())).await?;
+    }
     let (job, no_audit) = (ImportJob::Rebuild, async || Ok(()));
     let reply = replica.copier.submit(&handle.sink, &api.session, job, no_audit).await?;
     Ok(Json(ImportProgress { done: !reply.has_more }))
@@ -128,11 +187,13 @@ pub(super) async fn revert(
     let imports = replica.copier.versions.run_query(|store| store.imports()).await?;
     let import = imports.into_iter().find(|it| it.id == id);
     let import = import.ok_or_else(|| BatchImportError::UnknownImport(id.clone()))?;
-    if import.state == "reverted" {
+    if import.state == REVERTED {
         return Ok(Json(ImportProgress { done: true }));
     }
-    let trades: u64 = import.rows.values().sum();
-    let content = format!("of {:?} by {}, {trades} trades", import.name, import.by);
+    let rows: u64 = import.rows.values().sum();
+    let has_trades = import.kind == ImportKind::Trades || rows > import.candles;
+    let unit = if has_trades { "trades" } else { "candles" };
+    let content = format!("of {:?} by {}, {rows} {unit}", import.name, import.by);
     let detail = audit_detail(&api, handle.sink.scope(), &id, &content);
     let record = async || audit(&api, &peer, handle.sink.scope(), "revert_import", detail).await;
     let note = ImportNote { id, by: peer.id.id.clone(), reverts: true, ..ImportNote::default() };
@@ -149,39 +210,82 @@ pub(super) async fn list(
     let (_, replica) = tables_of(&api, &q.scope)?;
     let mut imports = replica.copier.versions.run_query(|store| store.imports()).await?;
     imports.retain(|it| q.id.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(&it.id)));
+    let now = api.session.cluster_time();
+    for import in imports.iter_mut().filter(|it| it.state == RUNNING && !it.kind.is_run_by_holder())
+    {
+        let last = import.updated.max(replica.copier.imports.last_job_at(&import.id));
+        if last.is_none_or(|at| at + CLIENT_SILENCE_MAX < now) {
+            import.state = UNFINISHED.to_owned();
+        }
+    }
     Ok(Json(imports))
+}
+
+/// Returns the note of a batch's version, with only those fields that the cluster version has.
+fn batch_note(
+    api: &WorkerApi,
+    peer: &Peer,
+    q: &ImportQuery,
+    kind: ImportKind,
+) -> ApiResult<ImportNote> {
+    let id =
+        q.id.clone().unwrap_or_else(|| batch::format_import_id(api.platform.random.next_u64()));
+    let kind = api.session.has_cluster_version(UNIVERSE_SINCE).then_some(kind);
+    Ok(ImportNote {
+        id: checked_id(id)?,
+        by: peer.id.id.clone(),
+        name: q.name.chars().filter(|it| !it.is_control()).take(NAME_CHARS_MAX).collect(),
+        kind,
+        phase: (q.will_finish && kind.is_some()).then_some(ImportPhase::Open),
+        ..ImportNote::default()
+    })
+}
+
+/// Submits a batch to the writer. The import's first batch is audited, with the names of its first `sources`.
+async fn submit_batch(
+    ApiCall { api, peer }: &ApiCall,
+    q: &ImportQuery,
+    note: &ImportNote,
+    mut sources: Vec<String>,
+    job: ImportJob,
+) -> ApiResult<Json<Vec<ImportedRows>>> {
+    let (handle, replica) = writable_tables(api, &q.scope)?;
+    let (scope, ImportNote { id, name, kind, .. }) = (handle.sink.scope(), note);
+    sources.truncate(AUDITED_SOURCES_MAX);
+    let content = format!(
+        "of {name:?}, beginning with {} of {}",
+        kind.unwrap_or_default(),
+        sources.join(", ")
+    );
+    let detail = audit_detail(api, scope, id, &content);
+    let record = async || audit(api, peer, scope, "import", detail).await;
+    let rows = replica.copier.submit(&handle.sink, &api.session, job, record).await?.rows;
+    let new: u64 = rows.iter().map(|it| it.new).sum();
+    if !q.dry_run && new > 0 {
+        tracing::info!(%scope, id, sources = rows.len(), new, by = %peer.id, "imported");
+    }
+    Ok(Json(rows))
 }
 
 /// Formats the detail text of an audit entry. The audit log is replicated to every region, so the text omits symbols
 /// and file names if the scope's data must stay in one region.
-fn audit_detail(api: &WorkerApi, scope: &ScopeId, id: &str, content: &str) -> String {
+pub(super) fn audit_detail(api: &WorkerApi, scope: &ScopeId, id: &str, content: &str) -> String {
     match api.access.residency(scope) {
         Some(home) => format!("{id}, which is listed only in {home}"),
         None => format!("{id} {content}"),
     }
 }
 
-fn checked_id(text: String) -> ApiResult<String> {
+pub(super) fn checked_id(text: String) -> ApiResult<String> {
     batch::parse_import_id(&text).map_err(|reason| problem(400, "malformed_query", reason))
 }
 
 /// Validates one source's imported rows. Rejects times in the future, ids that contradict the live trades, and a symbol
 /// that must stay in one region if the scope is not restricted to that region.
 pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) -> ApiResult<()> {
-    let name = group.source();
-    let mut sources = api.hot.sources().iter();
-    let live =
-        sources.find(|it| it.symbol == group.symbol && it.venue.as_str() == group.venue.as_str());
-    let home = match live {
-        Some(source) => api.hot.home_region_of(source),
-        None => api.hot.ledger().reported_home_region(&name),
-    };
-    if let Some(home) = home.filter(|home| api.access.residency(scope).as_ref() != Some(home)) {
-        let text = format!(
-            "{name} must stay in {home}, and {scope} does not: name its own scope with --group"
-        );
-        return Err(problem(403, "residency", text));
-    }
+    let (name, venue) = (group.source(), group.venue.as_str());
+    ensure_residency(api, scope, venue, &group.symbol)?;
+    let live = live_source(api, venue, &group.symbol);
     let latest_us = api.session.cluster_time().0 * 1000 + FUTURE_TOLERANCE_US;
     if let Some(trade) = group.trades.iter().find(|it| it.at_us > latest_us) {
         let at = WallTime(trade.at_us / 1000);
@@ -194,9 +298,34 @@ pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) ->
         .filter(|_| group.synthetic_id_ranges.is_empty())
         .map(|it| (it.id, it.at_us));
     let contradiction =
-        live.and_then(|source| api.hot.ledger().find_order_contradiction(source, numbered));
+        live.and_then(|source| api.hot.ledger().find_order_contradiction(&source, numbered));
     let Some(reason) = contradiction else { return Ok(()) };
     let text =
         format!("{name}: {reason}; name another market with --source, or pass --without-ids");
     Err(problem(409, "other_trade", text))
+}
+
+/// Rejects a source that must stay in one region if the scope is not restricted to that region.
+pub(super) fn ensure_residency(
+    api: &WorkerApi,
+    scope: &ScopeId,
+    venue: &str,
+    symbol: &Symbol,
+) -> ApiResult<()> {
+    let name = format!("{venue}:{symbol}");
+    let home = match live_source(api, venue, symbol) {
+        Some(source) => api.hot.home_region_of(&source),
+        None => api.hot.ledger().reported_home_region(&name),
+    };
+    let Some(home) = home.filter(|home| api.access.residency(scope).as_ref() != Some(home)) else {
+        return Ok(());
+    };
+    let text = format!(
+        "{name} must stay in {home}, and {scope} does not: name its own scope with --group"
+    );
+    Err(problem(403, "residency", text))
+}
+
+fn live_source(api: &WorkerApi, venue: &str, symbol: &Symbol) -> Option<Source> {
+    api.hot.sources().iter().find(|it| it.symbol == *symbol && it.venue.as_str() == venue).cloned()
 }

@@ -31,7 +31,7 @@ mod unconfirmed;
 
 use cryptorun_platform::boxed;
 use cryptorun_platform::lock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -466,13 +466,10 @@ impl EventLog {
     }
 }
 
-/// Returns the trades in `events` that belong to `sources`.
-pub fn trades_of<'a>(
-    events: &'a [LoggedEvent],
-    sources: &'a BTreeSet<Source>,
-) -> impl Iterator<Item = &'a Trade> {
+/// Returns the trades in `events`.
+pub fn trades_of(events: &[LoggedEvent]) -> impl Iterator<Item = &Trade> {
     events.iter().filter_map(|logged| match &logged.event {
-        FeedEvent::Trade(trade, _) if sources.contains(&trade.source) => Some(trade),
+        FeedEvent::Trade(trade, _) => Some(trade),
         _ => None,
     })
 }

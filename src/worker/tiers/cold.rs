@@ -18,15 +18,16 @@ pub mod checkpoints;
 pub mod closed;
 pub mod compaction;
 pub mod copier;
+pub mod fetch;
 mod fetch_claims;
 pub mod folder;
 pub mod import;
 pub mod incoming;
 pub mod lost_files;
 pub mod progress;
-pub mod quotes;
 pub mod replica;
 pub mod rollup;
+pub mod samples;
 pub mod sharing;
 pub mod storage;
 #[cfg(test)]
@@ -45,16 +46,17 @@ use crate::storage::fenced_log::fence::Sink;
 use cryptorun_archive::file::SCALE;
 use cryptorun_archive::intervals::Interval;
 pub use cryptorun_archive::{
-    candles::TABLE as CANDLES, intervals::TABLE as INTERVALS, quotes::TABLE as QUOTES,
-    trades::CSV_TABLE as TRADES_CSV, trades::TABLE as TRADES,
+    candles::TABLE as CANDLES, external::TABLE as EXTERNAL, intervals::TABLE as INTERVALS,
+    liquidity::TABLE as LIQUIDITY, quotes::TABLE as QUOTES, trades::CSV_TABLE as TRADES_CSV,
+    trades::TABLE as TRADES,
 };
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::WallTime;
 
 /// All tables that the holder of a cold scope's lease may write.
-const TABLES: [&str; 5] = [TRADES, CANDLES, INTERVALS, QUOTES, TRADES_CSV];
-/// The tables whose files are compacted.
-const PARQUET_TABLES: [&str; 4] = [TRADES, CANDLES, INTERVALS, QUOTES];
+const TABLES: [&str; 7] = [TRADES, CANDLES, INTERVALS, EXTERNAL, QUOTES, LIQUIDITY, TRADES_CSV];
+/// The tables whose files are compacted and expire.
+const PARQUET_TABLES: [&str; 6] = [TRADES, CANDLES, INTERVALS, EXTERNAL, QUOTES, LIQUIDITY];
 
 /// Returns the sequence number of the last record that a second region also has. If the scope has only one member,
 /// returns that of the last local record.

@@ -3,8 +3,8 @@
 use super::closed::ClosedCandles;
 use super::copier::Copier;
 use super::folder::Folder;
-use super::quotes::RecentQuotes;
 use super::replica::TableReplica;
+use super::samples::SampleCursors;
 use super::validator::TableValidator;
 use super::versions::SharedVersionStore;
 use super::writer::TableWriter;
@@ -33,7 +33,7 @@ pub(crate) fn assemble(
     folder: &Arc<Folder>,
     opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
 ) -> Result<AssembledScope, EventLogError> {
-    let TierContext { settings, id, sources, session, sink, hot, .. } = *context;
+    let TierContext { settings, id, sources, session, sink, .. } = *context;
     let host_clock = Arc::clone(&context.platform.clock);
     let clock: Arc<dyn Clock> = Arc::new(TableClock { host_clock, session: Arc::clone(session) });
     let copier =
@@ -69,12 +69,10 @@ pub(crate) fn assemble(
     }
     let publisher = Arc::clone(&replica);
     let mut jobs = vec![job("tables", |stop| publisher.run(stop))];
-    if settings.quotes {
-        let (recent, hot, clock) =
-            (Arc::new(RecentQuotes::new(sources.clone())), Arc::clone(hot), Arc::clone(&clock));
-        writer = writer.with_quotes(Arc::clone(&recent));
-        jobs.push(job("quotes", |stop| recent.run_sampler(hot, clock, stop)));
-    }
+    let (samples, sampler) = SampleCursors::assemble(context, Arc::clone(&clock));
+    writer = writer.with_samples(samples);
+    jobs.push(sampler);
+    jobs.push(super::fetch::job(context, Arc::clone(&copier)));
     let validator = TableValidator {
         sink: sink.clone(),
         replica: Arc::clone(&replica),

@@ -11,6 +11,7 @@ use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::decode_header;
 use crate::storage::fenced_log::store::{Store as _, StoreError};
 use crate::tiers::cold::{last_replicated_seq, parse_source, to_table_scale};
+use crate::tiers::sources::ScopeSources;
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::{Candle, CandleSettings, CandleState};
 use crate::tiers::warm::candles::CandleStoreHandle;
@@ -19,7 +20,7 @@ use cryptorun_archive::candles;
 use cryptorun_client::session::state::{ClockState, SessionState};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::WallTime;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub struct ClosedCandles {
     sink: Sink,
     candles: CandleStoreHandle,
     session: Arc<SessionState>,
-    sources: BTreeSet<Source>,
+    sources: ScopeSources,
     /// The warm scope's records whose candles are archived in the `candles` table, or are about to be.
     archived_records: RecordsByToken,
     /// Records read since the last table version.
@@ -73,7 +74,7 @@ impl ClosedCandles {
         sink: Sink,
         candles: CandleStoreHandle,
         session: Arc<SessionState>,
-        sources: BTreeSet<Source>,
+        sources: ScopeSources,
     ) -> Self {
         let (archived_records, newly_read_records) = Default::default();
         Self {
@@ -111,7 +112,7 @@ impl ClosedCandles {
         let (after, batches, proofs) = self.candles.query(read).await?;
         let (Some(first), Some(proofs)) = (batches.first(), proofs) else { return Ok(None) };
         self.is_contiguous &= first.header.seq() == after + 1;
-        let keeps_all = self.keeps_every_symbol();
+        let (keeps_all, sources) = (self.keeps_every_symbol(), self.sources.snapshot());
         let mut closed: BTreeMap<(Source, u64), Candle> = BTreeMap::new();
         for CandleBatch { header, rows, .. } in batches {
             for records in [&mut self.archived_records, &mut self.newly_read_records] {
@@ -121,7 +122,7 @@ impl ClosedCandles {
                 .into_iter()
                 .filter(|row| row.clock != ClockState::Quarantined)
                 .filter(|row| row.state != CandleState::Open)
-                .filter(|row| keeps_all || self.sources.contains(&row.source));
+                .filter(|row| keeps_all || sources.records(&row.source, row.open_us));
             closed.extend(rows.map(|row| ((row.source.clone(), row.open_us), row)));
         }
         let rows: Vec<_> = closed.values().map(to_table_candle).collect();
@@ -202,9 +203,12 @@ pub(crate) fn to_table_candle(candle: &Candle) -> candles::TableCandle {
         low: price(candle.low),
         close: price(candle.close),
         volume: to_table_scale(candle.volume, qty_scale),
-        quote_volume: Some(to_table_scale(candle.quote_volume, price_scale.saturating_add(qty_scale))),
+        quote_volume: Some(to_table_scale(
+            candle.quote_volume,
+            price_scale.saturating_add(qty_scale),
+        )),
         trades: Some(candle.trades),
-        taker_buy_volume: None,
+        taker_buy_volume: candle.taker_buy_volume.map(|it| to_table_scale(it, qty_scale)),
         origin: candles::CandleOrigin::Trades,
         complete: candle.complete,
         revision: candle.revision,
@@ -249,7 +253,7 @@ mod tests {
     #[tokio::test]
     async fn closed_candle_is_returned_once_per_revision() {
         let CandleSink { sink, candles } = Host::new("us-east-1").open().unwrap();
-        let sources = [row("BTC/USD", 0, 0).source].into();
+        let sources = ScopeSources::fixed([row("BTC/USD", 0, 0).source].into());
         let mut closed = ClosedCandles::new(sink.clone(), candles, session(), sources);
         let mut known = RecordsByToken::new();
         let mut take = async |closed: &mut ClosedCandles| {

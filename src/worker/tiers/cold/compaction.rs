@@ -9,14 +9,14 @@
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::partition_date;
 use crate::tiers::cold::versions::TableFile;
-use crate::tiers::cold::{PARQUET_TABLES, partition_date};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The number of small files in one day that triggers compaction: about 90 minutes of commits.
@@ -38,10 +38,13 @@ pub struct CompactedFile {
     pub file: DataFile,
 }
 
-/// Compacts the tables in turn while this worker holds the lease.
+/// Compacts some tables in turn while this worker holds the lease.
 pub struct Compactor {
     copier: Arc<Copier>,
-    /// Index in `PARQUET_TABLES` of the table that is being compacted.
+    tables: Vec<&'static str>,
+    /// Notified when a compaction has a result.
+    on_result: Option<Arc<Notify>>,
+    /// Index in `tables` of the table that is being compacted.
     table_index: usize,
     running: Option<RunningCompaction>,
 }
@@ -53,21 +56,26 @@ struct RunningCompaction {
 }
 
 impl Compactor {
-    pub fn new(copier: Arc<Copier>) -> Self {
-        Self { copier, table_index: 0, running: None }
+    pub fn new(copier: Arc<Copier>, tables: Vec<&'static str>) -> Self {
+        Self { copier, tables, on_result: None, table_index: 0, running: None }
+    }
+
+    #[must_use]
+    pub fn notifying(self, on_result: Arc<Notify>) -> Self {
+        Self { on_result: Some(on_result), ..self }
     }
 
     pub fn stop(&mut self) {
         self.running = None;
     }
 
-    /// Returns the finished compaction's table and files, and starts on the next table. Returns no files while a
-    /// compaction is running.
+    /// Returns the finished compaction's table and files, and starts on the next table that needs one. Returns no
+    /// files while a compaction is running.
     pub async fn take_finished(
         &mut self,
         now: WallTime,
     ) -> Result<(&'static str, Vec<CompactedFile>), StoreError> {
-        let (table, mut merged) = (PARQUET_TABLES[self.table_index], Vec::new());
+        let (table, mut merged) = (self.tables[self.table_index], Vec::new());
         if let Some(running) = &mut self.running {
             match running.done.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => return Ok((table, merged)),
@@ -75,15 +83,36 @@ impl Compactor {
                 Ok(Err(error)) => tracing::warn!(table, %error, "compaction failed"),
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
-            self.table_index = (self.table_index + 1) % PARQUET_TABLES.len();
         }
-        let (next, stop) = (PARQUET_TABLES[self.table_index], CancellationToken::new());
-        let files = self.copier.versions.run_query(move |store| store.live_files(next)).await?;
-        let (folder, is_cancelled) = (Arc::clone(&self.copier.folder), stop.clone());
-        let merge = move || merge(&folder, next, files, now, &|| is_cancelled.is_cancelled());
-        let done = self.copier.versions.spawn_blocking("merge", merge);
-        self.running = Some(RunningCompaction { done, _stop: stop.drop_guard() });
+        self.running = None;
+        for _ in 0..self.tables.len() {
+            self.table_index = (self.table_index + 1) % self.tables.len();
+            let next = self.tables[self.table_index];
+            let mut files =
+                self.copier.versions.run_query(move |store| store.live_files(next)).await?;
+            // The caller is about to replace the inputs of the finished compaction.
+            files.retain(|it| !merged.iter().any(|done| done.replaced.contains(&it.file)));
+            if select_inputs(&files, now, OUTPUT_BYTES_MAX).is_some() {
+                self.start(next, files, now);
+                break;
+            }
+        }
         Ok((table, merged))
+    }
+
+    fn start(&mut self, table: &'static str, files: Vec<TableFile>, now: WallTime) {
+        let (stop, (reply, done)) = (CancellationToken::new(), oneshot::channel());
+        let (folder, is_cancelled) = (Arc::clone(&self.copier.folder), stop.clone());
+        let on_result = self.on_result.clone();
+        let compact = move || {
+            let merged = merge(&folder, table, files, now, &|| is_cancelled.is_cancelled());
+            // A failure is retried at the next commit, not at once.
+            let has_result = merged.as_ref().is_ok_and(|it| !it.is_empty());
+            drop(reply.send(merged));
+            on_result.iter().filter(|_| has_result).for_each(|it| it.notify_one());
+        };
+        drop(self.copier.versions.spawn_blocking("merge", compact));
+        self.running = Some(RunningCompaction { done, _stop: stop.drop_guard() });
     }
 }
 

@@ -8,6 +8,7 @@ use crate::replication::follower::{BlobCopier, BlobError};
 use crate::replication::peers::Regions;
 use crate::replication::protocol;
 use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::fetch::FetchBoard;
 use crate::tiers::cold::fetch_claims::FileClaims;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::ImportQueue;
@@ -130,6 +131,7 @@ pub struct Copier {
     pub pending_losses: PendingLosses,
     pub progress: CopyProgress,
     pub imports: ImportQueue,
+    pub fetches: FetchBoard,
     fetch_locks: FileClaims,
     throttle: Throttle,
     /// Returns the reason, if any, why the tables may not be stored in their configured location.
@@ -168,6 +170,7 @@ impl Copier {
             pending_losses,
             progress,
             imports,
+            fetches: FetchBoard::default(),
             fetch_locks,
             throttle,
             location_check,

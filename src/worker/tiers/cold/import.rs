@@ -4,10 +4,15 @@ use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::last_replicated_seq;
 use crate::tiers::cold::writer::WriterError;
+use cryptorun_archive::candles::CandleOrigin;
+use cryptorun_archive::external::{CandleGroup, InvalidCandles};
 use cryptorun_archive::import::batch::Group;
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::version::ImportNote;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::DirectivePeer;
+use cryptorun_core::types::feature::UNIVERSE_SINCE;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,8 +23,8 @@ use tokio::time::{Instant, timeout};
 
 /// Maximum number of jobs queued for the writer.
 const QUEUED_JOBS_MAX: usize = 4;
-/// How many recent imports and reverts are remembered, to avoid duplicate audit entries.
-const REMEMBERED_AUDITS_MAX: usize = 64;
+/// How many recent imports and reverts are remembered, to avoid duplicate audit entries and to show them as running.
+const REMEMBERED_IMPORTS_MAX: usize = 64;
 /// How often a waiting job checks the lease, which can expire without a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a job waits for a second region. Must be shorter than the API's request timeout.
@@ -45,6 +50,20 @@ pub enum BatchImportError {
     )]
     ConflictingTrade { source_name: String, why: String },
     #[error(
+        "{source_name}, {interval}: {why}. Check --source, or revert the earlier import; --skip-conflicts keeps the \
+         stored candles"
+    )]
+    ConflictingCandle { source_name: String, interval: Interval, why: String },
+    #[error(transparent)]
+    InvalidCandles(#[from] InvalidCandles),
+    #[error(
+        "candles and fetched history need cluster version {UNIVERSE_SINCE}: upgrade every node and worker, then run: \
+         cryptorun cluster upgrade"
+    )]
+    NeedsUpgrade,
+    #[error("the import {0} was reverted, and accepts no more rows: start a new one")]
+    Reverted(String),
+    #[error(
         "the new rows of {0} alternate too often with stored ones: import the file in smaller parts"
     )]
     Interleaved(String),
@@ -55,11 +74,61 @@ pub enum BatchImportError {
 }
 
 pub enum ImportJob {
+    /// A batch of trades.
     Batch(ImportBatch),
+    Candles(CandleBatch),
+    /// Records an import's start, end or plan, without rows.
+    Note(ImportNote),
     /// One step of removing an import's rows.
     Revert(ImportNote),
     /// One step of rebuilding the candles of imported trades.
     Rebuild,
+}
+
+impl ImportJob {
+    /// Returns the import that the job belongs to.
+    pub(super) fn note(&self) -> Option<&ImportNote> {
+        match self {
+            Self::Batch(batch) => batch.note.as_ref(),
+            Self::Candles(CandleBatch { note, .. }) | Self::Note(note) | Self::Revert(note) => {
+                Some(note)
+            }
+            Self::Rebuild => None,
+        }
+    }
+
+    fn is_dry_run(&self) -> bool {
+        matches!(
+            self,
+            Self::Batch(ImportBatch { is_dry_run: true, .. })
+                | Self::Candles(CandleBatch { is_dry_run: true, .. })
+        )
+    }
+
+    /// Refuses a job that the cluster version does not allow, and invalid candles.
+    fn validate(&self, session: &SessionState) -> Result<(), BatchImportError> {
+        let is_new = matches!(self, Self::Candles(_) | Self::Note(_))
+            || self.note().is_some_and(|it| it.kind.is_some());
+        if is_new && !session.has_cluster_version(UNIVERSE_SINCE) {
+            return Err(BatchImportError::NeedsUpgrade);
+        }
+        let (Self::Candles(batch), now_us) = (self, session.cluster_time().0 * 1000) else {
+            return Ok(());
+        };
+        Ok(batch.groups.iter().try_for_each(|group| group.validate(now_us))?)
+    }
+}
+
+/// Fetched or imported candles for the table `external_candles`.
+#[derive(Clone)]
+pub struct CandleBatch {
+    pub groups: Vec<CandleGroup>,
+    /// `Venue` or `File`. It replaces the rows' own origin.
+    pub origin: CandleOrigin,
+    pub note: ImportNote,
+    /// Whether to count the rows without storing them.
+    pub is_dry_run: bool,
+    pub skips_conflicts: bool,
 }
 
 #[derive(Default)]
@@ -90,6 +159,8 @@ pub struct ImportQueue {
     pub work_available: Arc<Notify>,
     /// The imports and reverts that were most recently written to the audit log, as `(import id, user, is_revert)`.
     recently_audited: Mutex<VecDeque<(String, String, bool)>>,
+    /// When each of the most recent imports last sent a job. A batch of known rows leaves no trace in a table.
+    recently_active: Mutex<VecDeque<(String, WallTime)>>,
 }
 
 impl ImportQueue {
@@ -121,6 +192,18 @@ impl ImportQueue {
         lock(&self.waiting).clear();
     }
 
+    /// Returns when this worker last received a job of an import.
+    pub fn last_job_at(&self, id: &str) -> Option<WallTime> {
+        lock(&self.recently_active).iter().find(|it| it.0 == id).map(|it| it.1)
+    }
+
+    fn record_job(&self, id: &str, at: WallTime) {
+        let mut active = lock(&self.recently_active);
+        active.retain(|it| it.0 != id);
+        active.push_front((id.to_owned(), at));
+        active.truncate(REMEMBERED_IMPORTS_MAX);
+    }
+
     /// Runs `audit`, unless this user's import or revert already has an audit entry.
     async fn audit_once(
         &self,
@@ -133,7 +216,7 @@ impl ImportQueue {
         }
         audit().await?;
         let mut audited = lock(&self.recently_audited);
-        audited.truncate(REMEMBERED_AUDITS_MAX);
+        audited.truncate(REMEMBERED_IMPORTS_MAX);
         key.into_iter().for_each(|key| audited.push_front(key));
         Ok(())
     }
@@ -151,7 +234,8 @@ impl Copier {
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
             || token.is_some() && session.holds(&self.scope).map(|held| held.token) == token;
-        let is_dry = matches!(&work, ImportJob::Batch(batch) if batch.is_dry_run);
+        work.validate(session)?;
+        let is_dry = work.is_dry_run();
         let (own, directive) = (sink.region(), session.directive(&self.scope));
         let reaches = |peer: &DirectivePeer| {
             peer.region != *own && self.regions.is_reachable(&self.scope, &peer.region)
@@ -160,12 +244,11 @@ impl Copier {
         if !is_dry && directive.is_some_and(|it| !it.peers.iter().any(reaches)) {
             return Err(BatchImportError::NotReplicated);
         }
-        match &work {
-            ImportJob::Batch(batch) if !is_dry => {
-                self.imports.audit_once(batch.note.as_ref(), audit).await?
-            }
-            ImportJob::Revert(note) => self.imports.audit_once(Some(note), audit).await?,
-            ImportJob::Batch(_) | ImportJob::Rebuild => {}
+        if !is_dry && !matches!(work, ImportJob::Rebuild) {
+            self.imports.audit_once(work.note(), audit).await?;
+            work.note()
+                .iter()
+                .for_each(|it| self.imports.record_job(&it.id, session.cluster_time()));
         }
         let (answer, mut answered) = oneshot::channel();
         self.imports.add(work, answer)?;

@@ -2,6 +2,7 @@
 
 mod assembled;
 mod datasets;
+pub(crate) mod external;
 mod full_disk;
 pub(crate) mod imports;
 
@@ -29,6 +30,7 @@ use crate::storage::event_log::{EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::tests::{epoch_of, token};
 use crate::storage::fenced_log::fence::{Sink, SinkConfig};
 use crate::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
+use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::version::{DataFile, TableSettings, Version};
@@ -215,8 +217,14 @@ impl Site {
     async fn begin_writing(&self, closed: Option<ClosedCandles>) -> TableWriter {
         let consumer = self.event_log.consumer("cold/global").unwrap();
         let (copier, clock) = (self.copier.clone(), self.clock.clone());
-        let mut writer =
-            TableWriter::new(consumer, [source()].into(), copier, clock, closed, RETENTION);
+        let mut writer = TableWriter::new(
+            consumer,
+            ScopeSources::fixed([source()].into()),
+            copier,
+            clock,
+            closed,
+            RETENTION,
+        );
         writer.begin().await.unwrap();
         writer
     }

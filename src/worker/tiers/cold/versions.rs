@@ -2,11 +2,13 @@
 
 mod files;
 mod ids;
+mod import_ledger;
 mod imports;
 mod recovery;
 mod regions;
 
 pub use files::{RetainedRange, TableFile};
+pub use import_ledger::ImportRecord;
 pub use imports::{IMPORTED_MINUTES, IdsBySource, STALE_MINUTES};
 
 use crate::ingest::ids::IdSet;

@@ -6,6 +6,7 @@
 mod csv_copies;
 mod datasets;
 mod expiry;
+mod external;
 mod forks;
 mod import_jobs;
 mod neighbours;
@@ -15,9 +16,8 @@ mod repairs;
 
 pub use forks::preview_fork_merge;
 
-use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{self, IdRange, Side, Source};
+use crate::ingest::model::{self, IdRange, Side};
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
 use crate::scope::tier::{
@@ -26,17 +26,20 @@ use crate::scope::tier::{
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::closed::ClosedCandles;
-use crate::tiers::cold::compaction::Compactor;
+use crate::tiers::cold::compaction::{CompactedFile, Compactor};
 use crate::tiers::cold::copier::{Copier, CopyError};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
-use crate::tiers::cold::quotes::NewQuotes;
 use crate::tiers::cold::rollup::Rollup;
+use crate::tiers::cold::samples::SampleCursors;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
-use crate::tiers::cold::{TABLES, TRADES, TRADES_CSV, partition_date, to_table_scale};
+use crate::tiers::cold::{
+    EXTERNAL, PARQUET_TABLES, TABLES, TRADES, TRADES_CSV, partition_date, to_table_scale,
+};
 use crate::tiers::coverage::StoredIds;
 use crate::tiers::coverage::to_id_span;
 use crate::tiers::quality::Prover;
+use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
@@ -98,15 +101,16 @@ impl From<WriterError> for TierError {
 
 pub struct TableWriter {
     consumer: Consumer,
-    sources: BTreeSet<Source>,
+    sources: ScopeSources,
     copier: Arc<Copier>,
     clock: Arc<dyn Clock>,
     /// Reader of the warm scope's closed candles, if this worker has that scope.
     closed_candles: Option<ClosedCandles>,
     rollup: Rollup,
-    /// Source of quote rows, if quotes are enabled for the scope.
-    quotes: Option<NewQuotes>,
+    samples: Option<SampleCursors>,
     compactor: Compactor,
+    /// Compacts external candles between import jobs, because a fetch adds files much faster than commits occur.
+    external_compactor: Compactor,
     /// How long replaced files are retained for time-travel reads.
     retention_period: Duration,
     /// How long a past day must be unchanged before it gets CSV copies. `None` disables CSV copies.
@@ -115,7 +119,6 @@ pub struct TableWriter {
     writing: Option<WriterState>,
     /// The result of the current import job, which is sent once its version is written.
     pending_import_reply: Option<(ImportResultSender, ImportJobResult)>,
-    watermarks: BTreeMap<Source, u64>,
     refills: Option<mpsc::Receiver<Refill>>,
     /// Conflicts between two versions of a trade that have been resolved, but whose winning version still has to be
     /// compared with the stored row.
@@ -206,26 +209,30 @@ impl WriterState {
 impl TableWriter {
     pub fn new(
         consumer: Consumer,
-        sources: BTreeSet<Source>,
+        sources: ScopeSources,
         copier: Arc<Copier>,
         clock: Arc<dyn Clock>,
         closed_candles: Option<ClosedCandles>,
         retention_period: Duration,
     ) -> Self {
         Self {
-            compactor: Compactor::new(Arc::clone(&copier)),
+            compactor: Compactor::new(
+                Arc::clone(&copier),
+                PARQUET_TABLES.into_iter().filter(|it| *it != EXTERNAL).collect(),
+            ),
+            external_compactor: Compactor::new(Arc::clone(&copier), vec![EXTERNAL])
+                .notifying(Arc::clone(&copier.imports.work_available)),
             consumer,
             sources,
             copier,
             clock,
             closed_candles,
             rollup: Rollup::default(),
-            quotes: None,
+            samples: None,
             retention_period,
             csv_after: None,
             writing: None,
             pending_import_reply: None,
-            watermarks: BTreeMap::new(),
             refills: None,
             corrections: Vec::new(),
             session: None,
@@ -275,23 +282,11 @@ impl TableWriter {
     }
 
     fn process_events(&mut self, mut events: Vec<LoggedEvent>) {
-        self.prover.iter_mut().for_each(|prover| prover.observe(&mut events));
-        if self.writing.is_none() {
-            self.consumer.track_unconfirmed(trades_of(&events, &self.sources));
-        }
-        for LoggedEvent { event, .. } in events {
-            match event {
-                FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
-                    if let Some(writing) = &mut self.writing {
-                        writing.add_live(&trade);
-                    }
-                }
-                FeedEvent::Watermark { source, at_us } if self.sources.contains(&source) => {
-                    let watermark = self.watermarks.entry(source).or_default();
-                    *watermark = at_us.max(*watermark);
-                }
-                _ => {}
-            }
+        self.prover.iter_mut().for_each(|prover| prover.observe(&mut events, &self.sources));
+        self.sources.retain_events(&mut events);
+        match &mut self.writing {
+            Some(writing) => trades_of(&events).for_each(|trade| writing.add_live(trade)),
+            None => self.consumer.track_unconfirmed(trades_of(&events)),
         }
     }
 
@@ -299,13 +294,6 @@ impl TableWriter {
         self.writing
             .as_ref()
             .is_some_and(|writing| writing.buffered_trades.len() >= BUFFERED_TRADES_MAX)
-    }
-
-    /// Returns the time up to which all sources' events have been processed.
-    fn watermark(&self) -> WallTime {
-        let of = |source| self.watermarks.get(source).copied();
-        let marks: Option<Vec<u64>> = self.sources.iter().map(of).collect();
-        WallTime(marks.and_then(|marks| marks.into_iter().min()).unwrap_or(0) / 1000)
     }
 
     /// Returns the next version of `table`, which removes the files `replaced` and adds the already written `files`.
@@ -401,12 +389,20 @@ impl TableWriter {
         self.build_version(TRADES, token, ids, VersionNotes::default(), Vec::new(), write).await
     }
 
-    /// Returns a version for the finished compaction, if there is one and its input files are still live.
-    async fn build_compaction_version(
+    async fn build_external_compaction_version(
         &mut self,
         token: Token,
     ) -> Result<Option<VersionEntry>, WriterError> {
-        let (table, merged) = self.compactor.take_finished(self.clock.wall()).await?;
+        let finished = self.external_compactor.take_finished(self.clock.wall()).await?;
+        self.build_compaction_version(finished, token).await
+    }
+
+    /// Returns a version for a finished compaction, if it has files and its input files are still live.
+    async fn build_compaction_version(
+        &self,
+        (table, merged): (&'static str, Vec<CompactedFile>),
+        token: Token,
+    ) -> Result<Option<VersionEntry>, WriterError> {
         let files: Vec<DataFile> = merged.iter().map(|it| it.file.clone()).collect();
         let replaced: Vec<DataFile> = merged.into_iter().flat_map(|it| it.replaced).collect();
         if files.is_empty() {
@@ -441,18 +437,30 @@ fn write_trades(
 fn write_daily_files<R>(
     folder: &Folder,
     table: &str,
-    mut rows: Vec<R>,
+    rows: Vec<R>,
     at_us: impl Fn(&R) -> u64,
     write: impl Fn(&[R]) -> Result<Vec<u8>, FileError>,
 ) -> Result<Vec<DataFile>, WriterError> {
-    let day_of = |row: &R| Interval::Day.floor(at_us(row));
-    if !rows.is_sorted_by_key(day_of) {
-        rows.sort_by_key(day_of);
+    write_partitions(folder, table, rows, at_us, |at_us| Interval::Day.floor(at_us), write)
+}
+
+/// Writes one file per partition, preserving the order of rows within each.
+fn write_partitions<R>(
+    folder: &Folder,
+    table: &str,
+    mut rows: Vec<R>,
+    at_us: impl Fn(&R) -> u64,
+    partition_start: impl Fn(u64) -> u64,
+    write: impl Fn(&[R]) -> Result<Vec<u8>, FileError>,
+) -> Result<Vec<DataFile>, WriterError> {
+    let start_of = |row: &R| partition_start(at_us(row));
+    if !rows.is_sorted_by_key(start_of) {
+        rows.sort_by_cached_key(start_of);
     }
     let mut files = Vec::new();
-    for rows in rows.chunk_by(|a, b| day_of(a) == day_of(b)) {
+    for rows in rows.chunk_by(|a, b| start_of(a) == start_of(b)) {
         let (bytes, date) =
-            (Bytes::from(write(rows)?), partition_date(WallTime(at_us(&rows[0]) / 1000)));
+            (Bytes::from(write(rows)?), partition_date(WallTime(start_of(&rows[0]) / 1000)));
         let file = DataFile {
             date,
             hash: Hash::of(&bytes),
@@ -463,10 +471,10 @@ fn write_daily_files<R>(
             symbols: Scanner::open(bytes.clone())?.symbol_range(),
             csv_of: None,
         };
-        folder.put(table, &file, &bytes)?;
-        files.push(file);
+        files.push((table.to_owned(), file, bytes));
     }
-    Ok(files)
+    folder.put_all(&files)?; // The files share their disk syncs.
+    Ok(files.into_iter().map(|(_, file, _)| file).collect())
 }
 
 /// Encodes versions as the rows of one record.
@@ -522,6 +530,7 @@ impl TierWriter for TableWriter {
     fn end(&mut self) {
         (self.writing, self.pending_import_reply) = (None, None);
         self.compactor.stop();
+        self.external_compactor.stop();
         self.copier.pending_losses.clear();
         self.copier.imports.clear();
         self.consumer.rewind();
@@ -531,16 +540,18 @@ impl TierWriter for TableWriter {
         if let Some(entry) = self.build_merged_import_version(token).await? {
             return Ok(encode_pending_write(&[entry]));
         }
+        let processed = self.prover.as_ref().map(|prover| prover.watermark(&self.sources));
         let (watermark, acknowledge_up_to) =
-            (before.max(self.watermark()), self.consumer.position());
+            (before.max(processed.unwrap_or_default()), self.consumer.position());
         let mut ready = PendingWrite { watermark, acknowledge_up_to, ..PendingWrite::default() };
         self.advance_expiry();
         let Some(writing) = &mut self.writing else { return Ok(ready) };
         if !writing.trades_replacing_imports.is_empty() {
             ready.acknowledge_up_to = LogOffset::default(); // Do not acknowledge any events until the live trades that replace imported rows are written.
         }
-        let held =
-            |source: &Source| writing.ids.get(&source.to_string()).cloned().unwrap_or_default();
+        let held = |source: &model::Source| {
+            writing.ids.get(&source.to_string()).cloned().unwrap_or_default()
+        };
         ready.proofs = self.prover.as_mut().map(|prover| prover.prove(&self.sources, held));
         let mut built = Vec::new();
         let new = std::mem::take(&mut writing.buffered_trades);
@@ -549,7 +560,7 @@ impl TierWriter for TableWriter {
             built.push(self.build_trades_version(new, covers, token).await?);
         }
         built.extend(self.build_candle_versions(token).await?);
-        built.extend(self.build_quotes_version(token).await?);
+        built.extend(self.build_sample_versions(token).await?);
         let PendingWrite { rows, row_count, .. } = encode_pending_write(&built);
         Ok(PendingWrite { rows, row_count, ..ready })
     }
@@ -648,7 +659,9 @@ impl Maintenance for TableWriter {
             built = self.build_expiry_version(token).await?;
         }
         if built.is_none() {
-            built = self.build_compaction_version(token).await?;
+            let finished =
+                self.compactor.take_finished(self.clock.wall()).await.map_err(WriterError::from)?;
+            built = self.build_compaction_version(finished, token).await?;
         }
         if built.is_none() {
             built = self.build_csv_version(token).await?;

@@ -80,7 +80,12 @@ impl RandomWarmScope {
     async fn begin_writing(&self, site: &Site) -> TableWriter {
         let sources = SYMBOLS.map(|symbol| row(symbol, 0, 0).source).into();
         let CandleSink { sink, candles } = &self.warm;
-        let minutes = ClosedCandles::new(sink.clone(), candles.clone(), session(), sources);
+        let minutes = ClosedCandles::new(
+            sink.clone(),
+            candles.clone(),
+            session(),
+            ScopeSources::fixed(sources),
+        );
         site.begin_writing(Some(minutes)).await
     }
 

@@ -53,14 +53,14 @@ pub(crate) fn batch(import: u64, group: Group) -> ImportBatch {
 }
 
 /// A table writer with its region and fencing token.
-struct Holder<'a> {
-    site: &'a Site,
-    writer: TableWriter,
-    token: Token,
+pub(super) struct Holder<'a> {
+    pub site: &'a Site,
+    pub writer: TableWriter,
+    pub token: Token,
 }
 
 impl Holder<'_> {
-    async fn run_job(&mut self, work: ImportJob) -> Result<ImportJobResult, BatchImportError> {
+    pub async fn run_job(&mut self, work: ImportJob) -> Result<ImportJobResult, BatchImportError> {
         let (answer, mut answered) = oneshot::channel();
         self.site.copier.imports.add(work, answer).unwrap();
         let ready = self.writer.import(self.token).await.unwrap();
@@ -80,7 +80,7 @@ impl Holder<'_> {
         (it.new, it.known, it.overlapping + it.conflicting)
     }
 
-    async fn revert(&mut self, import: u64) {
+    pub async fn revert(&mut self, import: u64) {
         let note = ImportNote { reverts: true, ..import_note(import) };
         while self.run_job(ImportJob::Revert(note.clone())).await.unwrap().has_more {}
         while self.run_job(ImportJob::Rebuild).await.unwrap().has_more {}

@@ -9,8 +9,8 @@ use crate::storage::fenced_log::sqlite::SqliteStore;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
 use crate::tiers::cold::partition_date;
-use cryptorun_archive::schema;
 use cryptorun_archive::version::{DataFile, TableSettings, Version};
+use cryptorun_archive::{external, schema};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
@@ -173,7 +173,7 @@ impl SqliteStore<VersionTable> {
         self.files(table, WallTime(NOT_REPLACED.cast_unsigned() - 1))
     }
 
-    /// Returns a table's current files for one day.
+    /// Returns a table's current files in one partition.
     pub fn live_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         let filter = "name = ?1 AND date = ?2 AND until = ?3 ORDER BY first_us, hash";
         self.select_files(filter, params![table, date, NOT_REPLACED])
@@ -189,8 +189,10 @@ impl SqliteStore<VersionTable> {
         /// Upper bound for query times, in the year 2255.
         const LATEST_US: u64 = 1 << 53;
         let [start, end] = [times_us.start, times_us.end].map(|it| it.min(LATEST_US));
+        let partition =
+            if table == external::TABLE { external::partition_start(start) } else { start };
         let (first_day, last_day) =
-            (partition_date(WallTime(start / 1000)), partition_date(WallTime(end / 1000)));
+            (partition_date(WallTime(partition / 1000)), partition_date(WallTime(end / 1000)));
         let at = i64::try_from(at.0).unwrap_or(NOT_REPLACED - 1);
         let files = self.select_files(
             "name = ?1 AND date BETWEEN ?2 AND ?3 AND since <= ?4 AND +until > ?4 AND lost = 0
@@ -200,7 +202,7 @@ impl SqliteStore<VersionTable> {
         Ok(files?.into_iter().map(|kept| kept.file).collect())
     }
 
-    /// Returns the start of the first day for which a table ever had rows, in microseconds.
+    /// Returns the start of the first partition for which a table ever had rows, in microseconds.
     pub fn first_time(&self, table: &str) -> Result<Option<u64>, StoreError> {
         let first = "SELECT min(date) FROM file WHERE name = ?1";
         let first: Option<String> = self.select_first(first, [table], |row| row.get(0))?.flatten();

@@ -1,5 +1,6 @@
 //! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
+use super::import_ledger::ImportLedger;
 use super::{
     REMOVED_IDS_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids, read_u64_column,
 };
@@ -7,7 +8,7 @@ use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::{TRADES, parse_source};
+use crate::tiers::cold::{EXTERNAL, TRADES, parse_source};
 use crate::tiers::coverage::StoredIds;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
@@ -17,7 +18,7 @@ use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// Cached ids and row count of the `trades` table. Each is `None` until loaded under the store's lock.
+/// Cached ids and row count of the `trades` table, and the summary of imports. Each is loaded under the store's lock.
 #[derive(Clone, Default)]
 pub struct TradeTotals(Arc<Mutex<Totals>>);
 
@@ -26,6 +27,7 @@ struct Totals {
     ids: Option<BTreeMap<String, IdSet>>,
     /// The total number of trades that versions have added.
     trades_added: Option<u64>,
+    imports: ImportLedger,
 }
 
 impl TradeTotals {
@@ -33,11 +35,17 @@ impl TradeTotals {
     pub fn added(&self) -> Option<u64> {
         lock(&self.0).trades_added
     }
+
+    pub(super) fn replace_ledger(&self, ledger: ImportLedger) -> ImportLedger {
+        std::mem::replace(&mut lock(&self.0).imports, ledger)
+    }
 }
 
 impl RowObserver<VersionEntry> for TradeTotals {
     fn on_applied(&self, rows: &[VersionEntry], _: Position, _: Token) {
-        let Totals { ids, trades_added } = &mut *lock(&self.0);
+        let Totals { ids, trades_added, imports } = &mut *lock(&self.0);
+        imports.is_current &=
+            rows.iter().all(|it| it.table != EXTERNAL && it.version.notes.import.is_none());
         for entry in rows.iter().filter(|entry| entry.table == TRADES) {
             *trades_added = trades_added.map(|trades_added| trades_added + entry.new_trades());
             let Some(ids) = ids else { continue };

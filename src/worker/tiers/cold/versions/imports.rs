@@ -8,15 +8,14 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::TRADES;
-use cryptorun_archive::responses::ImportStatus;
 use cryptorun_archive::version::VersionNotes;
 use rusqlite::Transaction;
 use std::collections::BTreeMap;
 
 /// Name of the set of trade ids that each import owns, keyed by `"IMPORT_ID SOURCE"`.
 const OWNED_IDS: &str = "import.ids";
-/// Name of the set of table versions that each import wrote, keyed by import id.
-const IMPORT_VERSIONS: &str = "import.versions";
+/// Name of the set of versions of `trades` that each import wrote, keyed by import id.
+pub(super) const IMPORT_VERSIONS: &str = "import.versions";
 /// Name of the set of minutes whose candles must be rebuilt, keyed by source.
 pub const STALE_MINUTES: &str = "import.stale";
 /// Name of the set that contains every minute with imported trades, and possibly other minutes, keyed by source.
@@ -37,6 +36,10 @@ impl ImportOwnership {
             all.entry(source.to_owned()).or_default().insert_all(ids);
         }
         all
+    }
+
+    pub fn owns_any(&self, import: &str) -> bool {
+        self.entries().any(|(id, ..)| id == import)
     }
 
     /// Returns the subset of `ids` that imports own, keyed by `"IMPORT_ID SOURCE"`.
@@ -80,7 +83,7 @@ pub(super) fn put(
         add_ids(tx, prefix, seq, (STALE_MINUTES, source), ranges(minutes))?;
         add_ids(tx, prefix, seq, (IMPORTED_MINUTES, source), ranges(minutes))?;
     }
-    let Some(import) = import else { return Ok(()) };
+    let Some(import) = import.as_ref().filter(|_| entry.table == TRADES) else { return Ok(()) };
     for (source, ids) in &entry.version.ids {
         add_ids(tx, prefix, seq, (OWNED_IDS, &format!("{} {source}", import.id)), ranges(ids))?;
     }
@@ -103,48 +106,15 @@ impl VersionStore {
         Ok(stale)
     }
 
-    /// Returns the versions that added or removed an import's rows.
+    /// Returns the versions that added or removed an import's trades.
     pub fn versions_of_import(&self, id: &str) -> Result<Vec<VersionEntry>, StoreError> {
         self.versions_by_number(&self.ids(IMPORT_VERSIONS)?.remove(id).unwrap_or_default())
     }
 
-    /// Returns all imports, newest first.
-    pub fn imports(&self) -> Result<Vec<ImportStatus>, StoreError> {
-        let (ownership, mut all) = (self.ownership()?, Vec::new());
-        for (id, numbers) in self.ids(IMPORT_VERSIONS)? {
-            let mut status: Option<ImportStatus> = None;
-            for VersionEntry { version, .. } in self.versions_by_number(&numbers)? {
-                let Some(note) = version.notes.import else { continue };
-                let status = status.get_or_insert_with(|| ImportStatus {
-                    id: id.clone(),
-                    by: note.by.clone(),
-                    at: version.at,
-                    name: note.name,
-                    rows: BTreeMap::new(),
-                    removed: 0,
-                    state: "stored".to_owned(),
-                    reverted_by: None,
-                });
-                if note.reverts {
-                    status.removed += note.rows.values().sum::<u64>();
-                    status.reverted_by = Some(note.by);
-                } else {
-                    note.rows
-                        .into_iter()
-                        .for_each(|(source, rows)| *status.rows.entry(source).or_default() += rows);
-                }
-            }
-            if let Some(status) = status.as_mut().filter(|it| it.reverted_by.is_some()) {
-                let is_done = ownership.ids_owned_by(Some(&id)).is_empty();
-                status.state = if is_done { "reverted" } else { "reverting" }.to_owned();
-            }
-            all.extend(status);
-        }
-        all.sort_by_key(|it| std::cmp::Reverse(it.at));
-        Ok(all)
-    }
-
-    fn versions_by_number(&self, numbers: &IdSet) -> Result<Vec<VersionEntry>, StoreError> {
+    pub(super) fn versions_by_number(
+        &self,
+        numbers: &IdSet,
+    ) -> Result<Vec<VersionEntry>, StoreError> {
         let mut entries = Vec::new();
         for range in numbers.ranges() {
             entries.extend(self.versions(TRADES, range.first, u64::MAX, range.count() as usize)?);

@@ -1,32 +1,34 @@
-//! Builds versions of the tables other than `trades`: candles of all intervals, and quotes.
+//! Builds versions of the tables other than `trades`: candles of all intervals, and samples of order books.
 
 use super::{TableWriter, WriterError, contains, write_daily_files};
+use crate::ingest::model::Quote;
 use crate::tiers::cold::closed::NewClosedCandles;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::quotes::{NewQuotes, RecentQuotes};
 use crate::tiers::cold::rollup::RollupOutput;
+use crate::tiers::cold::samples::{SampleCursors, TableSample};
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry};
-use crate::tiers::cold::{CANDLES, INTERVALS, QUOTES, minute_of};
+use crate::tiers::cold::{CANDLES, INTERVALS, LIQUIDITY, QUOTES, minute_of};
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::liquidity::Liquidity;
 use cryptorun_archive::version::{DataFile, VersionNotes};
-use cryptorun_archive::{candles, intervals, quotes};
+use cryptorun_archive::{candles, intervals};
 use cryptorun_core::types::token::Token;
-use std::sync::Arc;
 
 impl TableWriter {
-    /// Enables writing the `quotes` table.
+    /// Enables writing the tables `quotes` and `liquidity`.
     #[must_use]
-    pub fn with_quotes(mut self, recent: Arc<RecentQuotes>) -> Self {
-        self.quotes = Some(NewQuotes::new(recent));
+    pub fn with_samples(mut self, samples: SampleCursors) -> Self {
+        self.samples = Some(samples);
         self
     }
 
-    /// Resumes the candle and quote readers from the tables' current contents.
+    /// Resumes the candle and sample readers from the tables' current contents.
     pub(super) async fn begin_datasets(&mut self) -> Result<(), WriterError> {
         self.begin_candles().await?;
-        if let Some(quotes) = &mut self.quotes {
+        if let Some(SampleCursors { quotes, liquidity }) = &mut self.samples {
             quotes.resume(&self.copier.versions.run_query(|store| store.ids(QUOTES)).await?);
+            liquidity.resume(&self.copier.versions.run_query(|store| store.ids(LIQUIDITY)).await?);
         }
         Ok(())
     }
@@ -91,18 +93,30 @@ impl TableWriter {
         }
     }
 
-    pub(super) async fn build_quotes_version(
+    /// Builds the pending versions of the tables `quotes` and `liquidity`.
+    pub(super) async fn build_sample_versions(
         &mut self,
         token: Token,
-    ) -> Result<Option<VersionEntry>, WriterError> {
-        let Some((rows, seconds)) = self.quotes.as_mut().and_then(NewQuotes::take) else {
-            return Ok(None);
-        };
-        let write = move |folder: &Folder| {
-            write_daily_files(folder, QUOTES, rows, |quote| quote.at_us, quotes::write)
-        };
-        let notes = VersionNotes::default();
-        self.build_version(QUOTES, token, seconds, notes, Vec::new(), write).await.map(Some)
+    ) -> Result<Vec<VersionEntry>, WriterError> {
+        let (now, mut built) = (self.clock.wall(), Vec::new());
+        if let Some(new) = self.samples.as_mut().and_then(|it| it.quotes.take(now)) {
+            built.push(self.build_sample_version::<Quote>(token, new).await?);
+        }
+        if let Some(new) = self.samples.as_mut().and_then(|it| it.liquidity.take(now)) {
+            built.push(self.build_sample_version::<Liquidity>(token, new).await?);
+        }
+        Ok(built)
+    }
+
+    async fn build_sample_version<T: TableSample>(
+        &mut self,
+        token: Token,
+        (rows, periods): (Vec<T::Row>, IdsBySource),
+    ) -> Result<VersionEntry, WriterError> {
+        let write =
+            move |folder: &Folder| write_daily_files(folder, T::TABLE, rows, T::time_of, T::write);
+        self.build_version(T::TABLE, token, periods, VersionNotes::default(), Vec::new(), write)
+            .await
     }
 }
 

@@ -5,7 +5,7 @@
 use super::{TableWriter, WriterError, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, VersionStore};
-use crate::tiers::cold::{CANDLES, PARQUET_TABLES, TRADES, partition_date};
+use crate::tiers::cold::{CANDLES, EXTERNAL, PARQUET_TABLES, TRADES, partition_date};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::time::WallTime;
@@ -39,6 +39,17 @@ impl TableWriter {
             let files = old.chunk_by(|a, b| a.date == b.date).take(DAYS_PER_STEP).flatten();
             let files: Vec<DataFile> = files.cloned().collect();
             let Some(last_us) = files.iter().map(|it| it.last_us).max() else { continue };
+            if table == EXTERNAL {
+                let version = self.build_external_expiry_version(files, before.0 * 1000, token);
+                // The partition of the cutoff is rewritten, and its file may be waiting for a repair.
+                match version.await {
+                    Ok(version) => return Ok(Some(version)),
+                    Err(error) => {
+                        tracing::warn!(scope = %self.copier.scope, table, %error, "expiry failed; retrying")
+                    }
+                }
+                continue;
+            }
             let released = match table {
                 TRADES => self.ids_only_in_lost_files(&files).await?,
                 CANDLES => self.minutes_up_to(last_us).await?,

@@ -1,4 +1,4 @@
-//! Merges the trades of forked table versions back into the table.
+//! Merges the trades and external candles of forked table versions back into the tables.
 //!
 //! Imported trades remain part of their import, so that their candles are rebuilt and they can be reverted. Candles of
 //! live trades come from the warm scope's own forks.
@@ -9,24 +9,37 @@ use crate::ingest::ids::IdSet;
 use crate::replication::forks;
 use crate::scope::ScopeContext;
 use crate::scope::tier::{ForkMergeResult, ForkMerger, TierError};
-use crate::tiers::cold::TRADES;
-use crate::tiers::cold::copier::MissingFile;
+use crate::tiers::cold::copier::{Copier, MissingFile};
 use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::import::{BatchImportError, CandleBatch};
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, decode_record_entries};
+use crate::tiers::cold::{EXTERNAL, TRADES};
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_archive::external::{self, CandleGroup, SpanKey};
+use cryptorun_archive::imports::ImportPhase;
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::{ImportNote, VersionNotes};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::token::Token;
 use futures_util::future::BoxFuture;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// A table version that was rolled back into a fork.
 #[derive(Clone)]
-pub struct ForkedVersion {
+pub enum ForkedVersion {
+    Trades(ForkedTrades),
+    Candles(CandleBatch),
+    /// An import's start or end.
+    Note(ImportNote),
+}
+
+#[derive(Clone)]
+pub struct ForkedTrades {
     /// The version's trades. Empty if the table already has all of them.
     trades: Vec<TableTrade>,
     ids: IdsBySource,
@@ -50,18 +63,34 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
             let imports = imports.map_err(WriterError::from)?.into_iter();
             let reverted = imports.filter(|it| it.reverted_by.is_some()).map(|it| it.id).collect();
             let mut found = Vec::new();
-            for (region, entry, lacking) in count_lacking_trades(&known, reverted, &records) {
-                let (files, mut trades) =
-                    (entry.version.files.iter().filter(|_| lacking > 0), Vec::new());
-                let wanted =
-                    files.clone().map(|file| MissingFile::new(TRADES, file.clone())).collect();
-                copier.fetch_missing(wanted, Some(region)).await.map_err(WriterError::from)?;
-                for file in files {
-                    let read = copier.read_trades(TRADES, file).await;
-                    trades.extend(read.map_err(|error| TierError::Data(error.into()))?);
-                }
-                let ids = entry.ids().map(|(source, ids)| (source.clone(), ids)).collect();
-                found.push(ForkedVersion { trades, ids, import: entry.version.notes.import });
+            for (region, mut entry, lacking) in count_lacking_rows(&known, reverted, &records) {
+                // `known` has no spans of external candles, so all of their files are read and compared.
+                entry.version.files.retain(|_| lacking.is_some_and(|rows| rows > 0));
+                let wanted = entry
+                    .version
+                    .files
+                    .iter()
+                    .map(|file| MissingFile::new(&entry.table, file.clone()));
+                copier
+                    .fetch_missing(wanted.collect(), Some(region))
+                    .await
+                    .map_err(WriterError::from)?;
+                let ids: IdsBySource =
+                    entry.ids().map(|(source, ids)| (source.clone(), ids)).collect();
+                found.push(match entry.version.notes.import.take().filter(|_| lacking.is_some()) {
+                    Some(note) if ids.is_empty() => ForkedVersion::Note(note),
+                    Some(note) if entry.table == EXTERNAL => {
+                        ForkedVersion::Candles(read_candles(&copier, entry, ids, note).await?)
+                    }
+                    import => {
+                        let mut trades = Vec::new();
+                        for file in &entry.version.files {
+                            let read = copier.read_trades(TRADES, file).await;
+                            trades.extend(read.map_err(|error| TierError::Data(error.into()))?);
+                        }
+                        ForkedVersion::Trades(ForkedTrades { trades, ids, import })
+                    }
+                });
             }
             Ok(found)
         })
@@ -71,12 +100,32 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
         &mut self,
         forked: &Vec<ForkedVersion>,
     ) -> Result<ForkMergeResult, TierError> {
-        let Some(writing) = &mut self.writing else { return Ok(ForkMergeResult::default()) };
         let mut result = ForkMergeResult::default();
         for version in forked {
-            result.count_row(match version.import {
-                Some(_) => writing.merge_import(version.clone()),
-                None => writing.merge_trades(&version.trades),
+            let (gained, is_needed) = match version {
+                ForkedVersion::Trades(_) => (0, false),
+                ForkedVersion::Candles(batch) => {
+                    let lacking =
+                        self.compare_candles(batch.clone()).await.map_err(to_tier_error)?;
+                    (lacking.rows.len() as u64, !lacking.spans.is_empty())
+                }
+                ForkedVersion::Note(note) => {
+                    let record = self.import_record(&note.id).await?.unwrap_or_default();
+                    let is_open = |phase: Option<_>| phase.is_none_or(|it| it == ImportPhase::Open);
+                    let is_plan = note.fetch.is_some() && record.fetch.is_none();
+                    (0, is_plan || is_open(record.phase) && !is_open(note.phase))
+                }
+            };
+            let Some(writing) = &mut self.writing else { break };
+            if is_needed {
+                writing.merged_imports.get_or_insert_default().push_back(version.clone());
+            }
+            result.count_row(match version {
+                ForkedVersion::Trades(it) if it.import.is_some() => {
+                    writing.merge_import(it.clone())
+                }
+                ForkedVersion::Trades(it) => writing.merge_trades(&it.trades),
+                ForkedVersion::Candles(_) | ForkedVersion::Note(_) => gained,
             });
         }
         Ok(result)
@@ -93,7 +142,7 @@ impl WriterState {
         gained as u64
     }
 
-    fn merge_import(&mut self, mut version: ForkedVersion) -> u64 {
+    fn merge_import(&mut self, mut version: ForkedTrades) -> u64 {
         version.trades.retain(|trade| !contains(&self.ids, &trade.source(), trade.id));
         let gained = version.trades.len() as u64;
         if gained > 0 {
@@ -104,7 +153,7 @@ impl WriterState {
                 self.imported_ids.entry(source.clone()).or_default().insert_all(ids);
             }
             self.removal = None;
-            self.merged_imports.get_or_insert_default().push_back(version);
+            self.merged_imports.get_or_insert_default().push_back(ForkedVersion::Trades(version));
         }
         gained
     }
@@ -115,13 +164,33 @@ impl TableWriter {
     pub(super) async fn build_merged_import_version(
         &mut self,
         token: Token,
-    ) -> Result<Option<VersionEntry>, WriterError> {
-        let Some(writing) = &mut self.writing else { return Ok(None) };
-        let next = writing.merged_imports.as_mut().and_then(|it| it.pop_front());
-        let Some(ForkedVersion { trades, ids, import }) = next else {
-            writing.merged_imports = None;
-            return Ok(None);
-        };
+    ) -> Result<Option<VersionEntry>, TierError> {
+        while let Some(writing) = &mut self.writing {
+            let built = match writing.merged_imports.as_mut().and_then(VecDeque::pop_front) {
+                Some(ForkedVersion::Trades(it)) => {
+                    Some(self.build_merged_trades_version(it, token).await?)
+                }
+                Some(ForkedVersion::Candles(it)) => {
+                    self.import_candles(it, token).await.map_err(to_tier_error)?.0.pop()
+                }
+                Some(ForkedVersion::Note(it)) => Some(self.build_note_version(it, token).await?),
+                None => {
+                    writing.merged_imports = None;
+                    break;
+                }
+            };
+            if built.is_some() {
+                return Ok(built);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn build_merged_trades_version(
+        &self,
+        ForkedTrades { trades, ids, import }: ForkedTrades,
+        token: Token,
+    ) -> Result<VersionEntry, WriterError> {
         let mut times: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         for run in trades.chunk_by(TableTrade::has_same_source) {
             times.entry(run[0].source()).or_default().extend(run.iter().map(|it| it.at_us));
@@ -133,44 +202,93 @@ impl TableWriter {
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
         self.copier.imports.work_available.notify_one(); // Trigger the rebuild of the batch's candles.
-        self.build_version(TRADES, token, ids, notes, Vec::new(), write).await.map(Some)
+        self.build_version(TRADES, token, ids, notes, Vec::new(), write).await
     }
 }
 
-/// Returns the result that merging these forked records would have, without merging them.
+/// Returns the result that merging these forked records would have, without merging them. `known` has the ids of `trades`
+/// and of `external_candles`.
 pub fn preview_fork_merge(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMergeResult {
     let mut result = ForkMergeResult::default();
-    for (.., lacking) in count_lacking_trades(known, BTreeSet::new(), records) {
-        result.count_row(lacking);
+    for (.., lacking) in count_lacking_rows(known, BTreeSet::new(), records) {
+        result.count_row(lacking.unwrap_or(0));
     }
     result
 }
 
-/// Returns each forked version of `trades` with the number of its trades that are not in `known`. The number is zero
-/// for an import that is in `reverted` or that the fork itself reverts.
-fn count_lacking_trades<'a>(
+/// Returns each forked version of `trades`, and each of an import of external candles, with the number of its rows that
+/// are not in `known`. The number is `None` for an import that is in `reverted` or that the fork itself reverts.
+fn count_lacking_rows<'a>(
     known: &IdsBySource,
     mut reverted: BTreeSet<String>,
     records: &'a [(RegionName, Bytes)],
-) -> Vec<(&'a RegionName, VersionEntry, u64)> {
+) -> Vec<(&'a RegionName, VersionEntry, Option<u64>)> {
+    let is_merged = |it: &VersionEntry| {
+        it.table == TRADES || it.table == EXTERNAL && it.version.notes.import.is_some()
+    };
     let mut versions = Vec::new();
     for (region, record) in records {
         let entries = decode_record_entries(record).map(|(_, entries)| entries).unwrap_or_default();
-        versions.extend(entries.into_iter().filter(|it| it.table == TRADES).map(|it| (region, it)));
+        versions.extend(entries.into_iter().filter(is_merged).map(|it| (region, it)));
     }
     let notes = versions.iter().filter_map(|(_, entry)| entry.version.notes.import.as_ref());
     reverted.extend(notes.filter(|note| note.reverts).map(|note| note.id.clone()));
-    let (none, count) =
-        (IdSet::new(), |ids: IdSet| ids.ranges().map(|it| it.count()).fold(0, u64::saturating_add));
+    let none = IdSet::new();
     let counted = |(region, entry): (&'a RegionName, VersionEntry)| {
         let is_reverted =
             entry.version.notes.import.as_ref().is_some_and(|it| reverted.contains(&it.id));
-        let ids =
-            entry.ids().map(|(source, ids)| count(ids.without(known.get(source).unwrap_or(&none))));
-        // Cap the count at the number of rows. Rows without trade ids are identified by time, so their id range is
-        // larger than their number.
-        let lacking = ids.fold(0, u64::saturating_add).min(entry.new_trades());
-        (region, entry, if is_reverted { 0 } else { lacking })
+        let ids = entry.ids().map(|(key, ids)| {
+            let ids_per_row = SpanKey::parse(key).map_or(1, |it| it.interval.minutes());
+            ids.without(known.get(key).unwrap_or(&none)).count() / ids_per_row
+        });
+        // Cap the count at the number of rows. Candles, and trades without ids, are identified by time, so their
+        // ranges are larger than their number.
+        let rows = entry.version.files.iter().map(|file| file.rows).sum();
+        let lacking = ids.fold(0, u64::saturating_add).min(rows);
+        (region, entry, (!is_reverted).then_some(lacking))
     };
     versions.into_iter().map(counted).collect()
+}
+
+/// Reads a forked version of `external_candles` back into a batch. `spans` are the version's ids.
+async fn read_candles(
+    copier: &Copier,
+    entry: VersionEntry,
+    spans: IdsBySource,
+    note: ImportNote,
+) -> Result<CandleBatch, WriterError> {
+    let folder = Arc::clone(&copier.folder);
+    let read = move || {
+        let mut rows = BTreeMap::<_, Vec<_>>::new();
+        for file in &entry.version.files {
+            external::read_row_groups(folder.open_file(EXTERNAL, file)?, |part| {
+                for row in part {
+                    rows.entry((row.candle.source(), row.interval)).or_default().push(row.candle);
+                }
+                Ok(())
+            })?;
+        }
+        Ok::<_, WriterError>(rows)
+    };
+    let mut rows = copier.versions.run_blocking(read).await.ok_or(WriterError::Stopped)??;
+    let origin = Default::default();
+    let mut batch =
+        CandleBatch { groups: Vec::new(), origin, note, is_dry_run: false, skips_conflicts: true };
+    for (key, minutes) in spans {
+        let Some(SpanKey { source, interval, origin }) = SpanKey::parse(&key) else { continue };
+        let Some((venue, symbol)) = source.split_once(':') else { continue };
+        let Ok(symbol) = Symbol::parse_exact(symbol) else { continue };
+        let minute_us = Interval::Minute.micros();
+        let covers =
+            minutes.ranges().map(|it| it.first * minute_us..(it.last + 1) * minute_us).collect();
+        let (venue, rows) =
+            (venue.to_owned(), rows.remove(&(source.clone(), interval)).unwrap_or_default());
+        batch.groups.push(CandleGroup { venue, symbol, interval, covers, rows });
+        batch.origin = origin;
+    }
+    Ok(batch)
+}
+
+fn to_tier_error(error: BatchImportError) -> TierError {
+    TierError::Data(Box::new(error))
 }

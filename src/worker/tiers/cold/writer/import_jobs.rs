@@ -8,12 +8,14 @@ use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
-use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
-use crate::tiers::cold::{TRADES, minute_of};
-use cryptorun_archive::import::batch::Group;
+use crate::tiers::cold::versions::{IdsBySource, ImportRecord, VersionEntry};
+use crate::tiers::cold::{EXTERNAL, TRADES, minute_of};
+use cryptorun_archive::import::batch::{Group, is_synthetic_id};
 use cryptorun_archive::import::compare::{
     ImportComparison, MARGIN_US, NearbyTrades, TableIds, compare,
 };
+use cryptorun_archive::imports::ImportKind;
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
@@ -27,9 +29,8 @@ use std::time::Duration;
 /// only between steps.
 pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
 /// Maximum number of id ranges in one batch, because the version must list every range that it adds.
-const ID_RANGES_MAX: usize = 20_000;
-/// The candles within this many minutes of a changed trade are also marked for a rebuild, so that sparse trades produce
-/// few ranges of minutes.
+pub(super) const ID_RANGES_MAX: usize = 20_000;
+/// The candles within this many minutes of a changed trade are also marked for a rebuild.
 const MARGIN_MINUTES: u64 = 60;
 
 /// The rows and ids that an import batch adds to the table.
@@ -50,12 +51,7 @@ impl TableWriter {
         let built = match self.copier.imports.next() {
             None => self.background_step(token).await,
             Some((work, answer)) => {
-                let done = match work {
-                    ImportJob::Batch(batch) => self.import_batch(batch, token).await,
-                    ImportJob::Revert(note) => self.revert_step(note, token).await,
-                    ImportJob::Rebuild => self.rebuild_step(token).await.map_err(Into::into),
-                };
-                match done {
+                match self.run_job(work, token).await {
                     Ok((built, reply)) if !built.is_empty() => {
                         self.pending_import_reply = Some((answer, reply));
                         built
@@ -77,15 +73,60 @@ impl TableWriter {
         }
     }
 
-    /// Removes the imported rows that live trades with the same ids replace, or rebuilds the candles of an import whose
-    /// client has disconnected.
-    async fn background_step(&mut self, token: Token) -> Vec<VersionEntry> {
-        let step = match &self.writing {
-            Some(writing) if !writing.trades_replacing_imports.is_empty() => {
-                self.remove_replaced_imports_step(token).await
+    async fn run_job(
+        &mut self,
+        job: ImportJob,
+        token: Token,
+    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
+        if let Some(note) = job.note().filter(|it| it.kind.is_some() && !it.reverts)
+            && self.import_record(&note.id).await?.is_some_and(|it| it.status.reverted_by.is_some())
+        {
+            return Err(BatchImportError::Reverted(note.id.clone()));
+        }
+        match job {
+            ImportJob::Batch(batch) => self.import_batch(batch, token).await,
+            ImportJob::Candles(batch) => self.import_candles(batch, token).await,
+            ImportJob::Note(note) => {
+                Ok((vec![self.build_note_version(note, token).await?], ImportJobResult::default()))
             }
-            Some(writing) if !writing.is_importing => self.rebuild_step(token).await,
-            _ => return Vec::new(),
+            ImportJob::Revert(note) => self.revert_step(note, token).await,
+            ImportJob::Rebuild => Ok(self.rebuild_step(token).await?),
+        }
+    }
+
+    pub(super) async fn import_record(
+        &self,
+        id: &str,
+    ) -> Result<Option<ImportRecord>, WriterError> {
+        let id = id.to_owned();
+        Ok(self.versions().run_query(move |store| store.import_record(&id)).await?)
+    }
+
+    /// Returns a version without rows that records `note`. All notes of one import go to the same table.
+    pub(super) async fn build_note_version(
+        &self,
+        note: ImportNote,
+        token: Token,
+    ) -> Result<VersionEntry, WriterError> {
+        let table = if note.kind == Some(ImportKind::Trades) { TRADES } else { EXTERNAL };
+        let notes = VersionNotes { import: Some(note), ..VersionNotes::default() };
+        self.build_replacement(table, token, notes, Vec::new(), Vec::new()).await
+    }
+
+    /// Removes the imported rows that live trades with the same ids replace, compacts external candles, or rebuilds the
+    /// candles of an import whose client has disconnected.
+    async fn background_step(&mut self, token: Token) -> Vec<VersionEntry> {
+        let Some(writing) = &self.writing else { return Vec::new() };
+        let is_importing = writing.is_importing;
+        let step = match writing.trades_replacing_imports.is_empty() {
+            false => self.remove_replaced_imports_step(token).await,
+            true => match self.build_external_compaction_version(token).await.transpose() {
+                Some(built) => {
+                    built.map(|it| (vec![it], ImportJobResult { rows: Vec::new(), has_more: true }))
+                }
+                None if is_importing => return Vec::new(),
+                None => self.rebuild_step(token).await,
+            },
         };
         let (built, reply) = step.unwrap_or_else(|error| {
             tracing::warn!(scope = %self.copier.scope, %error, "cannot update imported rows; retrying");
@@ -211,6 +252,9 @@ fn compute_additions(
         let table = TableIds {
             is_stored: &|id| stored.is_some_and(|ids| ids.contains(id)),
             is_from_this_import: &|id| own.is_some_and(|ids| ids.contains(id)),
+            continues_after: stored.and_then(IdSet::last).filter(|last| {
+                is_synthetic_id(*last) && own.is_some_and(|ids| ids.contains(*last))
+            }),
             live_from_us: batch.live_from_us.get(&source).copied(),
         };
         let nearby = nearby.remove(&source).map(NearbyTrades::finish).unwrap_or_default();
@@ -237,12 +281,15 @@ fn compute_additions(
     Ok(all)
 }
 
-/// Returns the minutes that contain the given times, extended by [`MARGIN_MINUTES`] on both sides.
+/// Returns the minutes that contain the given times, extended by [`MARGIN_MINUTES`] on both sides. Pauses shorter than a
+/// day are included, so that sparse trades produce few ranges; a rebuild reads whole days anyway.
 pub(super) fn stale_minutes(times_us: impl Iterator<Item = u64>) -> IdSet {
     let (mut minutes, mut previous) = (IdSet::new(), None);
     for minute in times_us.map(minute_of) {
-        if previous.replace(minute) != Some(minute) {
-            let first = minute.saturating_sub(MARGIN_MINUTES);
+        let before = previous.replace(minute);
+        if before != Some(minute) {
+            let near = before.filter(|it| *it < minute && minute - it < Interval::Day.minutes());
+            let first = near.unwrap_or(minute).saturating_sub(MARGIN_MINUTES);
             minutes.insert_range(IdRange { first, last: minute + MARGIN_MINUTES });
         }
     }

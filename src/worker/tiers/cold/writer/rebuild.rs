@@ -21,6 +21,7 @@ use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::series::{self, MinuteSum};
 use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,8 @@ struct RebuildStep {
     /// the venue never issued.
     proofs: BTreeMap<String, (WallTime, IdSet)>,
     now_us: u64,
+    /// False while older releases, which cannot rewrite a file with the column `taker_buy_volume`, may be writers.
+    has_taker_volume: bool,
 }
 
 /// One minute's aggregate of the stored trades.
@@ -92,7 +95,11 @@ impl TableWriter {
             prover.proofs().sources().map(proof).collect::<Vec<_>>()
         });
         let (proofs, again) = (proofs.collect(), boundaries.clone());
-        let plan = move |store: &mut VersionStore| RebuildStep::plan(store, again, proofs, now_us);
+        let has_taker_volume =
+            self.session.as_ref().is_none_or(|it| it.has_cluster_version(UNIVERSE_SINCE));
+        let plan = move |store: &mut VersionStore| {
+            RebuildStep::plan(store, again, proofs, now_us, has_taker_volume)
+        };
         let Some(step) = self.versions().run_query(plan).await? else {
             return Ok(Default::default());
         };
@@ -131,13 +138,16 @@ impl RebuildStep {
         boundaries: IdsBySource,
         proofs: BTreeMap<String, (WallTime, IdSet)>,
         now_us: u64,
+        has_taker_volume: bool,
     ) -> Result<Option<Self>, StoreError> {
         let (mut stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
         boundaries
             .into_iter()
             .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
         let first_from = |minute: u64| {
-            stale.values().filter_map(|it| it.within(&IdSet::span(minute, u64::MAX)).first()).min()
+            let first =
+                |it: &IdSet| Some(it.ranges().find(|it| it.last >= minute)?.first.max(minute));
+            stale.values().filter_map(first).min()
         };
         let (mut days, mut rows, mut next) = (Vec::new(), 0, first_from(0));
         while let Some(first) = next.filter(|_| rows < ROWS_PER_STEP && days.len() < DAYS_PER_STEP)
@@ -156,7 +166,7 @@ impl RebuildStep {
             trade_files.retain(|file| file.first_us < times.end);
             let stale_in = |minutes: Range<u64>| {
                 let span = IdSet::span(minutes.start, minutes.end - 1);
-                let within = stale.iter().map(|(source, it)| (source.clone(), it.within(&span)));
+                let within = stale.iter().map(|(source, it)| (source.clone(), span.within(it)));
                 within.filter(|(_, minutes)| !minutes.is_empty()).collect()
             };
             let end = times.end / MINUTE_US;
@@ -183,6 +193,7 @@ impl RebuildStep {
             live_minutes,
             proofs,
             now_us,
+            has_taker_volume,
         }))
     }
 
@@ -227,7 +238,7 @@ impl RebuildStep {
         let sums = self.sum_trades(folder, day, &selection.during(day.times.clone()))?;
         for ((source, minute), summed) in sums {
             if !summed.has_live {
-                new.push(summed.sum.finish(|id| contains(&self.stored_ids, &source, id)));
+                new.push(self.finish(summed.sum, |id| contains(&self.stored_ids, &source, id)));
                 continue;
             }
             with_live.entry(source.clone()).or_default().insert(minute);
@@ -351,7 +362,7 @@ impl RebuildStep {
         stored: &[TableCandle],
     ) -> Option<LiveMinuteRebuild> {
         let ids = sum.id_range().map(|(first, last)| IdRange { first, last });
-        let candle = sum.finish(|_| false);
+        let candle = self.finish(sum, |_| false);
         let old = stored
             .binary_search_by(|it| it.sort_key().cmp(&candle.sort_key()))
             .ok()
@@ -381,6 +392,12 @@ impl RebuildStep {
         let revision = candle.revision + u32::from(old.is_some_and(|old| *old != candle));
         (is_touched || was_touched)
             .then(|| LiveMinuteRebuild::Ready(Box::new(TableCandle { revision, ..candle })))
+    }
+
+    fn finish(&self, sum: MinuteSum, is_stored: impl Fn(u64) -> bool) -> TableCandle {
+        let candle = sum.finish(is_stored);
+        let taker_buy_volume = candle.taker_buy_volume.filter(|_| self.has_taker_volume);
+        TableCandle { taker_buy_volume, ..candle }
     }
 
     /// Sums the selected trades by source and minute.

@@ -22,10 +22,10 @@ use std::time::Instant;
 /// A removal in progress.
 pub(super) struct Removal {
     /// The import being reverted, or `None` if the rows are removed because live trades have the same ids.
-    import: Option<String>,
-    ids: IdsBySource,
+    pub import: Option<String>,
+    pub ids: IdsBySource,
     /// Files already known to contain none of the rows to remove.
-    checked_files: BTreeSet<Hash>,
+    pub checked_files: BTreeSet<Hash>,
 }
 
 #[derive(Default)]
@@ -47,12 +47,16 @@ impl TableWriter {
     ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
         let id = note.id.clone();
         let read = self.versions().run_query(move |store| {
-            Ok((store.versions_of_import(&id)?.pop(), store.ownership()?.ids_owned_by(Some(&id))))
+            Ok((store.import_record(&id)?, store.ownership()?.ids_owned_by(Some(&id))))
         });
-        let (last, ids) = read.await.map_err(WriterError::from)?;
-        let last = last.and_then(|it| it.version.notes.import);
-        let last = last.ok_or_else(|| BatchImportError::UnknownImport(note.id.clone()))?;
-        if last.reverts && ids.is_empty() {
+        let (record, ids) = read.await.map_err(WriterError::from)?;
+        let record = record.ok_or_else(|| BatchImportError::UnknownImport(note.id.clone()))?;
+        if let Some(partitions) = record.candle_partitions {
+            let built = self.revert_candles_step(note, partitions, token).await?;
+            // The next step finds whether candles or trades are left.
+            return Ok((vec![built], ImportJobResult { rows: Vec::new(), has_more: true }));
+        }
+        if record.status.reverted_by.is_some() && ids.is_empty() {
             return Ok(Default::default());
         }
         let import = Some(note.id.clone());
@@ -77,7 +81,7 @@ impl TableWriter {
         self.remove(removal, None, token).await
     }
 
-    fn take_removal(&mut self, import: Option<&str>) -> Option<Removal> {
+    pub(super) fn take_removal(&mut self, import: Option<&str>) -> Option<Removal> {
         self.writing.as_mut()?.removal.take().filter(|it| it.import.as_deref() == import)
     }
 

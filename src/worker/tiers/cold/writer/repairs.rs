@@ -5,7 +5,7 @@ use crate::ingest::model::IdRange;
 use crate::scope::conflict::Conflict;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
-use crate::tiers::cold::{TABLES, TRADES, partition_date};
+use crate::tiers::cold::{EXTERNAL, TABLES, TRADES, partition_date};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::trades::{self, TableTrade};
@@ -34,6 +34,8 @@ impl TableWriter {
                 && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
             let released = if releases {
                 self.ids_only_in_lost_files(&lost).await?
+            } else if table == EXTERNAL {
+                self.spans_of_lost_files(&lost).await?
             } else {
                 IdsBySource::new()
             };

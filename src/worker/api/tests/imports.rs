@@ -1,0 +1,126 @@
+//! Tests of imported candles on assembled workers in three regions.
+
+use super::quality::{add_earlier_trades, get, import, start_workers};
+use super::*;
+use crate::app::assembly::testkit::{EU, REGIONS, START_MS, WEST};
+use crate::replication::forks;
+use crate::tiers::cold::import::{BatchImportError, ImportJob};
+use crate::tiers::cold::tests::external::{
+    DAY_US, candle_batch, daily, stored_candles, stored_spans,
+};
+use crate::tiers::cold::{CANDLES, INTERVALS};
+use cryptorun_archive::external::CandleGroup;
+use cryptorun_archive::imports::{ImportPhase, ImportStatus};
+use cryptorun_archive::version::ImportNote;
+use cryptorun_core::model::reconcile::{Order, digest};
+
+const BTC: &str = "BTC/USD";
+const TODAY: u64 = START_MS * 1000 / DAY_US;
+
+/// Submits a job to the writer as the routes do, while the workers run.
+async fn submit(lab: &TestWorkers, job: ImportJob) -> Result<(), BatchImportError> {
+    let east = lab.site(EAST);
+    let (sink, session) = (&east.handle(&cold()).sink, &east.shared.session);
+    let submitted = east.tables().copier.submit(sink, session, job, async || Ok(()));
+    tokio::join!(submitted, lab.run(12, &[BTC])).0.map(drop)
+}
+
+fn open_import(group: CandleGroup) -> ImportJob {
+    let mut batch = candle_batch(1, vec![group]);
+    batch.note.phase = Some(ImportPhase::Open);
+    ImportJob::Candles(batch)
+}
+
+async fn state(lab: &TestWorkers, region: &str) -> String {
+    let path = "/v1/cold/imports?scope=cold/global";
+    get::<Vec<ImportStatus>>(lab, region, path).await.remove(0).state
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_import_whose_client_stops_is_shown_as_unfinished() {
+    let lab = start_workers(5, &[BTC]).await;
+    let today = submit(&lab, open_import(daily(BTC, TODAY - 9..TODAY + 1))).await.unwrap_err();
+    assert!(today.to_string().contains("its interval has not ended"), "{today}");
+    let job = || open_import(daily(BTC, TODAY - 9..TODAY));
+    submit(&lab, job()).await.unwrap();
+    assert_eq!(state(&lab, WEST).await, "running");
+    lab.run(120, &[BTC]).await;
+    assert_eq!(state(&lab, EAST).await, "unfinished");
+    submit(&lab, job()).await.unwrap();
+    assert_eq!(
+        state(&lab, EAST).await,
+        "running",
+        "a batch of known rows shows that the client lives"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_workers_meet_no_new_table_or_column_before_the_upgrade() {
+    for version in [4, 5] {
+        let lab = TestWorkers::new();
+        lab.state().cluster_version = Some(version);
+        REGIONS.iter().for_each(|region| lab.start(region, BTC));
+        lab.grant(&cold(), EAST);
+        lab.run(5, &[BTC]).await;
+        let stored = submit(&lab, open_import(daily(BTC, TODAY - 9..TODAY))).await;
+        assert_eq!(
+            matches!(stored, Err(BatchImportError::NeedsUpgrade)),
+            version == 4,
+            "{stored:?}"
+        );
+        let marks = (1..=5).map(|id| (id, START_MS * 1000 - 2 * DAY_US + id));
+        import(&lab, 2, Some(&add_earlier_trades(&lab, marks))).await;
+        let copier = lab.site(EU).tables().copier.clone();
+        for table in [CANDLES, INTERVALS] {
+            let file = copier.live_files(table).await.unwrap().remove(0);
+            let bytes = copier.folder.read(table, &file.path(), 0, 1 << 20).unwrap();
+            let has_column = String::from_utf8_lossy(&bytes).contains("taker_buy_volume");
+            assert_eq!(has_column, version == 5, "{table}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forked_candles_are_merged_with_their_spans_and_their_import() {
+    let lab = start_workers(8, &[]).await;
+    lab.state().cut_off_regions.insert(EAST);
+    let group = daily(BTC, TODAY - 50..TODAY);
+    let end = ImportNote { phase: Some(ImportPhase::Finished), ..candle_batch(1, Vec::new()).note };
+    for job in [open_import(group.clone()), ImportJob::Note(end)] {
+        let (answer, reply) = tokio::sync::oneshot::channel();
+        lab.site(EAST).tables().copier.imports.add(job, answer).unwrap();
+        lab.run(12, &[]).await;
+        reply.await.unwrap().unwrap();
+    }
+    let east = lab.state().sites.remove(EAST).unwrap();
+    lab.grant(&cold(), WEST);
+    lab.state().sites.insert(EAST, east);
+    lab.state().cut_off_regions.clear();
+    lab.run(80, &[]).await;
+    assert_eq!(stored_spans(&lab.site(EAST).tables().copier, u64::MAX), []);
+
+    let west = lab.site(WEST);
+    let found =
+        forks::gather(&west.handle(&cold()).sink, &west.shared.regions, &[EAST.into()]).await;
+    for id in [1, 2] {
+        lab.state().merge_order = Some((cold(), Order { id, forks: digest(&found.forks) }));
+        lab.run(15, &[]).await;
+        for region in REGIONS {
+            let copier = lab.site(region).tables().copier.clone();
+            assert_eq!(stored_candles(&copier, BTC, 0..u64::MAX), group.rows, "{region}");
+            assert_eq!(stored_spans(&copier, u64::MAX), [(TODAY - 50, TODAY)]);
+            assert_eq!(state(&lab, region).await, "stored");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn external_candles_and_their_spans_expire_by_the_day() {
+    let lab = start_workers(30, &[BTC]).await;
+    submit(&lab, open_import(daily(BTC, TODAY - 70..TODAY))).await.unwrap();
+    lab.state().retention.insert(cold(), Millis::days(5));
+    lab.run(60, &[BTC]).await;
+    let copier = lab.site(EU).tables().copier.clone();
+    assert_eq!(stored_candles(&copier, BTC, 0..u64::MAX), daily(BTC, TODAY - 5..TODAY).rows);
+    assert_eq!(stored_spans(&copier, u64::MAX), [(TODAY - 5, TODAY)]);
+}

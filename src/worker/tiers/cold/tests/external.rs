@@ -1,0 +1,236 @@
+//! Tests of the table `external_candles`, and of the states of imports.
+
+use super::imports::{Holder, batch, group_with_ids, import_note};
+use super::*;
+use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
+use cryptorun_archive::candles::{CandleOrigin, TableCandle};
+use cryptorun_archive::external::{self, CandleGroup};
+use cryptorun_archive::imports::{ImportKind, ImportPhase};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_archive::version::ImportNote;
+use std::ops::Range;
+
+pub(crate) const DAY_US: u64 = 86_400_000_000;
+/// 2023-01-01, in days since 1970.
+const FIRST_DAY: u64 = 19_358;
+const BTC: &str = "BTC/USD";
+
+/// Returns a daily candle for each of these days since 1970.
+pub(crate) fn daily(symbol: &str, days: Range<u64>) -> CandleGroup {
+    let symbol: Symbol = symbol.parse().unwrap();
+    let candle = |day: u64| TableCandle {
+        venue: "kraken".into(),
+        symbol: symbol.clone(),
+        open_us: day * DAY_US,
+        open: 5,
+        high: day.into(),
+        low: 2,
+        close: 7,
+        volume: 30,
+        quote_volume: None,
+        trades: day.is_multiple_of(2).then_some(day),
+        taker_buy_volume: None,
+        origin: CandleOrigin::File,
+        complete: true,
+        revision: 0,
+    };
+    let covers = Vec::from_iter(Some(days.start * DAY_US..days.end * DAY_US));
+    let rows = days.map(candle).collect();
+    CandleGroup { venue: "kraken".to_owned(), symbol, interval: Interval::Day, covers, rows }
+}
+
+/// Returns daily candles for days that count from [`FIRST_DAY`].
+fn days(symbol: &str, days: Range<u64>) -> CandleGroup {
+    daily(symbol, FIRST_DAY + days.start..FIRST_DAY + days.end)
+}
+
+pub(crate) fn candle_batch(import: u64, groups: Vec<CandleGroup>) -> CandleBatch {
+    let note = ImportNote { kind: Some(ImportKind::Candles), ..import_note(import) };
+    CandleBatch {
+        groups,
+        origin: CandleOrigin::File,
+        note,
+        is_dry_run: false,
+        skips_conflicts: false,
+    }
+}
+
+/// Returns a region's daily candles of one symbol, in time order.
+pub(crate) fn stored_candles(copier: &Copier, symbol: &str, times: Range<u64>) -> Vec<TableCandle> {
+    let selection = Selection::of_sources([&format!("kraken:{symbol}")]).during(times);
+    let files = copier.versions.run_query_blocking(|store| {
+        store.files_during(EXTERNAL, WallTime(u64::MAX), &selection.times)
+    });
+    let read = |file| {
+        let file = copier.folder.open_file(EXTERNAL, &file).unwrap();
+        external::read(file, Interval::Day, &selection).unwrap()
+    };
+    let mut rows: Vec<_> = files.unwrap().into_iter().flat_map(read).collect();
+    rows.sort_by_key(|it| (it.open_us, it.origin));
+    rows
+}
+
+/// Returns the first day and the end of each of BTC/USD's spans, in days since 1970.
+pub(crate) fn stored_spans(copier: &Copier, versions: u64) -> Vec<(u64, u64)> {
+    let spans = copier.versions.run_query_blocking(|it| it.external_spans(versions)).unwrap();
+    let spans = spans.get("kraken:BTC/USD").into_iter().flatten();
+    spans.map(|it| (it.times.start / DAY_US, it.times.end / DAY_US)).collect()
+}
+
+fn spans(site: &Site, versions: u64) -> Vec<(u64, u64)> {
+    let spans = stored_spans(&site.copier, versions).into_iter();
+    spans.map(|(first, end)| (first - FIRST_DAY, end - FIRST_DAY)).collect()
+}
+
+fn all_candles(site: &Site) -> Vec<TableCandle> {
+    stored_candles(&site.copier, BTC, 0..u64::MAX)
+}
+
+fn states(site: &Site) -> Vec<String> {
+    let imports = site.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
+    imports.into_iter().map(|it| it.state).collect()
+}
+
+impl Holder<'_> {
+    /// Returns the numbers of new, known and conflicting rows of the first group.
+    async fn import_candles(&mut self, batch: CandleBatch) -> [u64; 3] {
+        let it = self.run_job(ImportJob::Candles(batch)).await.unwrap().rows.remove(0);
+        [it.new, it.known, it.conflicting]
+    }
+}
+
+#[tokio::test]
+async fn candles_of_many_pairs_fill_one_file_per_month_in_both_regions() {
+    let (east, west, writer, mut follower) = two_regions().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    let groups: Vec<_> = (0..50).map(|pair| days(&format!("C{pair}/USD"), 0..720)).collect();
+    assert_eq!(holder.import_candles(candle_batch(1, groups.clone())).await, [720, 0, 0]);
+    assert_eq!(holder.import_candles(candle_batch(1, groups.clone())).await, [0, 720, 0]);
+    catch_up(&mut follower).await;
+    let files = west.copier.live_files(EXTERNAL).await.unwrap();
+    assert!(files.len() == 24 && files.iter().all(|it| it.date.ends_with("-01")), "{files:?}");
+    let mid_month = (FIRST_DAY + 45) * DAY_US..(FIRST_DAY + 100) * DAY_US;
+    assert_eq!(stored_candles(&west.copier, "C7/USD", mid_month), groups[7].rows[45..100]);
+
+    let found = west.replica.scan(ScanOptions::default()).await.unwrap().remove(EXTERNAL).unwrap();
+    assert_eq!((found.versions, found.rows), (1, 36_000));
+    std::fs::remove_file(west.folder.path().join(EXTERNAL).join(files[3].path())).unwrap();
+    let found = west.replica.scan(ScanOptions::default()).await.unwrap().remove(EXTERNAL).unwrap();
+    assert_eq!((found.fetched_files, found.missing), (1, 0));
+}
+
+#[tokio::test]
+async fn two_files_may_not_disagree_but_the_venue_and_a_file_may() {
+    let (east, _, writer, _) = two_regions().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    holder.import_candles(candle_batch(1, vec![days(BTC, 0..10)])).await;
+    let mut other = candle_batch(2, vec![days(BTC, 5..15)]);
+    other.groups[0].rows[1].volume += 1;
+    let refused = holder.run_job(ImportJob::Candles(other.clone())).await.unwrap_err().to_string();
+    assert!(refused.contains("2023-01-07") && refused.contains("another volume"), "{refused}");
+    let skipping = CandleBatch { skips_conflicts: true, ..other.clone() };
+    assert_eq!(
+        holder.import_candles(CandleBatch { is_dry_run: true, ..skipping.clone() }).await,
+        [5, 4, 1]
+    );
+    assert_eq!(all_candles(&east), days(BTC, 0..10).rows);
+    assert_eq!(holder.import_candles(skipping).await, [5, 4, 1]);
+    assert_eq!(all_candles(&east), days(BTC, 0..15).rows);
+    assert_eq!(
+        holder.import_candles(CandleBatch { origin: CandleOrigin::Venue, ..other }).await,
+        [10, 0, 0]
+    );
+    assert_eq!(all_candles(&east).iter().filter(|it| it.origin == CandleOrigin::Venue).count(), 10);
+}
+
+#[tokio::test]
+async fn a_revert_after_compaction_removes_only_the_rows_and_spans_of_its_import() {
+    let (east, _, writer, _) = two_regions().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    let mut with_hole = days(BTC, 0..40);
+    with_hole.rows.remove(20);
+    holder.import_candles(candle_batch(1, vec![with_hole])).await;
+    assert_eq!(holder.import_candles(candle_batch(2, vec![days(BTC, 10..50)])).await, [11, 29, 0]);
+    for pair in 0..32 {
+        holder.import_candles(candle_batch(2, vec![days(&format!("C{pair}/USD"), 0..3)])).await;
+    }
+    while east.copier.live_files(EXTERNAL).await.unwrap().len() > 3 {
+        east.copier.imports.work_available.notified().await;
+        let ready = holder.writer.import(token(1)).await.unwrap();
+        if ready.row_count > 0 {
+            east.write(ready).await;
+        }
+    }
+    assert_eq!(spans(&east, u64::MAX), [(0, 40), (20, 21), (40, 50)]);
+
+    holder.revert(1).await;
+    assert_eq!(all_candles(&east), [days(BTC, 20..21).rows, days(BTC, 40..50).rows].concat());
+    assert_eq!(stored_candles(&east.copier, "C9/USD", 0..u64::MAX).len(), 3);
+    assert_eq!(spans(&east, u64::MAX), [(20, 21), (40, 50)]);
+    assert_eq!((spans(&east, 1), spans(&east, 0)), (vec![(0, 40)], vec![]));
+    let imports = east.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
+    let counts: Vec<_> =
+        imports.iter().map(|it| (it.state.as_str(), it.candles, it.removed)).collect();
+    assert_eq!(counts, [("stored", 107, 0), ("reverted", 39, 39)]);
+    let changes = east.copier.versions.run_query_blocking(|it| it.import_changes()).unwrap();
+    assert_eq!((changes.len(), changes.get("kraken:BTC/USD").copied()), (33, imports[1].updated));
+    let late = holder.run_job(ImportJob::Candles(candle_batch(1, vec![days(BTC, 60..61)]))).await;
+    assert!(matches!(late, Err(BatchImportError::Reverted(_))), "{late:?}");
+}
+
+#[tokio::test]
+async fn spans_follow_rollbacks_and_lost_files() {
+    let (east, west, writer, mut follower) = two_regions().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    holder.import_candles(candle_batch(1, vec![days(BTC, 0..70)])).await;
+    catch_up(&mut follower).await;
+    let without_trades = CandleGroup { rows: Vec::new(), ..days(BTC, 70..80) };
+    holder.import_candles(candle_batch(1, vec![without_trades])).await;
+    assert_eq!(spans(&east, u64::MAX), [(0, 70), (70, 80)]);
+    let known = west.sink.view().end;
+    for site in [&east, &west] {
+        site.join_epoch(2, WEST, known).await;
+    }
+    assert_eq!(spans(&east, u64::MAX), [(0, 70)]);
+
+    let mut holder =
+        Holder { site: &west, writer: west.begin_writing(None).await, token: token(2) };
+    let february = west.copier.live_files(EXTERNAL).await.unwrap().remove(1);
+    for site in [&east, &west] {
+        site.copier.folder.remove(EXTERNAL, &february).unwrap();
+    }
+    west.copier.pending_losses.add(EXTERNAL, february);
+    west.write_as(token(2), holder.writer.next_maintenance_write(token(2)).await.unwrap()).await;
+    assert_eq!(spans(&west, u64::MAX), [(0, 31), (59, 70)]);
+    assert_eq!(holder.import_candles(candle_batch(2, vec![days(BTC, 0..70)])).await, [28, 42, 0]);
+}
+
+#[tokio::test]
+async fn an_import_is_stored_only_after_its_end_and_its_candles() {
+    let (east, _, writer, _) = two_regions().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    let note =
+        |kind, id, phase| ImportNote { kind: Some(kind), phase: Some(phase), ..import_note(id) };
+    let open = Some(note(ImportKind::Trades, 1, ImportPhase::Open));
+    let trades =
+        |ids| ImportJob::Batch(ImportBatch { note: open.clone(), ..batch(1, group_with_ids(ids)) });
+    holder.run_job(trades(20..30)).await.unwrap();
+    assert_eq!(states(&east), ["running"]);
+    holder
+        .run_job(ImportJob::Note(note(ImportKind::Trades, 1, ImportPhase::Finished)))
+        .await
+        .unwrap();
+    holder.run_job(trades(30..40)).await.unwrap();
+    assert_eq!(states(&east), ["building_candles"]);
+    while holder.run_job(ImportJob::Rebuild).await.unwrap().has_more {}
+    assert_eq!(states(&east), ["stored"]);
+
+    east.clock.advance(Duration::from_secs(1));
+    for (phase, state) in [(ImportPhase::Open, "running"), (ImportPhase::Stopped, "unfinished")] {
+        holder.run_job(ImportJob::Note(note(ImportKind::Fetch, 2, phase))).await.unwrap();
+        assert_eq!(states(&east), [state, "stored"]);
+    }
+    holder.revert(2).await;
+    assert_eq!(states(&east), ["reverted", "stored"]);
+}

@@ -1,0 +1,196 @@
+//! A summary of all imports, and of the spans that external candles cover.
+//!
+//! The summary is in memory. It is derived from the versions on first use, extended by each newer version, and
+//! discarded when versions are rolled back.
+
+use super::imports::{IMPORT_VERSIONS, STALE_MINUTES};
+use super::{VersionEntry, VersionStore};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::EXTERNAL;
+use cryptorun_archive::external::{ExternalSpans, SpanHistory, SpanKey};
+use cryptorun_archive::fetch::FetchPlan;
+use cryptorun_archive::imports::{
+    BUILDING_CANDLES, ImportPhase, ImportStatus, REVERTED, REVERTING, RUNNING, STORED, UNFINISHED,
+};
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// The number of versions that are in memory while the summary is derived.
+const PAGE_VERSIONS: usize = 64;
+/// The writer asks for the spans of the latest version, and readers for those of the latest replicated one.
+const CACHED_SPANS_MAX: usize = 2;
+
+/// What the tables' versions state about one import.
+#[derive(Clone, Debug, Default)]
+pub struct ImportRecord {
+    pub status: ImportStatus,
+    /// `None` if the import's client does not announce its end.
+    pub phase: Option<ImportPhase>,
+    /// The latest plan of a fetch.
+    pub fetch: Option<FetchPlan>,
+    /// The partitions of `external_candles` that may have its rows. `None` if it has neither rows nor spans there.
+    pub candle_partitions: Option<BTreeSet<String>>,
+    /// By source, a range around the minutes whose candles its trades changed.
+    changed_minutes: BTreeMap<String, IdRange>,
+}
+
+#[derive(Default)]
+pub(super) struct ImportLedger {
+    /// False if the store may have versions that the summary lacks.
+    pub is_current: bool,
+    /// The numbers of versions of `trades` and of `external_candles` that the summary includes.
+    trade_versions: u64,
+    candle_versions: u64,
+    records: BTreeMap<String, ImportRecord>,
+    changed_at: Arc<BTreeMap<String, WallTime>>,
+    spans: SpanHistory,
+    /// Recent results of [`VersionStore::external_spans`], with their numbers of versions.
+    cached_spans: VecDeque<(u64, Arc<ExternalSpans>)>,
+}
+
+impl VersionStore {
+    /// Returns the spans that the first `versions` versions of `external_candles` cover.
+    pub fn external_spans(&self, versions: u64) -> Result<Arc<ExternalSpans>, StoreError> {
+        self.read_ledger(|ledger| {
+            let versions = versions.min(ledger.candle_versions);
+            if let Some((_, spans)) = ledger.cached_spans.iter().find(|it| it.0 == versions) {
+                return Arc::clone(spans);
+            }
+            let spans = Arc::new(ledger.spans.spans(versions, None));
+            ledger.cached_spans.push_front((versions, Arc::clone(&spans)));
+            ledger.cached_spans.truncate(CACHED_SPANS_MAX);
+            spans
+        })
+    }
+
+    /// Returns the spans that one import has added and that still count.
+    pub fn external_spans_of(&self, import: &str) -> Result<ExternalSpans, StoreError> {
+        self.read_ledger(|ledger| ledger.spans.spans(ledger.candle_versions, Some(import)))
+    }
+
+    /// Returns, by source, when an import or a revert last changed its rows or spans.
+    pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, WallTime>>, StoreError> {
+        self.read_ledger(|ledger| Arc::clone(&ledger.changed_at))
+    }
+
+    /// Returns an import's record, with an empty `status.state`.
+    pub fn import_record(&self, id: &str) -> Result<Option<ImportRecord>, StoreError> {
+        self.read_ledger(|ledger| ledger.records.get(id).cloned())
+    }
+
+    /// Returns all imports, newest first. An open import is `running`, even if its client has stopped.
+    pub fn import_records(&self) -> Result<Vec<ImportRecord>, StoreError> {
+        let mut all: Vec<_> = self.read_ledger(|it| it.records.values().cloned().collect())?;
+        let has_reverts = all.iter().any(|it| it.status.reverted_by.is_some());
+        let ownership = if has_reverts { self.ownership()? } else { Default::default() };
+        let stale = self.ids(STALE_MINUTES)?;
+        for record in &mut all {
+            let has_rows =
+                record.candle_partitions.is_some() || ownership.owns_any(&record.status.id);
+            let is_stale = |(source, minutes): (&String, &IdRange)| {
+                stale.get(source).is_some_and(|it| it.contains_any(*minutes))
+            };
+            let state = match (&record.status.reverted_by, record.phase) {
+                (Some(_), _) if has_rows => REVERTING,
+                (Some(_), _) => REVERTED,
+                (None, Some(ImportPhase::Open)) => RUNNING,
+                (None, Some(ImportPhase::Stopped)) => UNFINISHED,
+                _ if record.changed_minutes.iter().any(is_stale) => BUILDING_CANDLES,
+                _ => STORED,
+            };
+            record.status.state = state.to_owned();
+        }
+        all.sort_by_key(|it| std::cmp::Reverse(it.status.at));
+        Ok(all)
+    }
+
+    /// Returns the statuses of [`Self::import_records`].
+    pub fn imports(&self) -> Result<Vec<ImportStatus>, StoreError> {
+        Ok(self.import_records()?.into_iter().map(|it| it.status).collect())
+    }
+
+    fn read_ledger<T>(&self, read: impl FnOnce(&mut ImportLedger) -> T) -> Result<T, StoreError> {
+        // The store's lock excludes other users meanwhile. After an error, the summary is derived again.
+        let mut ledger = self.observer().replace_ledger(ImportLedger::default());
+        if !ledger.is_current {
+            self.update_ledger(&mut ledger)?;
+        }
+        let found = read(&mut ledger);
+        self.observer().replace_ledger(ledger);
+        Ok(found)
+    }
+
+    fn update_ledger(&self, ledger: &mut ImportLedger) -> Result<(), StoreError> {
+        let mut numbers = IdSet::new();
+        self.ids(IMPORT_VERSIONS)?.values().for_each(|it| numbers.insert_all(it));
+        let numbers = IdSet::span(ledger.trade_versions, u64::MAX).within(&numbers);
+        for number in numbers.ranges().flat_map(|it| it.first..=it.last) {
+            self.versions_by_number(&IdSet::span(number, number))?
+                .iter()
+                .for_each(|it| ledger.add(it));
+            ledger.trade_versions = number + 1;
+        }
+        while !ledger.is_current {
+            let page = self.versions(EXTERNAL, ledger.candle_versions, u64::MAX, PAGE_VERSIONS)?;
+            for entry in &page {
+                ledger.add(entry);
+                ledger.spans.apply(&entry.version);
+                ledger.candle_versions = entry.version.number + 1;
+            }
+            ledger.is_current = page.len() < PAGE_VERSIONS;
+        }
+        Ok(())
+    }
+}
+
+impl ImportLedger {
+    fn add(&mut self, VersionEntry { table, version, .. }: &VersionEntry) {
+        let Some(note) = &version.notes.import else { return };
+        for key in version.ids.keys().chain(version.notes.released.keys()).chain(note.rows.keys()) {
+            let source = SpanKey::parse(key).map_or_else(|| key.clone(), |it| it.source);
+            let at = Arc::make_mut(&mut self.changed_at).entry(source).or_default();
+            *at = version.at.max(*at);
+        }
+        let record = self.records.entry(note.id.clone()).or_default();
+        let (status, rows) = (&mut record.status, note.rows.values().sum::<u64>());
+        // The two tables are read one after the other, so the first version may come later.
+        if status.id.is_empty() || version.at < status.at && !note.reverts {
+            (status.id, status.at) = (note.id.clone(), version.at);
+            (status.by, status.name) = (note.by.clone(), note.name.clone());
+            status.kind = note.kind.unwrap_or_default();
+        }
+        status.updated = status.updated.max(Some(version.at));
+        if note.reverts {
+            status.removed += rows;
+            status.reverted_by = Some(note.by.clone());
+            if table == EXTERNAL && note.phase == Some(ImportPhase::Finished) {
+                record.candle_partitions = None;
+            }
+            return;
+        }
+        for (source, rows) in &note.rows {
+            *status.rows.entry(source.clone()).or_default() += rows;
+        }
+        if table == EXTERNAL && !version.ids.is_empty() {
+            status.candles += rows;
+            let partitions = version.files.iter().map(|file| file.date.clone());
+            record.candle_partitions.get_or_insert_default().extend(partitions);
+        }
+        if note.phase.is_some_and(|it| it != ImportPhase::Open) || record.phase.is_none() {
+            record.phase = note.phase;
+        }
+        if note.fetch.is_some() {
+            record.fetch.clone_from(&note.fetch);
+        }
+        for (source, minutes) in &version.notes.stale {
+            let Some((first, last)) = minutes.first().zip(minutes.last()) else { continue };
+            let (first, last) = (first.first, last.last);
+            let all =
+                record.changed_minutes.entry(source.clone()).or_insert(IdRange { first, last });
+            (all.first, all.last) = (all.first.min(first), all.last.max(last));
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Builds the versions of `external_candles`: batches of fetched or imported candles, their reverts and their expiry.
+//!
+//! Invariant: a span never outlasts its rows. A removal releases all of its spans in its first version.
+
+use super::import_jobs::{ID_RANGES_MAX, STEP_TIME};
+use super::removal::Removal;
+use super::{TableWriter, WriterError, to_id_spans, write_partitions};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportJobResult};
+use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
+use crate::tiers::cold::{EXTERNAL, minute_of};
+use cryptorun_archive::candles::{CandleOrigin, TableCandle};
+use cryptorun_archive::external::compare::{CandleComparison, compare};
+use cryptorun_archive::external::{
+    self, CandleGroup, ExternalCandle, ExternalSpan, ExternalSpans, Remainder, SpanKey,
+};
+use cryptorun_archive::imports::ImportPhase;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use cryptorun_core::wire::ImportedRows;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The stored candles of one origin by source and interval, and then by open time.
+type StoredCandles = BTreeMap<(String, Interval), BTreeMap<u64, TableCandle>>;
+
+/// The rows and spans that a batch adds to the table.
+#[derive(Default)]
+pub(super) struct CandleAdditions {
+    pub rows: Vec<ExternalCandle>,
+    /// Minutes by [`SpanKey`].
+    pub spans: IdsBySource,
+    counts: Vec<ImportedRows>,
+}
+
+/// The files that one step of a removal has examined.
+#[derive(Default)]
+struct Rewritten {
+    checked: Vec<Hash>,
+    replaced: Vec<DataFile>,
+    remainders: Vec<DataFile>,
+    removed_rows: BTreeMap<String, u64>,
+    has_more: bool,
+}
+
+impl TableWriter {
+    pub(super) async fn import_candles(
+        &mut self,
+        batch: CandleBatch,
+        token: Token,
+    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
+        let (is_dry, note) = (batch.is_dry_run, batch.note.clone());
+        let CandleAdditions { mut rows, spans, counts } = self.compare_candles(batch).await?;
+        let mut added = BTreeMap::new();
+        for count in counts.iter().filter(|it| it.new > 0) {
+            *added.entry(count.source.clone()).or_default() += count.new;
+        }
+        let reply = ImportJobResult { rows: counts, has_more: false };
+        if is_dry || spans.is_empty() {
+            return Ok((Vec::new(), reply));
+        }
+        let write = move |folder: &Folder| {
+            external::sort(&mut rows);
+            let at_us = |it: &ExternalCandle| it.candle.open_us;
+            write_partitions(
+                folder,
+                EXTERNAL,
+                rows,
+                at_us,
+                external::partition_start,
+                external::write,
+            )
+        };
+        let import = Some(ImportNote { rows: added, ..note });
+        let notes = VersionNotes { import, ..VersionNotes::default() };
+        let built = self.build_version(EXTERNAL, token, spans, notes, Vec::new(), write).await?;
+        self.copier.imports.work_available.notify_one(); // Starts a compaction if one is due.
+        Ok((vec![built], reply))
+    }
+
+    /// Returns what the table lacks of a batch, and changes nothing.
+    pub(super) async fn compare_candles(
+        &self,
+        batch: CandleBatch,
+    ) -> Result<CandleAdditions, BatchImportError> {
+        let selections = selections_of(&batch.groups);
+        let read = self.versions().run_query(move |store| {
+            let mut wanted = Vec::new();
+            for (interval, selection) in selections {
+                let files = store.files_during(EXTERNAL, WallTime(u64::MAX), &selection.times)?;
+                wanted.push((interval, selection, files));
+            }
+            Ok((wanted, store.external_spans(u64::MAX)?))
+        });
+        let (wanted, spans) = read.await.map_err(WriterError::from)?;
+        let compare_with_table = move |folder: &Folder| {
+            let mut stored = StoredCandles::new();
+            for (interval, selection, files) in wanted {
+                read_stored(folder, &files, interval, batch.origin, &selection, &mut stored)?;
+            }
+            compute_additions(batch, stored, &spans)
+        };
+        self.run_blocking(compare_with_table).await?
+    }
+
+    /// Removes some of an import's candles from the `partitions` to which it wrote.
+    pub(super) async fn revert_candles_step(
+        &mut self,
+        note: ImportNote,
+        partitions: BTreeSet<String>,
+        token: Token,
+    ) -> Result<VersionEntry, WriterError> {
+        let id = note.id.clone();
+        let read = self.versions().run_query(move |store| {
+            let mut files = Vec::new();
+            for date in partitions {
+                files.extend(store.live_files_of(EXTERNAL, &date)?.into_iter().map(|it| it.file));
+            }
+            Ok((files, store.external_spans_of(&id)?))
+        });
+        let (mut files, spans) = read.await?;
+        let mut checked_files =
+            self.take_removal(Some(&note.id)).map(|it| it.checked_files).unwrap_or_default();
+        files.retain(|file| !checked_files.contains(&file.hash));
+        let id = note.id.clone();
+        let remove = move |folder: &Folder| Rewritten::without(folder, files, Some(&id), u64::MAX);
+        let Rewritten { checked, replaced, remainders, removed_rows: rows, has_more } =
+            self.run_blocking(remove).await??;
+        checked_files.extend(checked.into_iter().chain(remainders.iter().map(|it| it.hash)));
+        if let Some(writing) = self.writing.as_mut().filter(|_| has_more) {
+            let (import, ids) = (Some(note.id.clone()), IdsBySource::new());
+            writing.removal = Some(Removal { import, ids, checked_files });
+        }
+        let phase = (!has_more).then_some(ImportPhase::Finished);
+        let notes = VersionNotes {
+            released: to_id_spans(minutes_of_spans(&spans, |_, _| 0..u64::MAX)),
+            corrects: true,
+            import: Some(ImportNote { rows, phase, ..note }),
+            ..VersionNotes::default()
+        };
+        self.build_replacement(EXTERNAL, token, notes, replaced, remainders).await
+    }
+
+    /// Returns the version that removes, from some of these `files`, the candles that begin before `before_us`.
+    pub(super) async fn build_external_expiry_version(
+        &self,
+        files: Vec<DataFile>,
+        before_us: u64,
+        token: Token,
+    ) -> Result<VersionEntry, WriterError> {
+        let spans = self.versions().run_query(|store| store.external_spans(u64::MAX)).await?;
+        let released = minutes_of_spans(&spans, |_, span| 0..span.interval.ceil(before_us));
+        let remove = move |folder: &Folder| Rewritten::without(folder, files, None, before_us);
+        let Rewritten { replaced, remainders, .. } = self.run_blocking(remove).await??;
+        let notes =
+            VersionNotes { released: to_id_spans(released), corrects: true, ..Default::default() };
+        self.build_replacement(EXTERNAL, token, notes, replaced, remainders).await
+    }
+
+    /// Returns the spans whose rows the `lost` files may have had, so that they are fetched or imported again.
+    pub(super) async fn spans_of_lost_files(
+        &self,
+        lost: &[DataFile],
+    ) -> Result<IdsBySource, WriterError> {
+        let spans = self.versions().run_query(|store| store.external_spans(u64::MAX)).await?;
+        let mut all = IdsBySource::new();
+        for file in lost {
+            let affected =
+                |source: &String, span: &ExternalSpan| match Selection::of_sources([source])
+                    .may_be_in_file(file)
+                {
+                    true => span.interval.ceil(file.first_us)..span.interval.ceil(file.last_us + 1),
+                    false => 0..0,
+                };
+            for (key, minutes) in minutes_of_spans(&spans, affected) {
+                all.entry(key).or_default().insert_all(&minutes);
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Rewritten {
+    /// Rewrites `files` without the rows before `before_us` of one import or of all, until the step's time is spent.
+    fn without(
+        folder: &Folder,
+        files: Vec<DataFile>,
+        import: Option<&str>,
+        before_us: u64,
+    ) -> Result<Self, WriterError> {
+        let (mut done, begun) = (Self::default(), Instant::now());
+        for file in files {
+            if !done.checked.is_empty() && begun.elapsed() > STEP_TIME {
+                return Ok(Self { has_more: true, ..done });
+            }
+            done.checked.push(file.hash);
+            if import.is_none() && file.last_us < before_us {
+                done.replaced.push(file);
+                continue;
+            }
+            let input = folder.open_file(EXTERNAL, &file)?;
+            if let Some(id) = import
+                && !external::has_rows_of(input.clone(), id)?
+            {
+                continue;
+            }
+            let left = external::filter(input, |row| {
+                let is_removed =
+                    row.candle.open_us < before_us && import.is_none_or(|id| id == &*row.import);
+                if is_removed {
+                    *done.removed_rows.entry(row.candle.source()).or_default() += 1;
+                }
+                !is_removed
+            })?;
+            if let Some(Remainder { bytes, rows, first_us, last_us }) = left {
+                let (hash, len) = (Hash::of(&bytes), bytes.len() as u64);
+                let rest = DataFile { hash, bytes: len, rows, first_us, last_us, ..file.clone() };
+                folder.put(EXTERNAL, &rest, &bytes)?;
+                done.remainders.push(rest);
+            }
+            done.replaced.push(file);
+        }
+        Ok(done)
+    }
+}
+
+/// Returns, for each interval, a selection that includes all rows of the groups.
+fn selections_of(groups: &[CandleGroup]) -> BTreeMap<Interval, Selection> {
+    let mut all = BTreeMap::new();
+    for group in groups {
+        let times = || group.rows.iter().map(|it| it.open_us);
+        let Some((first, last)) = times().min().zip(times().max()) else { continue };
+        let Selection { venues, symbols, times } = all
+            .entry(group.interval)
+            .or_insert_with(|| Selection::everything().during(first..last));
+        venues.insert(group.venue.clone());
+        symbols.insert(group.symbol.clone());
+        *times = times.start.min(first)..times.end.max(last + 1);
+    }
+    all
+}
+
+fn read_stored(
+    folder: &Folder,
+    files: &[DataFile],
+    interval: Interval,
+    origin: CandleOrigin,
+    selection: &Selection,
+    stored: &mut StoredCandles,
+) -> Result<(), WriterError> {
+    for file in files.iter().filter(|file| selection.may_be_in_file(file)) {
+        let rows = external::read(folder.open_file(EXTERNAL, file)?, interval, selection)?;
+        for run in rows.chunk_by(TableCandle::has_same_source) {
+            let rows =
+                run.iter().filter(|it| it.origin == origin).map(|it| (it.open_us, it.clone()));
+            stored.entry((run[0].source(), interval)).or_default().extend(rows);
+        }
+    }
+    Ok(())
+}
+
+fn compute_additions(
+    batch: CandleBatch,
+    mut stored: StoredCandles,
+    spans: &ExternalSpans,
+) -> Result<CandleAdditions, BatchImportError> {
+    let CandleBatch { groups, origin, note, skips_conflicts, .. } = batch;
+    let (mut all, import) = (CandleAdditions::default(), Arc::<str>::from(note.id));
+    for group in groups {
+        let (source, interval) = (group.source(), group.interval);
+        let stored = stored.entry((source.clone(), interval)).or_default();
+        let CandleComparison { new, counts, conflict } =
+            compare(source.clone(), group.rows, stored);
+        if let Some(why) = conflict.filter(|_| !skips_conflicts) {
+            return Err(BatchImportError::ConflictingCandle { source_name: source, interval, why });
+        }
+        // An import owns only the times that it is the first to cover, and those of its rows. Reverting an earlier
+        // import therefore leaves no span whose rows were that import's.
+        let known = spans.get(&source).map_or(&[][..], Vec::as_slice);
+        let covers = group.covers.into_iter();
+        let times = covers.flat_map(|times| external::uncovered(known, interval, origin, times));
+        let times = times.chain(new.iter().map(|it| it.open_us..it.open_us + interval.micros()));
+        let minutes: IdSet = times.map(to_minutes).collect();
+        if !minutes.is_empty() {
+            let key = SpanKey { source: source.clone(), interval, origin };
+            all.spans.entry(key.to_string()).or_default().insert_all(&minutes);
+            if all.spans.values().map(IdSet::span_count).sum::<usize>() > ID_RANGES_MAX {
+                return Err(BatchImportError::Interleaved(source));
+            }
+        }
+        for candle in new {
+            let candle = TableCandle { origin, ..candle };
+            stored.insert(candle.open_us, candle.clone()); // A later group may have the same source.
+            all.rows.push(ExternalCandle { interval, candle, import: Arc::clone(&import) });
+        }
+        all.counts.push(counts);
+    }
+    Ok(all)
+}
+
+/// Returns, by [`SpanKey`], the minutes of each span that are within the times that `limit` gives for it.
+fn minutes_of_spans(
+    spans: &ExternalSpans,
+    limit: impl Fn(&String, &ExternalSpan) -> Range<u64>,
+) -> IdsBySource {
+    let mut all = IdsBySource::new();
+    for (source, span) in spans.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)))
+    {
+        let limit = limit(source, span);
+        let times = span.times.start.max(limit.start)..span.times.end.min(limit.end);
+        if !times.is_empty() {
+            let key =
+                SpanKey { source: source.clone(), interval: span.interval, origin: span.origin };
+            all.entry(key.to_string()).or_default().insert_range(to_minutes(times));
+        }
+    }
+    all
+}
+
+/// Converts a span of whole minutes, which must not be empty.
+fn to_minutes(times_us: Range<u64>) -> IdRange {
+    IdRange { first: minute_of(times_us.start), last: minute_of(times_us.end - 1) }
+}
