@@ -17,6 +17,9 @@ pub const RETURN_HOURS: [u64; 5] = [1, 4, 12, 24, 168];
 pub const WINDOW_HOURS: u64 = 200;
 /// The number of hourly candles in the smoothing period of the RSI and ATR indicators.
 const SMOOTHING_PERIOD: usize = 14;
+/// A return may begin at the close of a candle that ends before its period does, if the period is at least this many
+/// times as long as the candle.
+const PERIOD_PER_CANDLE_MIN: u64 = 24;
 /// The window of VWAP and of the average volume, in hours.
 const DAY_HOURS: usize = 24;
 
@@ -29,12 +32,27 @@ pub struct FactorInput<'a> {
     /// The last hourly candle before those in `hours`. It is given only if `hours` has no candle old enough to supply
     /// the starting price of some return.
     pub earlier_candle: Option<&'a IntervalCandle>,
-    /// Sorted one-minute candles. For each of the [`reference_times`], they cover the span from the start of that
-    /// time's hour up to that time.
-    pub minutes: &'a [IntervalCandle],
-    /// Returns why a time span without candles may be missing trades, or `None` if the span is known to have had no
-    /// trades. The `bool` argument says whether a candle next to the span is known to have all its trades.
-    pub gap_unproven_reason: &'a dyn Fn(Range<u64>, bool) -> Option<UnprovenReason>,
+    /// For each of the [`reference_times`], the finest candles around that time.
+    pub nearby: [NearbyCandles<'a>; 6],
+    /// Returns why a time span without candles of an interval may be missing trades, or `None` if the span is known to
+    /// have had no trades. The `bool` argument says whether trade ids link the span to a complete candle next to it.
+    pub gap_unproven_reason: &'a dyn Fn(Interval, Range<u64>, bool) -> Option<UnprovenReason>,
+}
+
+/// Sorted candles of one interval, in which the last price before some time is looked up.
+#[derive(Clone, Copy)]
+pub struct NearbyCandles<'a> {
+    pub interval: Interval,
+    /// For an interval below an hour: at least the last candle of that time's hour that ends by then, and the candle
+    /// that the time falls into. For an interval above an hour: also the earlier ones. Unused for an hour.
+    pub candles: &'a [IntervalCandle],
+}
+
+/// The last price before some time.
+#[derive(Clone, Copy)]
+struct Reference<'a> {
+    candle: &'a IntervalCandle,
+    unproven_reason: Option<UnprovenReason>,
 }
 
 /// Returns the times at which prices are compared: `as_of_us`, then the start of each period in [`RETURN_HOURS`].
@@ -52,6 +70,8 @@ struct Bar {
     close: f64,
     volume: f64,
     quote_volume: f64,
+    /// Whether the candle had no quote volume, so that its typical price was used.
+    is_quote_volume_estimated: bool,
     unproven_reason: Option<UnprovenReason>,
 }
 
@@ -65,18 +85,22 @@ struct Reasons {
 /// Computes a source's factors, or returns `None` if the source has no known price. The caller fills in the fields that
 /// depend on the current time.
 pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
-    let references: Vec<_> =
-        reference_times(input.as_of_us).map(|at| input.last_candle_before(at)).collect();
-    let (latest, price_doubt) = references[0]?;
+    let references: Vec<_> = reference_times(input.as_of_us)
+        .zip(input.nearby)
+        .map(|(at_us, nearby)| input.last_price_before(at_us, input.as_of_us - at_us, nearby))
+        .collect();
+    let Reference { candle: latest, unproven_reason: price_doubt } = references[0]?;
     let price = to_f64(latest.candle.close);
     let mut reasons = Reasons::default();
     reasons.record("price", Some((Some(price), price_doubt)));
     let mut change = |name, n: usize| {
-        let change = |(earlier, doubt): (&IntervalCandle, _)| {
-            (Some(price / to_f64(earlier.candle.close) - 1.0), price_doubt.max(doubt))
+        let change = |earlier: Reference<'_>| {
+            let change = ratio(price, to_f64(earlier.candle.candle.close)).map(|it| it - 1.0);
+            (change, price_doubt.max(earlier.unproven_reason))
         };
         reasons.record(name, references[n].map(change))
     };
+    let inputs = references.iter().flatten().map(|it| it.candle).chain(input.hours);
     let mut row = FactorRow {
         venue: latest.candle.venue.to_string(),
         symbol: latest.candle.symbol.to_string(),
@@ -87,6 +111,8 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
         return_12h: change("return_12h", 3),
         return_24h: change("return_24h", 4),
         return_7d: change("return_7d", 5),
+        last_trade: Some(WallTime(latest.candle.open_us / 1000)),
+        origin: inputs.map(|it| it.candle.origin).max().unwrap_or_default(),
         ..FactorRow::default()
     };
     let bars = input.bars();
@@ -102,8 +128,15 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let all = bars.split_first().and_then(|(first, rest)| {
         unproven_reason_for_close(first.unproven_reason).max(worst(rest))
     });
-    let vwap =
-        |day: &[Bar]| (ratio(sum(day, |it| it.quote_volume), sum(day, |it| it.volume)), worst(day));
+    let turnover = |day: &[Bar]| {
+        let is_estimated = day.iter().any(|it| it.is_quote_volume_estimated);
+        let doubt = worst(day).max(is_estimated.then_some(UnprovenReason::Estimated));
+        (sum(day, |it| it.quote_volume), doubt)
+    };
+    let vwap = |day: &[Bar]| {
+        let (value, doubt) = turnover(day);
+        (ratio(value, sum(day, |it| it.volume)), doubt)
+    };
     let relative_volume = |bars: &[Bar]| {
         let mean = sum(&bars[..DAY_HOURS], |it| it.volume) / DAY_HOURS as f64;
         (ratio(bars[DAY_HOURS].volume, mean), worst(bars))
@@ -113,6 +146,8 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     row.vwap = reasons.record("vwap", last(DAY_HOURS).map(vwap));
     row.relative_volume =
         reasons.record("relative_volume", last(DAY_HOURS + 1).map(relative_volume));
+    let turnover = last(DAY_HOURS).map(turnover).map(|(value, doubt)| (Some(value), doubt));
+    row.turnover_24h = reasons.record("turnover_24h", turnover);
     let doubt = reasons.factors_by_unproven_reason.last_key_value().map(|(doubt, _)| *doubt);
     let (complete, quality) = (doubt.is_none(), Some(Quality::of(doubt)));
     Some(FactorRow { complete, quality, reason: reasons.text(), ..row })
@@ -147,58 +182,95 @@ impl Reasons {
 }
 
 impl FactorInput<'_> {
-    /// Returns the last candle before the minute `at_us`, together with the reason, if any, why that candle's close may
-    /// not be the last traded price before `at_us`.
-    fn last_candle_before(&self, at_us: u64) -> Option<(&IntervalCandle, Option<UnprovenReason>)> {
-        let hour = Interval::Hour.floor(at_us);
-        let minute =
-            self.minutes[..self.minutes.partition_point(|it| it.candle.open_us < at_us)].last();
+    /// Returns the last price before the minute `at_us`, which begins a period of `period_us`.
+    fn last_price_before<'a>(
+        &'a self,
+        at_us: u64,
+        period_us: u64,
+        NearbyCandles { interval, candles }: NearbyCandles<'a>,
+    ) -> Option<Reference<'a>> {
+        let split = |all: &'a [IntervalCandle], at_us| {
+            all.split_at(all.partition_point(|it| it.candle.open_us < at_us))
+        };
+        let (cut, hour) = (interval.floor(at_us), Interval::Hour.floor(at_us));
+        let (hours_before, hours_after) = split(self.hours, hour);
         let (before, after) =
-            self.hours.split_at(self.hours.partition_point(|it| it.candle.open_us < hour));
-        let minute = minute.filter(|it| it.candle.open_us >= hour);
-        let last = minute.or(before.last()).or(self.earlier_candle)?;
-        let own =
-            if minute.is_some() { None } else { unproven_reason_for_close(last.unproven_reason) };
-        let next = after.first().filter(|next| minute.is_none() || next.candle.open_us == hour);
-        let is_linked =
-            last.unproven_reason.is_none() || next.is_some_and(|it| it.unproven_reason.is_none());
+            split(if interval == Interval::Hour { self.hours } else { candles }, cut);
+        let by_hours = hours_before.last().or(self.earlier_candle);
+        let in_hour = before.last().filter(|it| it.candle.open_us >= hour);
+        let last = if interval > Interval::Hour { before.last() } else { in_hour.or(by_hours) }?;
+        let next = hours_after.first().filter(|it| in_hour.is_none() || it.candle.open_us == hour);
+        let is_linked = last.links_gaps() || next.is_some_and(IntervalCandle::links_gaps);
+        let gap = |interval, times| (self.gap_unproven_reason)(interval, times, is_linked);
+
         let since_us = last.candle.open_us + last.interval.micros();
-        Some((last, own.max((self.gap_unproven_reason)(since_us..at_us, is_linked))))
+        let mut doubt = gap(interval.max(last.interval), since_us..cut.min(hour).max(since_us));
+        if since_us.max(hour) < cut {
+            doubt = doubt.max(gap(interval, since_us.max(hour)..cut));
+        }
+        if last.interval > Interval::Minute {
+            doubt = doubt.max(unproven_reason_for_close(last.unproven_reason));
+        }
+        let is_quiet = || {
+            after.first().is_none_or(|it| it.candle.open_us > cut)
+                && !gap(interval, cut..cut + interval.micros())
+                    .is_some_and(UnprovenReason::voids_values)
+        };
+        if cut < at_us && !is_quiet() {
+            let is_close_enough = interval.micros() * PERIOD_PER_CANDLE_MIN <= period_us;
+            let reason = if is_close_enough {
+                UnprovenReason::Estimated
+            } else {
+                UnprovenReason::NotRecorded
+            };
+            doubt = doubt.max(Some(reason));
+        }
+        Some(Reference { candle: last, unproven_reason: doubt })
     }
 
     fn bars(&self) -> Vec<Bar> {
         let (mut bars, length) = (Vec::new(), Interval::Hour.micros());
-        for (index, IntervalCandle { candle: hour, unproven_reason, .. }) in
-            self.hours.iter().enumerate()
-        {
-            let [high, low, close, volume, quote_volume] =
-                [hour.high, hour.low, hour.close, hour.volume, hour.quote_volume.unwrap_or(0)].map(to_f64);
-            bars.push(Bar {
-                high,
-                low,
-                close,
-                volume,
-                quote_volume,
-                unproven_reason: *unproven_reason,
-            });
+        for (index, hour) in self.hours.iter().enumerate() {
+            let bar = Bar::of(hour);
+            bars.push(bar);
             let next = self.hours.get(index + 1);
-            let is_linked =
-                unproven_reason.is_none() || next.is_some_and(|it| it.unproven_reason.is_none());
+            let is_linked = hour.links_gaps() || next.is_some_and(IntervalCandle::links_gaps);
             let next_us = next.map_or(Interval::Hour.floor(self.as_of_us), |it| it.candle.open_us);
-            bars.extend((hour.open_us / length + 1..next_us / length).map(|quiet| {
-                let unproven_reason =
-                    (self.gap_unproven_reason)(quiet * length..(quiet + 1) * length, is_linked);
-                Bar {
-                    high: close,
-                    low: close,
-                    close,
-                    volume: 0.0,
-                    quote_volume: 0.0,
-                    unproven_reason,
-                }
+            bars.extend((hour.candle.open_us / length + 1..next_us / length).map(|quiet| {
+                let times = quiet * length..(quiet + 1) * length;
+                Bar::flat(bar.close, (self.gap_unproven_reason)(Interval::Hour, times, is_linked))
             }));
         }
         bars
+    }
+}
+
+impl Bar {
+    fn of(IntervalCandle { candle, unproven_reason, .. }: &IntervalCandle) -> Self {
+        let [high, low, close, volume] =
+            [candle.high, candle.low, candle.close, candle.volume].map(to_f64);
+        Self {
+            high,
+            low,
+            close,
+            volume,
+            quote_volume: candle.quote_volume.map_or((high + low + close) / 3.0 * volume, to_f64),
+            is_quote_volume_estimated: candle.quote_volume.is_none(),
+            unproven_reason: *unproven_reason,
+        }
+    }
+
+    fn flat(close: f64, unproven_reason: Option<UnprovenReason>) -> Self {
+        let (volume, quote_volume, is_quote_volume_estimated) = Default::default();
+        Self {
+            high: close,
+            low: close,
+            close,
+            volume,
+            quote_volume,
+            is_quote_volume_estimated,
+            unproven_reason,
+        }
     }
 }
 
@@ -249,6 +321,63 @@ mod tests {
         IntervalCandle { interval: Interval::Hour, ..candle(n * HOUR, price, quantity) }
     }
 
+    fn nearby(interval: Interval, candles: &[IntervalCandle]) -> [NearbyCandles<'_>; 6] {
+        [NearbyCandles { interval, candles }; 6]
+    }
+
+    #[test]
+    fn returns_from_longer_candles_are_estimated_or_null() {
+        let hours: Vec<_> =
+            (0..200).filter(|n| *n != 188).map(|n| hour(n, 100 + i128::from(n), 2)).collect();
+        let latest = [candle(200 * HOUR, 400, 1)];
+        let at = |minutes: u64| {
+            let mut nearby = nearby(Interval::Hour, &[]);
+            nearby[0] = NearbyCandles { interval: Interval::Minute, candles: &latest };
+            let (as_of_us, hours) = (200 * HOUR + minutes * 60_000_000, &hours);
+            let gap_unproven_reason = &|_, _, _| None;
+            compute(&FactorInput {
+                as_of_us,
+                hours,
+                earlier_candle: None,
+                nearby,
+                gap_unproven_reason,
+            })
+            .unwrap()
+        };
+        let row = at(10);
+        assert_eq!((row.return_1h, row.return_4h), (None, None));
+        // The hour in which the period begins has no trade, so the previous close is exact.
+        assert_eq!(row.return_12h, Some(400.0 / 287.0 - 1.0));
+        assert_eq!(row.return_24h, Some(400.0 / 275.0 - 1.0));
+        assert_eq!(
+            row.reason,
+            "not recorded: return_1h, return_4h; estimated: return_24h, return_7d"
+        );
+        assert!(at(0).complete && at(0).return_1h == Some(299.0 / 298.0 - 1.0));
+    }
+
+    #[test]
+    fn turnover_is_estimated_from_the_typical_price_without_a_quote_volume() {
+        let mut hours: Vec<_> = (0..25).map(|n| hour(n, 10, 2)).collect();
+        let of = |hours: &[IntervalCandle]| {
+            let (as_of_us, nearby) = (25 * HOUR, nearby(Interval::Minute, &[]));
+            let gap_unproven_reason = &|_, _, _| None;
+            compute(&FactorInput {
+                as_of_us,
+                hours,
+                earlier_candle: None,
+                nearby,
+                gap_unproven_reason,
+            })
+            .unwrap()
+        };
+        assert_eq!((of(&hours).turnover_24h, of(&hours).complete), (Some(480.0), true));
+        (hours[7].candle.quote_volume, hours[7].candle.high) = (None, 13 * ONE);
+        let row = of(&hours);
+        assert_eq!((row.turnover_24h, row.quality), (Some(482.0), Some(Quality::Provisional)));
+        assert!(row.reason.starts_with("estimated: vwap, turnover_24h"), "{}", row.reason);
+    }
+
     #[test]
     fn span_without_candles_is_quiet_only_if_proven_empty() {
         let hours: Vec<_> = (0..200)
@@ -256,7 +385,7 @@ mod tests {
             .map(|n| hour(n, 100 + i128::from(n), 1))
             .collect();
         let with = |unproven_reason: Option<UnprovenReason>| {
-            let gap_unproven_reason = |times: Range<u64>, _| {
+            let gap_unproven_reason = |_, times: Range<u64>, _| {
                 unproven_reason.filter(|_| times.start < 190 * HOUR && times.end > 150 * HOUR)
             };
             let (as_of_us, hours, gap_unproven_reason) = (200 * HOUR, &hours, &gap_unproven_reason);
@@ -264,7 +393,7 @@ mod tests {
                 as_of_us,
                 hours,
                 earlier_candle: None,
-                minutes: &[],
+                nearby: nearby(Interval::Minute, &[]),
                 gap_unproven_reason,
             })
             .unwrap()
@@ -282,7 +411,7 @@ mod tests {
         assert_eq!((unknown.return_4h, unknown.return_7d), (quiet.return_4h, quiet.return_7d));
         assert_eq!(
             unknown.reason,
-            "not recorded: return_12h, return_24h, rsi, atr, vwap, relative_volume"
+            "not recorded: return_12h, return_24h, rsi, atr, vwap, relative_volume, turnover_24h"
         );
         assert_eq!((unknown.complete, unknown.quality), (false, Some(Quality::Unknown)));
     }
@@ -303,9 +432,9 @@ mod tests {
             compute(&FactorInput {
                 as_of_us: 30 * HOUR + 600_000_000,
                 hours,
-                minutes: &minutes,
+                nearby: nearby(Interval::Minute, &minutes),
                 earlier_candle: None,
-                gap_unproven_reason: &|_, _| None,
+                gap_unproven_reason: &|_, _, _| None,
             })
             .unwrap()
         };

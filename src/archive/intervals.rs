@@ -45,7 +45,17 @@ pub enum Interval {
 
 impl Interval {
     /// All intervals, shortest first.
-    pub const ALL: [Self; 9] = [Self::Minute, Self::FiveMinutes, Self::QuarterHour, Self::HalfHour, Self::Hour, Self::FourHours, Self::TwelveHours, Self::Day, Self::Week];
+    pub const ALL: [Self; 9] = [
+        Self::Minute,
+        Self::FiveMinutes,
+        Self::QuarterHour,
+        Self::HalfHour,
+        Self::Hour,
+        Self::FourHours,
+        Self::TwelveHours,
+        Self::Day,
+        Self::Week,
+    ];
 
     /// The intervals longer than a minute, which this table stores.
     pub const ABOVE_ONE_MINUTE: [Self; 5] =
@@ -94,6 +104,11 @@ impl Interval {
         self.floor(at_us.saturating_add(self.micros() - 1))
     }
 
+    /// Returns the next shorter interval.
+    pub fn shorter(self) -> Option<Self> {
+        Self::ALL.into_iter().rfind(|it| *it < self)
+    }
+
     /// Returns the stored interval from which readers sum this one, which is the interval itself if it is stored.
     pub fn stored(self) -> Self {
         match self {
@@ -115,7 +130,8 @@ impl std::str::FromStr for Interval {
 
     fn from_str(text: &str) -> Result<Self, InvalidOption> {
         // `M` is not folded to lower case, because `1M` is a month at most venues.
-        let name = text.trim().replace('H', "h").replace('D', "d").replace('W', "w").replace("min", "m");
+        let name =
+            text.trim().replace('H', "h").replace('D', "d").replace('W', "w").replace("min", "m");
         let units = [("m", 1), ("h", 60), ("d", 1_440), ("w", 10_080)];
         let minutes = units.into_iter().find_map(|(unit, minutes)| {
             name.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(minutes)
@@ -172,7 +188,9 @@ mod tests {
 
     #[test]
     fn intervals_are_read_in_any_unit() {
-        for (text, name) in [("30min", "30m"), ("12H", "12h"), ("24h", "1d"), ("7d", "1w"), (" 1W", "1w")] {
+        for (text, name) in
+            [("30min", "30m"), ("12H", "12h"), ("24h", "1d"), ("7d", "1w"), (" 1W", "1w")]
+        {
             assert_eq!(text.parse::<Interval>().unwrap().as_str(), name);
         }
         for text in ["1M", "2h", "", "m", "99999999999999999w"] {

@@ -1,5 +1,7 @@
 //! Response types of the workers' read API and import API.
 
+pub use crate::imports::ImportStatus;
+
 use crate::candles::CandleOrigin;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::Quality;
@@ -242,28 +244,6 @@ pub struct DataFactors {
     pub rows: Vec<FactorRow>,
 }
 
-/// `GET /v1/cold/imports`: an import that stored rows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct ImportStatus {
-    /// The import's id, such as `I-3f9a1c27e0`.
-    pub id: String,
-    /// The user who ran the import.
-    pub by: String,
-    /// When the import first wrote to the table.
-    pub at: WallTime,
-    /// The names of the imported files.
-    pub name: String,
-    /// The number of rows that the import added, by source.
-    pub rows: BTreeMap<String, u64>,
-    /// The number of rows that a revert has removed.
-    pub removed: u64,
-    /// The import's state: `stored`, `reverting` or `reverted`.
-    pub state: String,
-    /// The user who reverted the import.
-    pub reverted_by: Option<String>,
-}
-
 /// The response of `POST /v1/cold/imports/finish` and `/revert`. Each request does a limited part of the work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -293,7 +273,9 @@ mod rfc3339 {
             at.map(|at| at.to_string()).serialize(to)
         }
 
-        pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<WallTime>, D::Error> {
+        pub fn deserialize<'de, D: Deserializer<'de>>(
+            from: D,
+        ) -> Result<Option<WallTime>, D::Error> {
             let text = Option::<String>::deserialize(from)?;
             text.map(|it| WallTime::parse(&it).map_err(D::Error::custom)).transpose()
         }

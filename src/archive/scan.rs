@@ -10,7 +10,8 @@ use crate::version::DataFile;
 use cryptorun_core::types::symbol::Symbol;
 use parquet::column::reader::get_typed_column_reader;
 use parquet::data_type::{
-    BoolType, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int32Type, Int64Type,
+    BoolType, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int32Type,
+    Int64Type,
 };
 use parquet::file::metadata::RowGroupMetaData;
 use parquet::file::reader::{ChunkReader, FileReader, RowGroupReader, SerializedFileReader};
@@ -81,7 +82,8 @@ impl Selection {
     }
 }
 
-fn parse_source(source: &str) -> Option<(&str, Symbol)> {
+/// Splits a name such as `kraken:BTC/USD` into venue and symbol.
+pub fn parse_source(source: &str) -> Option<(&str, Symbol)> {
     let (venue, symbol) = source.split_once(':')?;
     Some((venue, Symbol::parse_exact(symbol).ok()?))
 }

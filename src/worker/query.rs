@@ -3,11 +3,13 @@
 //! Table reads block, so they run off the runtime's thread. A result depends only on the warm scope's position and the
 //! table versions, so regions at the same position and versions return the same values.
 
+pub(crate) mod cache;
 pub mod candles;
 pub mod factors;
 pub mod history;
 pub mod limit;
 pub mod minutes;
+mod origins;
 pub mod provenance;
 pub mod reads;
 pub mod service_levels;

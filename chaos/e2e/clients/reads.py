@@ -17,7 +17,7 @@ from data_api import Worker
 from world import REGIONS, REPOSITORY, Demo, check, demo, wait_for
 
 EAST = REGIONS[0]
-MINUTES = {"1m": 1, "5m": 5, "15m": 15, "1h": 60, "4h": 240, "1d": 1440}
+MINUTES = {"1m": 1, "5m": 5, "15m": 15, "30m": 30, "1h": 60, "4h": 240, "12h": 720, "1d": 1440}
 RETURNS = {"1h": 1, "4h": 4, "12h": 12, "24h": 24, "7d": 168}
 TOLERANCE = 1e-9
 COLUMNS = "venue, symbol, epoch_us(time), open, high, low, close, volume, quote_volume, trades"
@@ -48,8 +48,14 @@ def expected_factors(minutes: Any, as_of: Any) -> dict[str, float]:
         "rsi": talib.RSI(close, 14).iloc[-1],
         "atr": talib.ATR(hours.high.fillna(close), hours.low.fillna(close), close, 14).iloc[-1],
         "vwap": hours.quote_volume.iloc[-24:].sum() / volume.iloc[-24:].sum(),
+        "turnover_24h": hours.quote_volume.iloc[-24:].sum(),
         "relative_volume": volume.iloc[-1] / volume.iloc[-25:-1].mean(),
     }
+
+
+def replicated(row: dict[str, Any]) -> dict[str, Any]:
+    """Leaves out the age, which depends on the time of the request, and the values of the region's own order books."""
+    return {key: row[key] for key in row if key != "staleness" and "spread" not in key and "depth" not in key}
 
 
 def compare(world: Demo, when: str) -> None:
@@ -66,11 +72,10 @@ def compare(world: Demo, when: str) -> None:
             wrong += differences(
                 CANDLES, f"SELECT {COLUMNS} FROM read_parquet($3)", [trades, length * 60_000_000, file]
             )
-        check(f"{name}: candles of six intervals equal DuckDB's", not wrong, wrong)
+        check(f"{name}: candles of eight intervals equal DuckDB's", not wrong, wrong)
         minutes = duckdb.execute(CANDLES, [trades, 60_000_000]).df().sort_values("start")
         minutes.index = pandas.to_datetime(minutes.start, unit="us", utc=True)
-        # The age depends on the time of the request.
-        served.append([{key: it[key] for key in it if key != "staleness"} for it in worker.rows("factors")])
+        served.append([replicated(it) for it in worker.rows("factors")])
         with_history = [it for it in served[-1] if it["return_7d"] is not None]
         for row in with_history:
             own = minutes[(minutes.venue == row["venue"]) & (minutes.symbol == row["symbol"])]
@@ -84,7 +89,7 @@ def compare(world: Demo, when: str) -> None:
 
 def commands(world: Demo) -> None:
     scan = world.run("warm", "scan", "--limit", "3")
-    check("warm scan shows every column", len(scan.splitlines()) == 5 and "–" not in scan, scan)
+    check("warm scan shows every column", scan.count("/USD") == 3 and "–" not in scan, scan)
     hours = world.run(
         *["warm", "get", "--symbol", "btc-usd,ETH/USD", "--venue", "binance.us"],
         *["--interval", "1h", "--since", "2d", "-o", "csv"],

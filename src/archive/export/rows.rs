@@ -1,8 +1,10 @@
 //! Column definitions for exported trades, candles and factors.
 
-use super::ExportCell::{Boolean, Decimal, Float, Integer, OptionalBoolean, OptionalDecimal, OptionalTime, Text, Time};
+use super::ExportCell::{
+    Boolean, Decimal, Float, Integer, OptionalBoolean, OptionalDecimal, OptionalTime, Text, Time,
+};
 use super::{Column, ExportRow};
-use crate::candles::TableCandle;
+use crate::candles::{CandleOrigin, TableCandle};
 use crate::import::batch::is_synthetic_id;
 use crate::intervals::Interval;
 use crate::responses::FactorRow;
@@ -20,6 +22,14 @@ pub struct IntervalCandle {
     pub closed: bool,
     /// Why the candle may be missing trades; `None` exactly if `candle.complete` is true.
     pub unproven_reason: Option<UnprovenReason>,
+}
+
+impl IntervalCandle {
+    /// Returns whether the trades before and after this candle are stored, so that adjacent spans without candles had
+    /// no trades. Only trade ids show that; a fetched or imported candle says nothing about its neighbours.
+    pub fn links_gaps(&self) -> bool {
+        self.unproven_reason.is_none() && self.candle.origin == CandleOrigin::Trades
+    }
 }
 
 impl ExportRow for TableTrade {

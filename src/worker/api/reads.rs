@@ -70,7 +70,7 @@ pub(super) async fn candles(
     let (reader, history) = api.candle_reader(&scopes, &selection, at).await?;
     let summary = match (&scopes.warm, &history) {
         (None, Some(history)) => api.summary_of_trades(&scopes, history, &assessed, false),
-        _ => reader.quality_summary(&assessed),
+        _ => reader.quality_summary(interval, &assessed),
     };
     let origin = api.data_origin(&scopes, history.as_ref(), summary);
     let live = reader.live_sources.iter().map(|it| it.source.to_string());
@@ -111,8 +111,8 @@ pub(super) async fn trades(
     let newest = |source: &Source| {
         history.ids.get(&source.to_string())?.within(&IdSet::span(0, synthetic_id_at(0) - 1)).last()
     };
-    let live =
-        api.followed_sources(&scopes).filter(|it| reads_live && is_source_selected(&selection, it));
+    let followed = scopes.main.sources.current();
+    let live = followed.iter().filter(|it| reads_live && is_source_selected(&selection, it));
     let live: Vec<_> =
         live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
     let mut stored = api.run_on_read_pool(move || history.trades(selection)).await?;
@@ -149,9 +149,10 @@ impl WorkerApi {
         peer: &'a Peer,
         history: Option<&'a TableSnapshot>,
     ) -> impl Iterator<Item = String> {
-        let live = self.hot.sources().iter().filter(|it| self.may_send(it, peer));
-        let stored = history.into_iter().flat_map(|it| it.ids.keys().cloned());
-        live.map(ToString::to_string).chain(stored)
+        let live = self.hot.sources();
+        let live: Vec<_> =
+            live.iter().filter(|it| self.may_send(it, peer)).map(ToString::to_string).collect();
+        live.into_iter().chain(history.into_iter().flat_map(|it| it.source_names().cloned()))
     }
 
     async fn respond<R: ExportRow + Send>(

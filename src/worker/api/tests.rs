@@ -1,4 +1,9 @@
+mod factors;
+mod fetches;
+mod imports;
+mod liquidity;
 mod openapi;
+mod origins;
 mod quality;
 mod retention;
 

@@ -1,7 +1,7 @@
 //! Reads candles of any interval from the warm tier's one-minute candles and the cold tables.
 //!
 //! A longer candle is taken from a table if it is complete there and none of its minutes has been revised since.
-//! Otherwise it is aggregated from its one-minute candles.
+//! Otherwise it is aggregated from its one-minute candles. [`super::origins`] adds fetched and imported candles.
 
 use super::QueryError;
 use super::history::TableSnapshot;
@@ -10,15 +10,16 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
 use crate::tiers::cold::closed::{self, first_unclosed_minute, to_table_candle};
 use crate::tiers::hot::HotTier;
-use crate::tiers::quality::Timeline;
+use crate::tiers::quality::{Timeline, minutes_of};
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::export::IntervalCandle;
 use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Selection;
+use cryptorun_archive::scan::{Selection, parse_source};
 use cryptorun_archive::series;
 use cryptorun_core::types::position::Position;
+use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,10 +28,12 @@ use std::sync::OnceLock;
 const MINUTE_US: u64 = 60_000_000;
 
 pub struct CandleReader {
-    warm: Option<CandleStoreHandle>,
-    history: Option<TableSnapshot>,
+    pub(super) warm: Option<CandleStoreHandle>,
+    pub(super) history: Option<TableSnapshot>,
     /// The selected sources that the warm tier has.
     pub live_sources: Vec<LiveSource>,
+    /// The selected sources that only the tables have.
+    table_sources: Vec<TableSource>,
     /// The warm scope's log position when the quality of each source was determined. The candles read later are at
     /// least this new.
     pub position: Position,
@@ -43,7 +46,7 @@ pub struct CandleReader {
     /// time.
     now_us: u64,
     /// The warm tier's retention cutoff: candles before this time may have been deleted from the warm tier.
-    expired_before_us: u64,
+    pub(super) expired_before_us: u64,
 }
 
 pub struct LiveSource {
@@ -53,6 +56,23 @@ pub struct LiveSource {
     pub closed_to_us: u64,
     pub timeline: Timeline,
     ids_skipped_by_venue: IdSet,
+}
+
+struct TableSource {
+    venue: String,
+    symbol: Symbol,
+    timeline: Timeline,
+}
+
+/// A selected source of any tier.
+#[derive(Clone, Copy)]
+pub struct SourceView<'a> {
+    pub venue: &'a str,
+    pub symbol: &'a Symbol,
+    pub timeline: &'a Timeline,
+    /// Every candle that ends by this time has closed.
+    pub closed_to_us: u64,
+    pub live: Option<&'a LiveSource>,
 }
 
 impl CandleReader {
@@ -92,12 +112,14 @@ impl CandleReader {
             }
         }
         live_sources.sort_by(|a, b| a.key().cmp(&b.key()));
+        let table_sources = history.as_ref().map(|it| table_sources(it, selection, &live_sources));
         let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
         let revised_minutes = OnceLock::new();
         Ok(Self {
             warm,
             history,
             live_sources,
+            table_sources: table_sources.unwrap_or_default(),
             position,
             has_completeness_proofs,
             revised_minutes,
@@ -110,36 +132,103 @@ impl CandleReader {
         self.now_us
     }
 
-    /// Returns the quality of the selected sources during the selected times.
-    pub fn quality_summary(&self, selection: &Selection) -> QualitySummary {
-        let timelines = self.selected_live_sources(selection).map(|it| (&it.source, &it.timeline));
-        let has_others =
-            self.first_times(selection).len() > self.selected_live_sources(selection).count();
-        let summary =
-            timelines::summarize(timelines, &selection.times, self.history.as_ref(), has_others);
+    /// Returns the selected sources of all tiers: the live ones, then the others.
+    pub fn sources<'a>(&'a self, selection: &'a Selection) -> impl Iterator<Item = SourceView<'a>> {
+        let stored = self.table_sources.iter().map(|it| self.view_of(it));
+        let all = self.live_sources.iter().map(LiveSource::view).chain(stored);
+        all.filter(|it| selection.has_source(it.venue, it.symbol))
+    }
+
+    /// Returns the source of a candle, unless the candle is all that remains of it.
+    pub(super) fn source_of(&self, candle: &TableCandle) -> Option<SourceView<'_>> {
+        let key = (&*candle.venue, candle.symbol.as_str());
+        if let Ok(at) = self.live_sources.binary_search_by(|it| it.key().cmp(&key)) {
+            return Some(self.live_sources[at].view());
+        }
+        let found =
+            self.table_sources.binary_search_by(|it| (&*it.venue, it.symbol.as_str()).cmp(&key));
+        found.ok().map(|at| self.view_of(&self.table_sources[at]))
+    }
+
+    fn view_of<'a>(
+        &self,
+        TableSource { venue, symbol, timeline }: &'a TableSource,
+    ) -> SourceView<'a> {
+        SourceView { venue, symbol, timeline, closed_to_us: self.now_us, live: None }
+    }
+
+    /// Returns the quality of the selected sources' candles of `interval` during the selected times.
+    pub fn quality_summary(&self, interval: Interval, selection: &Selection) -> QualitySummary {
+        let (times, history) = (&selection.times, self.history.as_ref());
+        let live = self.selected_live_sources(selection).map(|it| (&it.source, &it.timeline));
+        let others = || self.sources(selection).filter(|it| it.live.is_none());
+        let has_trades =
+            |it: &SourceView<'_>| history.is_some_and(|all| all.ids.contains_key(&it.name()));
+        let summary = timelines::summarize(
+            live,
+            interval,
+            times,
+            history,
+            others().any(|it| has_trades(&it)),
+        );
+        let of_candles = others()
+            .filter(|it| !has_trades(it))
+            .filter_map(|it| it.timeline.unproven_reason_at(interval, times.clone(), false));
         QualitySummary {
             proven_to: summary.proven_to.filter(|_| self.has_completeness_proofs),
+            unproven_reason: summary.unproven_reason.max(of_candles.max()),
             ..summary
         }
     }
 
     /// Returns the selected sources of all tiers, each with a time before which it has no candle.
     pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, u64> {
-        let mut firsts: BTreeMap<_, _> = self
-            .selected_live_sources(selection)
-            .map(|it| (it.source.to_string(), it.first_us))
-            .collect();
-        let Some(history) = &self.history else { return firsts };
-        let Some(first_us) = history.first_us else { return firsts };
-        for source in history.ids.keys().filter(|it| selection.has_named_source(it)) {
-            let earliest = firsts.entry(source.clone()).or_insert(first_us);
-            *earliest = first_us.min(*earliest);
-        }
-        firsts
+        let first_time = |source: SourceView<'_>| {
+            let name = source.name();
+            let tables = self.history.as_ref().filter(|it| it.ids.contains_key(&name));
+            let firsts = [
+                source.live.map(|it| it.first_us),
+                tables.and_then(|it| it.first_us),
+                source.timeline.external().and_then(|it| Some(it.extent()?.start)),
+            ];
+            Some((name, firsts.into_iter().flatten().min()?))
+        };
+        self.sources(selection).filter_map(first_time).collect()
     }
 
-    /// Returns the selected candles by source and time. The times must be multiples of the interval.
-    pub fn read(
+    /// Returns the last one-minute candle in `times` straight from the warm tier, or `None` if the tables may have a
+    /// different one. This is much cheaper than [`Self::read`].
+    pub(super) fn last_warm_minute(
+        &self,
+        source: SourceView<'_>,
+        times: Range<u64>,
+    ) -> Result<Option<Option<IntervalCandle>>, QueryError> {
+        let Some((warm, live)) = self.warm.as_ref().zip(source.live) else { return Ok(None) };
+        let is_live = times.start >= live.timeline.live_from_us().max(self.expired_before_us);
+        let has_external =
+            live.timeline.external().is_some_and(|it| it.overlaps(None, Interval::Minute, &times));
+        if !is_live || has_external || self.has_imported_trades(source, &times) {
+            return Ok(None);
+        }
+        // The candle before the last one shows whether ids are missing between the two.
+        let rows = warm.query_blocking(|store| {
+            store.candles_latest(&live.source, times.start, times.end, 2)
+        })?;
+        let last = live.served_minutes(warm, rows, times).0.pop();
+        Ok(Some(last.map(|it| assess(Interval::Minute, it, &live.timeline, live.closed_to_us))))
+    }
+
+    /// Returns whether imported trades may lie in `times`.
+    pub(super) fn has_imported_trades(&self, source: SourceView<'_>, times: &Range<u64>) -> bool {
+        let imported =
+            self.history.as_ref().map(|it| &it.imported_minutes).filter(|it| !it.is_empty());
+        imported
+            .and_then(|it| it.get(&source.name()))
+            .is_some_and(|it| it.contains_any(minutes_of(times)))
+    }
+
+    /// Returns the selected candles that were computed from trades, by source and time. The interval must be stored.
+    pub(super) fn read_from_trades(
         &self,
         interval: Interval,
         selection: &Selection,
@@ -151,27 +240,20 @@ impl CandleReader {
         let mut rows = Vec::with_capacity(candles.len());
         let mut candles = candles.into_iter().peekable();
         while let Some(first) = candles.peek().cloned() {
-            let key = (&*first.venue, first.symbol.as_str());
-            let live = self.live_sources.binary_search_by(|it| it.key().cmp(&key));
             let in_tables;
-            let (timeline, closed_to_us) = match (live, &self.history) {
-                (Ok(at), _) => {
-                    (&self.live_sources[at].timeline, self.live_sources[at].closed_to_us)
-                }
-                (Err(_), history) => {
+            let (timeline, closed_to_us) = match self.source_of(&first) {
+                Some(source) => (source.timeline, source.closed_to_us),
+                None => {
                     let of_history = |history| timelines::of_history(history, &first.source());
-                    in_tables =
-                        history.as_ref().map_or_else(Timeline::without_live_record, of_history);
+                    in_tables = self
+                        .history
+                        .as_ref()
+                        .map_or_else(Timeline::without_live_record, of_history);
                     (&in_tables, self.now_us)
                 }
             };
             while let Some(candle) = candles.next_if(|it| it.has_same_source(&first)) {
-                let times = candle.open_us..candle.open_us + interval.micros();
-                let closed = times.end <= closed_to_us;
-                let unproven_reason =
-                    timeline.candle_unproven_reason(times, closed, candle.complete);
-                let candle = TableCandle { complete: unproven_reason.is_none(), ..candle };
-                rows.push(IntervalCandle { interval, candle, closed, unproven_reason });
+                rows.push(assess(interval, candle, timeline, closed_to_us));
             }
         }
         Ok(rows)
@@ -216,7 +298,7 @@ impl CandleReader {
         for live in self.selected_live_sources(selection) {
             let name = live.source.to_string();
             let imported = self.history.as_ref().and_then(|it| it.imported_minutes.get(&name));
-            let own = live.rows_in(&stored, |it| it);
+            let own = live.view().rows_in(&stored, |it| it);
             let (mut from, end) =
                 (selection.times.start.max(interval.floor(live.first_us)), selection.times.end);
             let mut complete = own
@@ -301,10 +383,6 @@ impl CandleReader {
 
     /// Returns a source's one-minute candles from the warm tier, and the open times of the candles that are withheld
     /// from readers.
-    ///
-    /// If the source's [`Timeline`] already accounts for a candle being incomplete, the candle is returned as
-    /// `complete`. Longer candles aggregated from these then inherit only the problems that the timeline does not know
-    /// about.
     fn warm_minutes(
         &self,
         live: &LiveSource,
@@ -316,13 +394,7 @@ impl CandleReader {
         let rows = warm.query_blocking(|store| {
             store.candles(&live.source, times.start, times.end, usize::MAX)
         })?;
-        let (rows, withheld) =
-            warm.filter_for_reader(rows, &live.source, &live.ids_skipped_by_venue, times);
-        let flagged = |it: &Candle| TableCandle {
-            complete: it.complete || live.timeline.has_known_unproven_reason(it.open_us),
-            ..to_table_candle(it)
-        };
-        Ok((rows.iter().map(flagged).collect(), withheld))
+        Ok(live.served_minutes(warm, rows, times))
     }
 
     fn selected_live_sources<'a>(
@@ -333,12 +405,51 @@ impl CandleReader {
     }
 }
 
-impl LiveSource {
+impl SourceView<'_> {
+    /// Returns the name by which the tables know the source, such as `kraken:BTC/USD`.
+    pub fn name(&self) -> String {
+        format!("{}:{}", self.venue, self.symbol)
+    }
+
     /// Returns this source's slice of `rows`, which must be sorted by source.
     pub fn rows_in<'a, R>(&self, rows: &'a [R], candle: impl Fn(&R) -> &TableCandle) -> &'a [R] {
-        let order = |row: &R| (&*candle(row).venue, candle(row).symbol.as_str()).cmp(&self.key());
+        let order =
+            |row: &R| (&*candle(row).venue, &candle(row).symbol).cmp(&(self.venue, self.symbol));
         let rest = &rows[rows.partition_point(|it| order(it).is_lt())..];
         &rest[..rest.partition_point(|it| order(it).is_eq())]
+    }
+}
+
+impl LiveSource {
+    fn view(&self) -> SourceView<'_> {
+        let (venue, symbol) = (self.source.venue.as_str(), &self.source.symbol);
+        SourceView {
+            venue,
+            symbol,
+            timeline: &self.timeline,
+            closed_to_us: self.closed_to_us,
+            live: Some(self),
+        }
+    }
+
+    /// Converts stored rows from `times` to the candles that readers may see, and lists the minutes that are withheld.
+    ///
+    /// If the source's [`Timeline`] already accounts for a candle being incomplete, the candle is returned as
+    /// `complete`. Longer candles aggregated from these then inherit only the problems that the timeline does not know
+    /// about.
+    fn served_minutes(
+        &self,
+        warm: &CandleStoreHandle,
+        rows: Vec<Candle>,
+        times: Range<u64>,
+    ) -> (Vec<TableCandle>, Vec<u64>) {
+        let (rows, withheld) =
+            warm.filter_for_reader(rows, &self.source, &self.ids_skipped_by_venue, times);
+        let flagged = |it: &Candle| TableCandle {
+            complete: it.complete || self.timeline.has_known_unproven_reason(it.open_us),
+            ..to_table_candle(it)
+        };
+        (rows.iter().map(flagged).collect(), withheld)
     }
 
     /// Returns the sort key that the tables use for this source.
@@ -349,6 +460,50 @@ impl LiveSource {
 
 pub fn is_source_selected(selection: &Selection, source: &Source) -> bool {
     selection.has_source(source.venue.as_str(), &source.symbol)
+}
+
+/// Returns a selection that has these sources, and all other combinations of their venues and symbols.
+pub(super) fn selection_of<'a>(
+    sources: impl IntoIterator<Item = SourceView<'a>>,
+    times: Range<u64>,
+) -> Selection {
+    let (venues, symbols): (BTreeSet<&str>, _) =
+        sources.into_iter().map(|it| (it.venue, it.symbol.clone())).unzip();
+    Selection { venues: venues.into_iter().map(str::to_owned).collect(), symbols, times }
+}
+
+/// Returns the selected sources of the tables that are not in `live`, in the tables' order.
+fn table_sources(
+    history: &TableSnapshot,
+    selection: &Selection,
+    live: &[LiveSource],
+) -> Vec<TableSource> {
+    let names = history.source_names().filter_map(|name| Some((parse_source(name)?, name)));
+    let is_wanted = |((venue, symbol), _): &((&str, Symbol), &String)| {
+        selection.has_source(venue, symbol)
+            && live.binary_search_by(|it| it.key().cmp(&(venue, symbol.as_str()))).is_err()
+    };
+    let sorted: BTreeMap<_, _> = names.filter(is_wanted).collect();
+    let source = |((venue, symbol), name): ((&str, Symbol), &String)| TableSource {
+        venue: venue.to_owned(),
+        symbol,
+        timeline: timelines::of_history(history, name),
+    };
+    sorted.into_iter().map(source).collect()
+}
+
+/// Adds its quality to a candle that was computed from trades.
+fn assess(
+    interval: Interval,
+    candle: TableCandle,
+    timeline: &Timeline,
+    closed_to_us: u64,
+) -> IntervalCandle {
+    let times = candle.open_us..candle.open_us + interval.micros();
+    let closed = times.end <= closed_to_us;
+    let unproven_reason = timeline.candle_unproven_reason(times, closed, candle.complete);
+    let candle = TableCandle { complete: unproven_reason.is_none(), ..candle };
+    IntervalCandle { interval, candle, closed, unproven_reason }
 }
 
 /// Merges one-minute candles from the warm tier with sorted candles from a cold table. The table's candle replaces an

@@ -1,31 +1,65 @@
-//! Computes the latest factors of every live source.
+//! Computes the factors of the selected sources, for the latest time or for past times.
+
+mod inputs;
+pub mod past;
 
 use super::QueryError;
-use super::candles::{CandleReader, LiveSource};
-use cryptorun_archive::export::IntervalCandle;
-use cryptorun_archive::factors::{self, FactorInput, WINDOW_HOURS};
+use super::candles::{CandleReader, SourceView, selection_of};
+use crate::ingest::ids::IdSet;
+use crate::tiers::quality::ExternalCover;
 use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::liquidity::Liquidity;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::scan::Selection;
+use cryptorun_core::model::universe::{UniverseExit, UniverseSpan};
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
+use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
+use inputs::{FactorRequest, PRICE_LOOKBACK_US};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Factors older than this are marked incomplete. The limit is the sum of one minute, the time allowed for late trades,
 /// the longest batch interval and a margin.
 const AS_OF_AGE_MAX: Millis = Millis::secs(150);
-/// For a pair that rarely trades, how far before the factors' window of hourly candles to search for the last price.
-const PRICE_LOOKBACK_US: u64 = 30 * 24 * 3_600_000_000;
-const TRADING: &str = "trading";
+
+pub const TRADING: &str = "trading";
+const HALTED: &str = "halted";
+const UNFOLLOWED: &str = "unfollowed";
+pub const DELISTED: &str = "delisted";
+pub const IMPORTED: &str = "imported";
+/// The values of a row's `status`.
+pub const STATUSES: [&str; 5] = [TRADING, HALTED, DELISTED, UNFOLLOWED, IMPORTED];
 
 /// A source's factors, computed at one position of the warm log.
 #[derive(Clone)]
 pub struct Factors {
-    row: FactorRow,
+    pub row: FactorRow,
+    pub symbol: Symbol,
     /// The time up to which all the source's trades are known to be stored. For a pair that is trading, this is at most
     /// a minute after `row.as_of`, because later trades are not in a closed candle yet.
     pub proven_to: WallTime,
 }
+
+/// Computes the latest factors again and again. It keeps the rows of sources that are not recorded, which rarely change
+/// and may each need other files.
+#[derive(Default)]
+pub struct LatestFactors {
+    unrecorded: BTreeMap<String, (StoredHistory, Option<FactorRow>)>,
+}
+
+/// Everything that the factors of a source that is not recorded depend on.
+#[derive(PartialEq)]
+struct StoredHistory {
+    closed_to_us: Option<u64>,
+    kept_from_day_us: u64,
+    /// The trade ids in the tables, and the minutes whose candles await a rebuild.
+    ids: [Option<IdSet>; 2],
+    external: Option<Arc<ExternalCover>>,
+}
+
+/// The spans in which pairs were members of a scope's rule, by venue and symbol.
+pub struct Memberships<'a>(BTreeMap<(&'a str, &'a Symbol), Vec<&'a UniverseSpan>>);
 
 impl Factors {
     /// Returns whether the source's trades are still being recorded and the venue has not halted trading in the pair.
@@ -46,82 +80,196 @@ impl Factors {
         row
     }
 
-    pub fn source(&self) -> (&str, &str) {
-        (&self.row.venue, &self.row.symbol)
+    fn new(row: FactorRow, source: SourceView<'_>, status: &str, proven_to: WallTime) -> Self {
+        let complete = row.complete && status == TRADING;
+        let row = FactorRow { complete, status: status.to_owned(), ..row };
+        Self { row, symbol: source.symbol.clone(), proven_to }
     }
 }
 
-/// Returns the factors by venue and symbol.
+/// Returns the latest factors by venue and symbol, for a scope without a rule.
 pub fn compute_latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
-    let mut by_time = BTreeMap::<u64, Vec<&LiveSource>>::new();
-    for live in &reader.live_sources {
-        by_time
-            .entry(live.timeline.last_time_with_known_data(live.closed_to_us))
-            .or_default()
-            .push(live);
-    }
-    let mut rows = Vec::new();
-    for (as_of_us, sources) in by_time {
-        let end = Interval::Hour.floor(as_of_us);
-        let start = end.saturating_sub(WINDOW_HOURS * Interval::Hour.micros());
-        let hours = reader.read(Interval::Hour, &selection(sources.iter()).during(start..end))?;
-        let mut minutes = Vec::new();
-        for at_us in factors::reference_times(as_of_us) {
-            let of_hour = selection(sources.iter()).during(Interval::Hour.floor(at_us)..at_us);
-            minutes.extend(last_candle_per_source(&reader.read(Interval::Minute, &of_hour)?));
-        }
-        minutes.sort_by(|a, b| a.candle.sort_key().cmp(&b.candle.sort_key()));
-        let oldest_us = Interval::Hour.floor(factors::reference_times(as_of_us).min().unwrap_or(0));
-        let lacks_price = |source: &&&LiveSource| {
-            let first = source.rows_in(&hours, |it| &it.candle).first();
-            first.is_none_or(|it| it.candle.open_us >= oldest_us)
-        };
-        let earlier = match sources.iter().any(|it| lacks_price(&it)) {
-            true => {
-                let before = selection(sources.iter().filter(lacks_price))
-                    .during(start.saturating_sub(PRICE_LOOKBACK_US)..start);
-                last_candle_per_source(&reader.read(Interval::Hour, &before)?).collect()
+    LatestFactors::default().compute(reader, &Memberships::new(&[]))
+}
+
+impl LatestFactors {
+    /// Returns the factors by venue and symbol.
+    pub fn compute(
+        &mut self,
+        reader: &CandleReader,
+        members: &Memberships<'_>,
+    ) -> Result<Vec<Factors>, QueryError> {
+        let (everything, mut known) =
+            (Selection::everything(), std::mem::take(&mut self.unrecorded));
+        let (mut rows, mut due) = (Vec::new(), Vec::new());
+        for source in reader.sources(&everything) {
+            if source.timeline.proof.is_some() {
+                due.push(source);
+                continue;
             }
-            false => Vec::new(),
-        };
-        for source in sources {
-            let [hours, earlier, minutes] =
-                [&hours, &earlier, &minutes].map(|rows| source.rows_in(rows, |it| &it.candle));
-            let gap_doubt = |times, is_linked| source.timeline.unproven_reason(times, is_linked);
-            let input = FactorInput {
-                as_of_us,
-                hours,
-                earlier_candle: earlier.last(),
-                minutes,
-                gap_unproven_reason: &gap_doubt,
+            let (name, history) = (source.name(), StoredHistory::of(reader, source));
+            let row = match known.remove(&name).filter(|it| it.0 == history) {
+                Some((_, row)) => row,
+                None => {
+                    due.push(source);
+                    None
+                }
             };
-            rows.extend(factors::compute(&input).map(|row| with_status(row, source)));
+            rows.extend(row.clone().map(|row| (source, row)));
+            self.unrecorded.insert(name, (history, row));
+        }
+        let computed = compute_due(reader, due).inspect_err(|_| self.unrecorded.clear())?;
+        for (source, row) in computed {
+            if let Some((_, kept)) = self.unrecorded.get_mut(&source.name()) {
+                *kept = Some(row.clone());
+            }
+            rows.push((source, row));
+        }
+        rows.sort_by_key(|(source, _)| (source.venue, source.symbol));
+        let now = WallTime(reader.now_us() / 1000);
+        let with_status = |(source, row): (SourceView<'_>, FactorRow)| {
+            let status = members.status_at(source, now, u64::MAX);
+            let mut proven_to = source.timeline.proven_to().unwrap_or(row.as_of);
+            if status == TRADING {
+                proven_to = proven_to.min(row.as_of + Millis::mins(1));
+            }
+            Factors::new(row, source, status, proven_to)
+        };
+        Ok(rows.into_iter().map(with_status).collect())
+    }
+}
+
+impl StoredHistory {
+    fn of(reader: &CandleReader, source: SourceView<'_>) -> Self {
+        let (history, name) = (reader.history.as_ref(), source.name());
+        let kept_from_us = history.map_or(reader.expired_before_us, |it| it.kept_from_us());
+        Self {
+            closed_to_us: source
+                .live
+                .map(|it| it.timeline.last_time_with_known_data(it.closed_to_us)),
+            kept_from_day_us: Interval::Day.floor(kept_from_us),
+            ids: [history.map(|it| &it.ids), history.map(|it| &it.stale_minutes)]
+                .map(|it| it?.get(&name).cloned()),
+            external: history.and_then(|it| it.external.get(&name).cloned()),
         }
     }
-    rows.sort_by(|a, b| a.source().cmp(&b.source()));
+}
+
+impl<'a> Memberships<'a> {
+    pub fn new(spans: &'a [UniverseSpan]) -> Self {
+        let mut by_source = BTreeMap::<_, Vec<_>>::new();
+        spans
+            .iter()
+            .for_each(|it| by_source.entry((it.venue.as_str(), &it.symbol)).or_default().push(it));
+        Self(by_source)
+    }
+
+    /// Returns a source's status at `time`. `data_us` is the end of the data in question, or `u64::MAX` for the latest.
+    fn status_at(&self, source: SourceView<'_>, time: WallTime, data_us: u64) -> &'static str {
+        let spans = self.0.get(&(source.venue, source.symbol)).map_or(&[][..], Vec::as_slice);
+        let last = spans.iter().filter(|it| it.since <= time).max_by_key(|it| it.since);
+        let (timeline, is_latest) = (source.timeline, data_us == u64::MAX);
+        let is_recorded = match is_latest {
+            true => timeline.proof.is_some(),
+            false => {
+                let reason = timeline.unproven_reason(data_us.saturating_sub(1)..data_us, false);
+                data_us >= timeline.live_from_us() && reason != Some(UnprovenReason::NotRecorded)
+                    || reason == Some(UnprovenReason::Expired)
+            }
+        };
+        match last {
+            Some(span) if !span.contains(time) && span.ended_by == Some(UniverseExit::Delisted) => {
+                DELISTED
+            }
+            _ if is_latest && timeline.proof.is_some_and(|it| it.is_halted) => HALTED,
+            Some(span) if span.contains(time) && (!is_latest || source.live.is_some()) => TRADING,
+            _ if is_recorded => TRADING,
+            Some(_) => UNFOLLOWED,
+            None if source.live.is_some() && data_us > timeline.live_from_us() => UNFOLLOWED,
+            None if is_latest && source.live.is_some() && timeline.external().is_none() => {
+                UNFOLLOWED
+            }
+            None => IMPORTED,
+        }
+    }
+}
+
+/// Adds a sample of spread and depth to a row.
+pub fn add_liquidity(
+    row: &mut FactorRow,
+    Liquidity { spread_bps, spread_mean_bps, depths, .. }: &Liquidity,
+) {
+    (row.spread_bps, row.spread_mean_bps) = (Some(*spread_bps), *spread_mean_bps);
+    [row.bid_depth_0_5, row.bid_depth_1, row.bid_depth_2] = depths.map(|it| Some(it.bid));
+    [row.ask_depth_0_5, row.ask_depth_1, row.ask_depth_2] = depths.map(|it| Some(it.ask));
+    [row.depth_complete_0_5, row.depth_complete_1, row.depth_complete_2] =
+        depths.map(|it| Some(it.is_complete()));
+}
+
+/// Computes each source's factors at the end of its data.
+fn compute_due<'a>(
+    reader: &'a CandleReader,
+    sources: Vec<SourceView<'a>>,
+) -> Result<Vec<(SourceView<'a>, FactorRow)>, QueryError> {
+    let (mut by_hour, mut rows) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
+    for (source, imported_us) in sources.iter().zip(ends_of_imported_trades(reader, &sources)?) {
+        let stored_us = source.timeline.external().and_then(ExternalCover::extent).map(|it| it.end);
+        let live_us = source.live.map(|it| it.timeline.last_time_with_known_data(it.closed_to_us));
+        let recorded_us = live_us.filter(|it| *it >= source.timeline.live_from_us());
+        let Some(as_of_us) = recorded_us.max(stored_us).max(imported_us).or(live_us) else {
+            continue;
+        };
+        by_hour
+            .entry(Interval::Hour.floor(as_of_us))
+            .or_default()
+            .push(FactorRequest { source: *source, as_of_us });
+    }
+    for requests in by_hour.into_values() {
+        let computed = inputs::compute(reader, &requests)?;
+        rows.extend(requests.iter().zip(computed).filter_map(|(it, row)| Some((it.source, row?))));
+    }
     Ok(rows)
 }
 
-fn with_status(row: FactorRow, LiveSource { timeline, .. }: &LiveSource) -> Factors {
-    let status = match timeline.proof {
-        Some(proof) if proof.is_halted => "halted",
-        Some(_) => TRADING,
-        None => "unfollowed",
-    };
-    let mut proven_to = timeline.proven_to().unwrap_or_default();
-    if status == TRADING {
-        proven_to = proven_to.min(row.as_of + Millis::mins(1));
+/// Returns, for each source that is not live, the start of its last minute with imported trades. The minute itself is
+/// left out, because the file may have ended within it.
+fn ends_of_imported_trades(
+    reader: &CandleReader,
+    sources: &[SourceView<'_>],
+) -> Result<Vec<Option<u64>>, QueryError> {
+    let mut ends = vec![None; sources.len()];
+    let Some(history) = &reader.history else { return Ok(ends) };
+    let mut by_day = BTreeMap::<u64, Vec<usize>>::new();
+    for (index, source) in sources.iter().enumerate().filter(|(_, it)| it.live.is_none()) {
+        let name = source.name();
+        let has_trades = history.ids.get(&name).is_some_and(|it| !it.is_empty());
+        if let Some(last) =
+            history.imported_minutes.get(&name).and_then(IdSet::last).filter(|_| has_trades)
+        {
+            by_day
+                .entry(Interval::Day.ceil((last + 1) * Interval::Minute.micros()))
+                .or_default()
+                .push(index);
+        }
     }
-    let complete = row.complete && status == TRADING;
-    Factors { row: FactorRow { complete, status: status.to_owned(), ..row }, proven_to }
-}
-
-fn selection<'a>(sources: impl Iterator<Item = &'a &'a LiveSource>) -> Selection {
-    let (venues, symbols) =
-        sources.map(|it| (it.source.venue.to_string(), it.source.symbol.clone())).unzip();
-    Selection { venues, symbols, ..Selection::everything() }
-}
-
-fn last_candle_per_source(rows: &[IntervalCandle]) -> impl Iterator<Item = IntervalCandle> {
-    rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)).filter_map(|it| it.last().cloned())
+    // Narrow each source's last candle down from a day to an hour to a minute.
+    let mut windows: BTreeMap<(u64, u64), Vec<usize>> = by_day
+        .into_iter()
+        .map(|(end, it)| ((end.saturating_sub(PRICE_LOOKBACK_US), end), it))
+        .collect();
+    for interval in [Interval::Day, Interval::Hour, Interval::Minute] {
+        for ((start, end), indexes) in std::mem::take(&mut windows) {
+            let selection = selection_of(indexes.iter().map(|it| sources[*it]), start..end);
+            let candles = reader.read_from_trades(interval, &selection)?;
+            for index in indexes {
+                let Some(last) = sources[index].rows_in(&candles, |it| &it.candle).last() else {
+                    continue;
+                };
+                let open_us = last.candle.open_us;
+                windows.entry((open_us, open_us + interval.micros())).or_default().push(index);
+                ends[index] = Some(open_us);
+            }
+        }
+    }
+    Ok(ends)
 }

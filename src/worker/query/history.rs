@@ -1,33 +1,24 @@
 //! A read snapshot of a cold scope's tables at fixed versions.
 
 use super::QueryError;
+use super::cache::{ExternalCovers, FileCache};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore};
-use crate::tiers::cold::{CANDLES, INTERVALS, TRADES};
+use crate::tiers::cold::{CANDLES, EXTERNAL, INTERVALS, TRADES};
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::liquidity::{self, Liquidity};
 use cryptorun_archive::merge::InputFile;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::series;
 use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::types::position::Hash;
+use cryptorun_archive::{external, series};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
-use cryptorun_platform::lock;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
-
-/// The capacity of the [`FileCache`] in candles, which is about 50 MB.
-const CACHED_ROWS_MAX: usize = 300_000;
-
-/// LRU cache of the hourly and longer candles in table files, least recently used first. Files are immutable.
-#[derive(Default)]
-pub struct FileCache(Mutex<VecDeque<CachedFile>>);
-
-type CachedFile = ((Hash, Interval), Arc<Vec<TableCandle>>);
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[derive(Clone)]
 pub struct TableSnapshot {
@@ -46,7 +37,9 @@ pub struct TableSnapshot {
     pub imported_minutes: Arc<IdsBySource>,
     /// The minutes whose candles have not been rebuilt since an import or a revert.
     pub stale_minutes: Arc<IdsBySource>,
-    /// The time of the oldest candle.
+    /// The spans that fetched and imported candles cover, by source.
+    pub external: Arc<ExternalCovers>,
+    /// The time of the oldest candle that was computed from trades.
     pub first_us: Option<u64>,
 }
 
@@ -61,7 +54,7 @@ pub struct TradeChunks {
 impl TableSnapshot {
     /// Opens a snapshot of the latest table versions that the log records up to `replicated_seq` contain. If `at` is
     /// given, uses the last versions before that time instead.
-    pub fn open(
+    pub(crate) fn open(
         copier: Arc<Copier>,
         cache: Arc<FileCache>,
         replicated_seq: u64,
@@ -70,11 +63,14 @@ impl TableSnapshot {
         copier.ensure_allowed().map_err(FileError::from)?;
         copier.versions.run_query_blocking(|store| {
             let mut versions = BTreeMap::new();
-            for table in [TRADES, CANDLES, INTERVALS] {
+            for table in [TRADES, CANDLES, INTERVALS, EXTERNAL, liquidity::TABLE] {
                 let Some(mut last) = store.last_up_to_seq(table, replicated_seq)? else { continue };
                 if let Some(at) = at {
                     let since = store.retained_range(&last, last.version.at)?.since;
-                    if at < since {
+                    // Most scopes get the other tables later than their first trades.
+                    let is_new = [EXTERNAL, liquidity::TABLE].contains(&table)
+                        && versions.contains_key(TRADES);
+                    if at < since && !is_new {
                         return Err(QueryError::Expired(since));
                     }
                     let Some(earlier) = store.last_at(table, last.version.number + 1, at)? else {
@@ -111,7 +107,9 @@ impl TableSnapshot {
             };
             let (imported_minutes, first_us) =
                 (Arc::new(store.ids(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
+            let spans = store.external_spans(versions.get(EXTERNAL).map_or(0, |it| it.0 + 1))?;
             Ok(Self {
+                external: cache.covers(&copier.scope, spans),
                 copier: Arc::clone(&copier),
                 cache,
                 versions,
@@ -123,6 +121,16 @@ impl TableSnapshot {
                 first_us,
             })
         })
+    }
+
+    /// Returns the names of the sources that have trades or candles, such as `kraken:BTC/USD`. A name may repeat.
+    pub fn source_names(&self) -> impl Iterator<Item = &String> {
+        self.ids.keys().chain(self.external.keys())
+    }
+
+    /// Returns, by source, when an import, a fetch or a revert last changed its rows.
+    pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, WallTime>>, QueryError> {
+        Ok(self.copier.versions.run_query_blocking(|store| store.import_changes())?)
     }
 
     /// Returns the retention cutoff: no data from this time on has expired.
@@ -138,22 +146,41 @@ impl TableSnapshot {
     ) -> Result<Vec<TableCandle>, QueryError> {
         let mut candles = Vec::new();
         for file in self.files(interval.table(), selection)? {
-            let read = |selection: &Selection| {
-                self.scan(interval.table(), &file)?.candles(interval, selection)
-            };
-            if interval < Interval::Hour {
-                candles.extend(read(selection)?);
-                continue;
-            }
-            let rows = self.cache.get((file.hash, interval), || read(&Selection::everything()))?;
-            let by_source = rows.chunk_by(TableCandle::has_same_source);
-            let selected = by_source.filter(|it| selection.has_source(&it[0].venue, &it[0].symbol));
-            candles.extend(
-                selected.flatten().filter(|it| selection.times.contains(&it.open_us)).cloned(),
-            );
+            let read = |it: &Selection| self.scan(interval.table(), &file)?.candles(interval, it);
+            self.cache.read(&file, interval, selection, &mut candles, read)?;
         }
         series::keep_latest_revisions(&mut candles);
         Ok(candles)
+    }
+
+    /// Returns the selected candles that were fetched or imported in this interval, by source, time and origin.
+    pub fn external_candles(
+        &self,
+        interval: Interval,
+        selection: &Selection,
+    ) -> Result<Vec<TableCandle>, QueryError> {
+        let mut candles = Vec::new();
+        for file in self.files(EXTERNAL, selection)? {
+            let read = |it: &Selection| {
+                external::read(self.copier.folder.open_file(EXTERNAL, &file)?, interval, it)
+            };
+            self.cache.read(&file, interval, selection, &mut candles, read)?;
+        }
+        candles.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()).then(a.origin.cmp(&b.origin)));
+        candles.dedup_by(|a, b| {
+            (a.open_us, a.origin) == (b.open_us, b.origin) && a.has_same_source(b)
+        });
+        Ok(candles)
+    }
+
+    /// Returns the stored samples of spread and depth, each with its source.
+    pub fn liquidity(&self, selection: &Selection) -> Result<Vec<(String, Liquidity)>, QueryError> {
+        let mut samples = Vec::new();
+        for file in self.files(liquidity::TABLE, selection)? {
+            let file = self.copier.folder.open_file(liquidity::TABLE, &file)?;
+            samples.extend(liquidity::read(file, selection)?);
+        }
+        Ok(samples)
     }
 
     pub fn trades(&self, selection: Selection) -> Result<TradeChunks, QueryError> {
@@ -187,28 +214,5 @@ impl TradeChunks {
             let Some(file) = self.files.next() else { return Ok(None) };
             self.open_file = Some(self.history.scan(TRADES, &file)?);
         }
-    }
-}
-
-impl FileCache {
-    fn get(
-        &self,
-        key: (Hash, Interval),
-        read: impl FnOnce() -> Result<Vec<TableCandle>, FileError>,
-    ) -> Result<Arc<Vec<TableCandle>>, FileError> {
-        let found = lock(&self.0).iter().rev().find(|it| it.0 == key).map(|it| Arc::clone(&it.1));
-        let rows = found.map_or_else(|| read().map(Arc::new), Ok)?;
-        let mut files = lock(&self.0);
-        files.retain(|it| it.0 != key);
-        files.push_back((key, Arc::clone(&rows)));
-        // Count each cached file as 100 rows larger than it is, because every entry also makes searching the list
-        // slower.
-        let mut size: usize = files.iter().map(|it| it.1.len() + 100).sum();
-        while size > CACHED_ROWS_MAX
-            && let Some((_, dropped)) = files.pop_front()
-        {
-            size -= dropped.len() + 100;
-        }
-        Ok(rows)
     }
 }

@@ -3,13 +3,15 @@
 use super::worker_state::WorkerState;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
+use crate::query::cache::FileCache;
 use crate::query::candles::{CandleReader, is_source_selected};
-use crate::query::history::{FileCache, TableSnapshot};
+use crate::query::history::TableSnapshot;
 use crate::query::timelines::{self, QualitySummary};
 use crate::run_blocking;
 use crate::tiers::cold::last_replicated_seq;
 use crate::tiers::cold::writer::to_table_trade;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::scan::Selection;
 use cryptorun_archive::trades::TableTrade;
@@ -73,7 +75,7 @@ impl WorkerState {
         let history = self.history(scopes, at).await?;
         let warm = match &scopes.warm {
             Some(ScopeHandle { rows: ScopeData::Candles(candles), .. }) => {
-                Some((candles.clone(), self.followed_sources(scopes).cloned().collect()))
+                Some((candles.clone(), (*scopes.main.sources.current()).clone()))
             }
             _ => None,
         };
@@ -85,16 +87,6 @@ impl WorkerState {
         Ok((reader, history))
     }
 
-    pub(crate) fn followed_sources<'a>(
-        &'a self,
-        scopes: &'a ReadableScopes,
-    ) -> impl Iterator<Item = &'a Source> {
-        self.hot
-            .sources()
-            .iter()
-            .filter(|it| self.hot.is_source_in_scope(it, scopes.main.sink.scope()))
-    }
-
     /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
     pub(crate) fn summary_of_trades(
         &self,
@@ -104,7 +96,8 @@ impl WorkerState {
         with_log: bool,
     ) -> QualitySummary {
         let now = self.session.reader_time();
-        let live = self.followed_sources(scopes).filter(|it| is_source_selected(selection, it));
+        let followed = scopes.main.sources.current();
+        let live = followed.iter().filter(|it| is_source_selected(selection, it));
         let live: Vec<_> = live
             .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))
             .collect();
@@ -112,7 +105,13 @@ impl WorkerState {
         let has_others =
             history.ids.keys().any(|it| selection.has_named_source(it) && !names.contains(it));
         let timelines = live.iter().map(|(source, timeline)| (*source, timeline));
-        let summary = timelines::summarize(timelines, &selection.times, Some(history), has_others);
+        let summary = timelines::summarize(
+            timelines,
+            Interval::Minute,
+            &selection.times,
+            Some(history),
+            has_others,
+        );
         QualitySummary {
             proven_to: summary.proven_to.filter(|_| with_log || history.proofs.newest().is_some()),
             ..summary

@@ -9,6 +9,7 @@ use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Hole, Timeline};
 use crate::tiers::warm::extent::Extent;
 use cryptorun_archive::import::batch::{is_synthetic_id, synthetic_id_time};
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::WithheldMinute;
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::quality::UnprovenReason;
@@ -19,7 +20,7 @@ const MINUTE_US: u64 = 60_000_000;
 const WITHHELD_MAX: usize = 1_000;
 
 /// The combined data quality of all sources in a response.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct QualitySummary {
     /// The time up to which all sources are known to have every trade; `None` if no source is recorded live.
     pub proven_to: Option<WallTime>,
@@ -82,6 +83,7 @@ pub fn of_candles(
     timeline
         .with_withheld_minutes(quarantined.chain(damaged_us))
         .with_imported(ranges_imported_without_ids(in_tables))
+        .with_external(history.and_then(|it| it.external.get(&name)))
 }
 
 /// Returns the data quality over time of a source's trades in the cold tables and, if `with_log` is set, of its later
@@ -132,12 +134,15 @@ pub fn of_history(history: &TableSnapshot, source: &str) -> Timeline {
         .with_expired(history.proofs.expired_before(), true)
         .with_minutes_awaiting_rebuild(history.stale_minutes.get(source))
         .with_imported(ranges_imported_without_ids(history.ids.get(source)))
+        .with_external(history.external.get(source))
 }
 
-/// Combines the data quality of a response's live sources during `times`. `has_others` says whether the response also
+/// Combines the data quality of a response's live sources during `times`, for a reader of `interval`.
+/// `has_others` says whether the response also
 /// has sources that exist only in the cold tables.
 pub fn summarize<'a>(
     timelines: impl Iterator<Item = (&'a Source, &'a Timeline)> + Clone,
+    interval: Interval,
     times: &Range<u64>,
     history: Option<&TableSnapshot>,
     has_others: bool,
@@ -161,7 +166,7 @@ pub fn summarize<'a>(
         let is_in_tables = history.is_some_and(|it| {
             it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)
         });
-        let unproven_reason = match timeline.unproven_reason(times.clone(), false) {
+        let unproven_reason = match timeline.unproven_reason_at(interval, times.clone(), false) {
             Some(UnprovenReason::NotRecorded) if is_imported => {
                 timeline.live_unproven_reason(times).max(Some(UnprovenReason::Imported))
             }

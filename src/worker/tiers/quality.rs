@@ -6,11 +6,13 @@
 //! evidence to the scope's ids, and writes the resulting proof into each record. A reader's [`Timeline`] then gives the
 //! reason why a time range is not proven complete.
 
+mod external;
 mod prover;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
+pub use external::{ExternalCover, minutes_of, times_of};
 pub use prover::Prover;
 pub use timeline::{Hole, Timeline, overdue_after};
 
@@ -31,6 +33,8 @@ const FUTURE_TOLERANCE: Millis = Millis::secs(10);
 pub struct IdEvidence {
     pub not_issued: IdSet,
     pub lost: IdSet,
+    /// The ids in `lost` that are from a time when no scope followed the source.
+    pub not_recorded: IdSet,
     pub venue_latest: Option<Latest>,
     /// The times of some trades by id, beginning with the first that any region received live.
     pub times_us: BTreeMap<u64, u64>,

@@ -4,6 +4,9 @@
 
 use crate::api::routes::Route;
 use crate::api::{OPENAPI, routes};
+use cryptorun_archive::fetch::{FetchRequest, FetchStatus};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::liquidity::HotLiquidity;
 use cryptorun_archive::responses::{
     DataCandles, DataFactors, DataTrades, ImportProgress, ImportStatus,
 };
@@ -46,7 +49,8 @@ const OBJECTS: Content = |_| json!({ "application/json": { "schema": { "type": "
 const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("get", "/v1/data/candles", "symbols venues interval since until limit at format group", export_content::<DataCandles>,
         "Candles of many symbols, from any tier; `limit` counts rows per symbol; without it and `since`, the last 200 intervals"),
-    ("get", "/v1/data/factors", "symbols venues sort order limit format group", export_content::<DataFactors>, "The latest factors"),
+    ("get", "/v1/data/factors", "symbols venues sort order limit min_turnover status traded_within max_spread_bps min_depth as_of since until every format group",
+        export_content::<DataFactors>, "The latest factors, or those of past times; filters, `sort` and `limit` apply to each time"),
     ("get", "/v1/data/trades", "symbols venues since until at format group", export_content::<DataTrades>,
         "Trades by time; without `since`, the last hour"),
     ("get", "/v1/data/stream", "symbols venues interval events after group", EVENTS,
@@ -56,6 +60,7 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("get", "/v1/data/conflicts", "", json_array_content::<TradeConflict>, "Trade ids that came with two payloads"),
     ("get", "/v1/hot/trades", "symbol! venue after limit", json_content::<HotStream>, "One symbol's recent trades"),
     ("get", "/v1/hot/quotes", "symbol venue", json_array_content::<HotQuote>, "Best bids and asks"),
+    ("get", "/v1/hot/liquidity", "symbol venue", json_array_content::<HotLiquidity>, "Spreads and order book depths"),
     ("get", "/v1/hot/traffic", "", json_content::<HotTraffic>, "Bytes stored and sent to other regions"),
     ("get", "/v1/hot/feeds", "", json_array_content::<HotFeed>, "The state of each venue's feed"),
     ("get", "/v1/hot/pairs", "quote", json_array_content::<HotPairs>, "The pairs that each venue lists"),
@@ -73,10 +78,15 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("post", "/v1/cold/backfill", "cold_scope table from", json_array_content::<ColdTable>, "Copy missing files from other regions"),
     ("post", "/v1/cold/verify", "cold_scope at table from", json_array_content::<ColdTable>, "Check every file's hash"),
     ("post", "/v1/cold/lost", "cold_scope! file!", json_content::<LostFile>, "Remove a file that no region has from its table"),
-    ("post", "/v1/cold/import", "cold_scope! id name dry_run skip_conflicts", json_array_content::<ImportedRows>, "Import a batch of trades"),
+    ("post", "/v1/cold/import", "cold_scope! id name dry_run skip_conflicts will_finish", json_array_content::<ImportedRows>, "Import a batch of trades"),
+    ("post", "/v1/cold/import/candles", "cold_scope! id! name dry_run skip_conflicts will_finish", json_array_content::<ImportedRows>,
+        "Import a batch of candles"),
+    ("get", "/v1/cold/fetches", "cold_scope! id", json_array_content::<FetchStatus>, "The look-back and the requested fetches; only the holder answers"),
+    ("post", "/v1/cold/fetches", "cold_scope!", json_content::<FetchStatus>, "Start a fetch from the venues, or plan it"),
+    ("post", "/v1/cold/fetches/cancel", "cold_scope! id!", json_content::<FetchStatus>, "Stop a fetch; its rows stay"),
     ("get", "/v1/cold/imports", "cold_scope! id", json_array_content::<ImportStatus>, "Imports, newest first"),
-    ("post", "/v1/cold/imports/finish", "cold_scope!", json_content::<ImportProgress>, "Rebuild the candles of imported trades"),
-    ("post", "/v1/cold/imports/revert", "cold_scope! id!", json_content::<ImportProgress>, "Remove an import's trades"),
+    ("post", "/v1/cold/imports/finish", "cold_scope! id stopped", json_content::<ImportProgress>, "End an import, and rebuild the candles of imported trades"),
+    ("post", "/v1/cold/imports/revert", "cold_scope! id!", json_content::<ImportProgress>, "Remove an import's rows"),
     ("post", "/v1/cold/rollback", "cold_scope! dry_run", OBJECT, "Discard table versions that the worker's state lacks"),
     ("get", "/v1/slo", "", json_array_content::<SloSample>, "This region's service levels"),
     ("get", "/v1/journal", "scope group", json_content::<Journal>, "The tokens that this copy accepted and rejected"),
@@ -104,7 +114,26 @@ fn parameter(spec: &str) -> Value {
         "venues" => (text("kraken"), "comma-separated; default: all"),
         "symbol" => (text("BTC/USD"), "a pair"),
         "venue" => (text("kraken"), "default: `kraken`"),
-        "interval" => (choice(&["1m", "5m", "15m", "1h", "4h", "1d"]), "default: `1m`"),
+        "interval" => (choice(&Interval::ALL.map(Interval::as_str)), "default: `1m`"),
+        "every" => (
+            choice(&Interval::ALL.map(Interval::as_str)),
+            "the time between two rows of a symbol; default: `1h`",
+        ),
+        "as_of" => (text("1h"), TIME),
+        "min_turnover" => (text("250k"), "the least `turnover_24h`"),
+        "min_depth" => (text("10k"), "the least depth within 2 % on each side"),
+        "max_spread_bps" => {
+            (json!({ "type": "number", "minimum": 0 }), "the largest `spread_mean_bps`")
+        }
+        "traded_within" => (text("15m"), "the longest time since the last trade"),
+        "status" => (
+            text("trading"),
+            "comma-separated: `trading`, `halted`, `delisted`, `unfollowed`, `imported`",
+        ),
+        "will_finish" => {
+            (flag, "the client will announce the import's end with `/v1/cold/imports/finish`")
+        }
+        "stopped" => (flag, "the import ended before all its rows were sent"),
         "since" | "until" => (text("1h"), TIME),
         "at" => (text("2026-01-10T00:00:00Z"), "read only the tables, as they were at this time"),
         "limit" => (count, "the most rows; for `/v1/data/candles`, the most intervals"),
@@ -168,7 +197,10 @@ fn document() -> Value {
     let undescribed: Vec<_> = table.iter().map(|it| it.path).collect();
     assert_eq!(undescribed, [""; 0], "routes without a description");
     let batch = json!({ "description": "the batch format in formats.md", "content": { "application/octet-stream": {} } });
-    paths["/v1/cold/import"]["post"]["requestBody"] = batch;
+    paths["/v1/cold/import"]["post"]["requestBody"] = batch.clone();
+    paths["/v1/cold/import/candles"]["post"]["requestBody"] = batch;
+    paths["/v1/cold/fetches"]["post"]["requestBody"] =
+        json!({ "required": true, "content": json_content::<FetchRequest>(&mut schemas) });
     json!({
         "openapi": "3.1.0",
         "info": {

@@ -1,7 +1,7 @@
 //! Tests that the completeness and age reported by the routes agree with the venue's own trade list.
 
 use super::*;
-use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
+use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, warm};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Trade;
 use crate::tiers::cold::import::{ImportBatch, ImportJob};
@@ -34,12 +34,16 @@ pub(super) async fn candles(lab: &TestWorkers, interval: &str, minutes: u64) -> 
     for row in found.rows.iter().filter(|row| row.complete) {
         let times = row.time.0 * 1000..(row.time.0 + minutes * 60_000) * 1000;
         let listed = lab.state().venue_trades.iter().filter(|it| times.contains(&it.at_us)).count();
-        assert_eq!((row.trades, row.quality), (Some(listed as u64), Some(Quality::Proven)), "{row:?}");
+        assert_eq!(
+            (row.trades, row.quality),
+            (Some(listed as u64), Some(Quality::Proven)),
+            "{row:?}"
+        );
     }
     found
 }
 
-async fn factors(lab: &TestWorkers) -> FactorRow {
+pub(super) async fn factors(lab: &TestWorkers) -> FactorRow {
     get::<DataFactors>(lab, WEST, "/v1/data/factors").await.rows.remove(0)
 }
 
@@ -84,14 +88,19 @@ fn build_import_job(number: u64, trades: Option<&[Trade]>) -> ImportJob {
     let Some(trades) = trades else {
         return ImportJob::Revert(ImportNote { reverts: true, ..note });
     };
-    let (venue, symbol) = ("kraken".parse().unwrap(), source(BTC).symbol);
+    let (venue, symbol) = ("kraken".parse().unwrap(), trades[0].source.symbol.clone());
     let trades = trades.iter().map(writer::to_table_trade).collect();
     let groups = vec![Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades }];
     ImportJob::Batch(ImportBatch { groups, note: Some(note), ..ImportBatch::default() })
 }
 
 /// Submits an import job to the table writer, runs the workers for `seconds`, and checks that the job succeeded.
-async fn run_import_job(lab: &TestWorkers, work: ImportJob, seconds: u64, pairs: &[&str]) {
+pub(super) async fn run_import_job(
+    lab: &TestWorkers,
+    work: ImportJob,
+    seconds: u64,
+    pairs: &[&str],
+) {
     let (reply_tx, reply_rx) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(work, reply_tx).unwrap();
     lab.run(seconds, pairs).await;
@@ -258,7 +267,9 @@ async fn import_completes_the_first_live_minute_until_reverted() {
     import(&lab, 1, Some(&trades)).await;
     lab.run(210, &[BTC]).await;
     let seam = |rows: Vec<DataCandle>| {
-        rows.into_iter().find(|it| it.time.0 == START_MS).map(|it| (it.trades.unwrap(), it.complete))
+        rows.into_iter()
+            .find(|it| it.time.0 == START_MS)
+            .map(|it| (it.trades.unwrap(), it.complete))
     };
     assert_eq!(seam(candles(&lab, "1m", 1).await.rows), Some((34, true)));
     assert_eq!(seam(candles(&lab, "5m", 5).await.rows), Some((274, true)));
@@ -283,7 +294,7 @@ async fn candle_spanning_an_import_is_complete_if_ids_are_contiguous() {
         let path = "/v1/data/candles?symbol=BTC/USD&interval=5m&since=30d&at=1s";
         let rows = get::<DataCandles>(&lab, WEST, path).await.rows;
         let seam = rows.iter().find(|it| it.time.0 == START_MS).unwrap();
-        assert_eq!((seam.trades, seam.complete), expected, "{wait} s, ids to {last_id}");
+        assert_eq!((seam.trades.unwrap(), seam.complete), expected, "{wait} s, ids to {last_id}");
     }
 }
 

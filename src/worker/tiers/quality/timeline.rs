@@ -1,13 +1,16 @@
 //! The time ranges in which one replica may be missing trades of one source. Such a range is called unproven, and has
 //! an [`UnprovenReason`].
 
-use super::IdEvidence;
+use super::{ExternalCover, IdEvidence, minutes_of, times_of};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::proofs::SourceProof;
+use cryptorun_archive::candles::CandleOrigin;
+use cryptorun_archive::intervals::Interval;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
+use std::sync::Arc;
 
 const MINUTE_US: u64 = 60_000_000;
 /// A source is overdue if the time up to which it is known to be complete is older than this, plus an allowance per
@@ -42,6 +45,8 @@ pub struct Timeline {
     minutes_awaiting_rebuild: IdSet,
     /// Data before this time has expired.
     expired_before_us: u64,
+    /// The spans that fetched and imported candles cover.
+    external: Option<Arc<ExternalCover>>,
 }
 
 /// Returns how far the time up to which a pair is known to be complete may fall behind before the pair counts as
@@ -80,6 +85,7 @@ impl Timeline {
             imported_ranges,
             minutes_awaiting_rebuild,
             expired_before_us,
+            external: None,
         }
     }
 
@@ -114,8 +120,11 @@ impl Timeline {
         for Hole { ids, times } in holes {
             let missing = IdSet::span(ids.first, ids.last).without(&evidence.not_issued);
             let lost = missing.within(&evidence.lost);
-            if !replaced.map_or(lost.is_empty(), |replaced| lost.without(replaced).is_empty()) {
+            let gone = replaced.map_or_else(|| lost.clone(), |replaced| lost.without(replaced));
+            if !gone.without(&evidence.not_recorded).is_empty() {
                 self.unproven_ranges.push((times.clone(), UnprovenReason::Lost));
+            } else if !gone.is_empty() {
+                self.unproven_ranges.push((times.clone(), UnprovenReason::NotRecorded));
             }
             if missing != lost || !lost.is_empty() && self.awaits_rebuild(times) {
                 self.unproven_ranges.push((times.clone(), UnprovenReason::Repairing));
@@ -147,6 +156,15 @@ impl Timeline {
             }
         }
         self
+    }
+
+    #[must_use]
+    pub fn with_external(self, external: Option<&Arc<ExternalCover>>) -> Self {
+        Self { external: external.cloned(), ..self }
+    }
+
+    pub fn external(&self) -> Option<&ExternalCover> {
+        self.external.as_deref()
     }
 
     pub fn live_from_us(&self) -> u64 {
@@ -185,6 +203,33 @@ impl Timeline {
         self.live_unproven_reason(&times).max(history.filter(|_| times.start < self.live_from_us))
     }
 
+    /// Like [`Self::unproven_reason`], for a reader of the candles of `interval`. Where trades prove nothing, the
+    /// venue's candles prove a span, and those of a file make it provisional.
+    pub fn unproven_reason_at(
+        &self,
+        interval: Interval,
+        times: Range<u64>,
+        is_linked: bool,
+    ) -> Option<UnprovenReason> {
+        let by_trades = self.unproven_reason(times.clone(), is_linked)?;
+        let Some(cover) = self.external().filter(|it| it.overlaps(None, interval, &times)) else {
+            return Some(by_trades);
+        };
+        let uncovered = |origin, minutes| match cover.minutes(Some(origin), interval) {
+            Some(covered) => covered.missing_in(minutes),
+            None => vec![minutes],
+        };
+        let of_trades = |minutes| self.unproven_reason(times_of(minutes), is_linked);
+        let of_files = |minutes| match of_trades(minutes) {
+            Some(reason) if reason.voids_values() => {
+                let rest = uncovered(CandleOrigin::File, minutes).into_iter().filter_map(of_trades);
+                rest.max().max(Some(UnprovenReason::Imported))
+            }
+            reason => reason,
+        };
+        uncovered(CandleOrigin::Venue, minutes_of(&times)).into_iter().filter_map(of_files).max()
+    }
+
     /// Returns why the candle that spans `times` may be missing trades, or `None` if it has them all. Pass as
     /// `is_linked` the candle's stored `complete` flag, or true if [`Self::has_known_unproven_reason`] is true for the
     /// candle.
@@ -216,6 +261,9 @@ impl Timeline {
             |reason: UnprovenReason| reason.voids_values() && reason != UnprovenReason::Lost;
         loop {
             let moment = at_us.saturating_sub(1)..at_us;
+            if self.external().is_some_and(|it| it.overlaps(None, Interval::Week, &moment)) {
+                return at_us;
+            }
             let unknown = self.overlapping_unproven_ranges(&moment).filter(|it| is_temporary(it.1));
             match unknown.map(|it| it.0.start).min() {
                 Some(start) if start >= self.live_from_us => at_us = start - start % MINUTE_US,

@@ -171,9 +171,10 @@ impl Changes {
                 continue;
             };
             for end in ends.into_iter().filter(|end| end(before) > 0) {
-                let [first, last] = [before, after].map(|it| end(it) / interval.micros());
-                for number in first..last {
-                    due.entry(number * interval.micros()).or_default().insert(source.to_string());
+                let [first, last] = [before, after].map(|it| interval.floor(end(it)));
+                for number in 0..last.saturating_sub(first) / interval.micros() {
+                    let start = first + number * interval.micros();
+                    due.entry(start).or_default().insert(source.to_string());
                 }
             }
         }

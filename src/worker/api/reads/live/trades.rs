@@ -42,7 +42,8 @@ impl TradeWatch {
         after: Option<TradeStreamCursor>,
     ) -> Self {
         let is_served = |it: &&Source| is_source_selected(selection, it) && api.may_send(it, peer);
-        let served = api.hot.sources().iter().filter(is_served);
+        let sources = api.hot.sources();
+        let served = sources.iter().filter(is_served);
         let sent_ids = served.map(|it| (it.clone(), IdSet::new())).collect();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
         if let Some(TradeStreamCursor { at, at_us }) = after {

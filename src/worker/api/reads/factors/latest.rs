@@ -1,0 +1,183 @@
+//! The tasks that recompute the latest factors after every change, so that requests are served from memory.
+//!
+//! A worker runs one for each warm scope from its start. A caller who may not read the group's cold scope gets another,
+//! which ends when its requests stop.
+
+use super::{ReadableScopes, WorkerApi};
+use crate::ingest::model::Source;
+use crate::query::QueryError;
+use crate::query::candles::CandleReader;
+use crate::query::factors::{Factors, LatestFactors, Memberships, add_liquidity};
+use crate::query::history::TableSnapshot;
+use crate::query::timelines::QualitySummary;
+use crate::tiers::cold::last_replicated_seq;
+use cryptorun_archive::factors::WINDOW_HOURS;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::responses::DataOrigin;
+use cryptorun_archive::scan::Selection;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_platform::lock;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// A task is idle if nobody has requested its factors for this long.
+const IDLE_AFTER: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After computing the factors, a task pauses for this many times as long as the computation took.
+const PAUSE_FACTOR: u32 = 4;
+const IDLE_PAUSE_FACTOR: u32 = 40;
+
+pub struct FactorSnapshot {
+    /// The response metadata, including the log position and table versions that the rows were computed from.
+    pub origin: DataOrigin,
+    pub reader: CandleReader,
+    pub history: Option<TableSnapshot>,
+    pub rows: Vec<Factors>,
+    /// The quality of all sources together.
+    summary: QualitySummary,
+}
+
+type SnapshotResult = Option<Result<Arc<FactorSnapshot>, Arc<QueryError>>>;
+/// Identifies a task: its scope, and whether it also reads the cold tables.
+type TaskKey = (ScopeId, bool);
+
+#[derive(Default)]
+pub struct FactorTasks(Mutex<BTreeMap<TaskKey, FactorTask>>);
+
+struct FactorTask {
+    requested_at: Option<Instant>,
+    computed: watch::Receiver<SnapshotResult>,
+}
+
+impl FactorSnapshot {
+    /// Returns the quality of the selected sources within the factors' window.
+    pub fn quality_summary(&self, selection: &Selection) -> QualitySummary {
+        match *selection == Selection::everything() {
+            true => self.summary.clone(),
+            false => summarize(&self.reader, selection),
+        }
+    }
+}
+
+impl WorkerApi {
+    /// Computes the factors of every warm scope from now until `stop`, so that no request waits for them.
+    pub fn keep_factors_ready(&self, stop: CancellationToken) {
+        for (id, warm) in self.handles.iter().filter(|(id, _)| id.tier == Tier::Warm) {
+            let cold = self.handles.get(&ScopeId::new(Tier::Cold, id.group.as_str())).cloned();
+            let key = (id.clone(), cold.is_some());
+            let scopes = ReadableScopes { main: warm.clone(), warm: Some(warm.clone()), cold };
+            let task = self.start_factor_task(key.clone(), scopes, Some(stop.clone()));
+            lock(&self.factor_tasks.0).insert(key, task);
+        }
+    }
+
+    pub(super) async fn latest_factors(
+        &self,
+        scopes: ReadableScopes,
+    ) -> Result<Arc<FactorSnapshot>, Arc<QueryError>> {
+        let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some());
+        let mut computed = {
+            let mut tasks = lock(&self.factor_tasks.0);
+            let task = tasks
+                .entry(key.clone())
+                .or_insert_with(|| self.start_factor_task(key, scopes, None));
+            task.requested_at = Some(Instant::now());
+            task.computed.clone()
+        };
+        let computed = computed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        computed.unwrap_or_else(|| Err(Arc::new(QueryError::Stopped)))
+    }
+
+    /// Starts a task that runs until `stop`, or without that until it is idle.
+    fn start_factor_task(
+        &self,
+        key: TaskKey,
+        scopes: ReadableScopes,
+        stop: Option<CancellationToken>,
+    ) -> FactorTask {
+        let (sender, computed) = watch::channel(None);
+        let task = self.clone().run_factor_task(key, scopes, sender, stop.is_none());
+        let task = stop.unwrap_or_default().run_until_cancelled_owned(task);
+        drop(self.platform.spawn.spawn("factors", Box::pin(async { _ = task.await })));
+        FactorTask { requested_at: None, computed }
+    }
+
+    async fn run_factor_task(
+        self,
+        key: TaskKey,
+        scopes: ReadableScopes,
+        computed: watch::Sender<SnapshotResult>,
+        ends_when_idle: bool,
+    ) {
+        let (mut changes, mut done, latest) = (scopes.main.sink.watch(), None, Arc::default());
+        let inputs = || {
+            let tables =
+                scopes.cold.as_ref().map(|it| last_replicated_seq(&it.sink, &self.session));
+            let authority = self.provenance(&scopes.main).authority;
+            (scopes.main.sink.view().end, authority, tables, scopes.main.sources.spans())
+        };
+        let is_idle = |tasks: &BTreeMap<TaskKey, FactorTask>| {
+            tasks
+                .get(&key)
+                .and_then(|it| it.requested_at)
+                .is_none_or(|at| at.elapsed() > IDLE_AFTER)
+        };
+        let mut idle_pause_until = Instant::now();
+        loop {
+            let (before, begun) = (inputs(), Instant::now());
+            let is_due = begun >= idle_pause_until || !is_idle(&lock(&self.factor_tasks.0));
+            if is_due && done.as_ref() != Some(&before) {
+                let snapshot = self.compute_factors(&scopes, Arc::clone(&latest)).await;
+                done = snapshot.is_ok().then_some(before);
+                computed.send_replace(Some(snapshot.map(Arc::new).map_err(Arc::new)));
+                idle_pause_until = begun + begun.elapsed() * IDLE_PAUSE_FACTOR;
+                sleep(begun.elapsed() * PAUSE_FACTOR).await;
+            }
+            if !matches!(timeout(POLL_INTERVAL, changes.changed()).await, Ok(Ok(())) | Err(_)) {
+                return;
+            }
+            let mut tasks = lock(&self.factor_tasks.0);
+            if ends_when_idle && is_idle(&tasks) {
+                tasks.remove(&key);
+                return;
+            }
+        }
+    }
+
+    async fn compute_factors(
+        &self,
+        scopes: &ReadableScopes,
+        latest: Arc<Mutex<LatestFactors>>,
+    ) -> Result<FactorSnapshot, QueryError> {
+        let (reader, history) = self.candle_reader(scopes, &Selection::everything(), None).await?;
+        let origin = DataOrigin {
+            position: reader.position,
+            ..self.data_origin(scopes, history.as_ref(), QualitySummary::default())
+        };
+        let (hot, spans) = (Arc::clone(&self.hot), scopes.main.sources.spans());
+        let compute = move || {
+            let mut rows = lock(&latest).compute(&reader, &Memberships::new(&spans))?;
+            for Factors { row, symbol, .. } in &mut rows {
+                let source =
+                    row.venue.parse().ok().map(|venue| Source { venue, symbol: symbol.clone() });
+                if let Some(sample) =
+                    source.and_then(|it| hot.liquidity.at(&it, row.as_of.0 * 1000))
+                {
+                    add_liquidity(row, &sample);
+                }
+            }
+            let summary = summarize(&reader, &Selection::everything());
+            Ok(FactorSnapshot { origin, reader, history, rows, summary })
+        };
+        self.run_on_read_pool(compute).await
+    }
+}
+
+fn summarize(reader: &CandleReader, selection: &Selection) -> QualitySummary {
+    let window = reader.now_us().saturating_sub(WINDOW_HOURS * Interval::Hour.micros())..u64::MAX;
+    reader.quality_summary(Interval::Hour, &selection.during(window))
+}

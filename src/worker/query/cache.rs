@@ -1,0 +1,121 @@
+//! What reads of the cold tables keep in memory between requests. Files and table versions are immutable.
+
+use crate::tiers::quality::ExternalCover;
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::external::ExternalSpans;
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Hash;
+use cryptorun_platform::lock;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+/// The capacity in candles, which is about 100 MB. The factors of 1,000 sources need most of it.
+const CACHED_ROWS_MAX: usize = 450_000;
+/// Hourly and longer candles are cached if a read spans at most this many of them.
+const CACHED_INTERVALS_MAX: u64 = 300;
+/// Shorter candles are cached if a read stays within an hour and selects at least this many symbols.
+const CACHED_SYMBOLS_MIN: usize = 8;
+
+/// The spans that fetched and imported candles cover, by the name of their source.
+pub type ExternalCovers = BTreeMap<String, Arc<ExternalCover>>;
+
+#[derive(Default)]
+pub struct FileCache {
+    /// Least recently used first.
+    parts: Mutex<VecDeque<CachedPart>>,
+    covers: Mutex<BTreeMap<ScopeId, (Arc<ExternalSpans>, Arc<ExternalCovers>)>>,
+}
+
+/// The candles of all sources that one file has for an interval and a time range.
+struct CachedPart {
+    key: (Hash, Interval),
+    times: Range<u64>,
+    rows: Arc<Vec<TableCandle>>,
+}
+
+impl FileCache {
+    /// Appends the selected candles of a file to `to`, from memory or by calling `read`.
+    pub fn read(
+        &self,
+        file: &DataFile,
+        interval: Interval,
+        selection: &Selection,
+        to: &mut Vec<TableCandle>,
+        read: impl FnOnce(&Selection) -> Result<Vec<TableCandle>, FileError>,
+    ) -> Result<(), FileError> {
+        let (key, times) = ((file.hash, interval), &selection.times);
+        let wanted = times.start.max(file.first_us)..times.end.min(file.last_us.saturating_add(1));
+        let rows = match (self.find(key, &wanted), cached_unit(interval, selection)) {
+            (Some(rows), _) => rows,
+            (None, Some(unit)) => {
+                let times = unit.floor(wanted.start)..unit.ceil(wanted.end);
+                let rows = Arc::new(read(&Selection::everything().during(times.clone()))?);
+                self.insert(CachedPart { key, times, rows: Arc::clone(&rows) });
+                rows
+            }
+            (None, None) => return read(selection).map(|rows| to.extend(rows)),
+        };
+        let by_source = rows.chunk_by(TableCandle::has_same_source);
+        let selected = by_source.filter(|it| selection.has_source(&it[0].venue, &it[0].symbol));
+        to.extend(selected.flatten().filter(|it| times.contains(&it.open_us)).cloned());
+        Ok(())
+    }
+
+    /// Returns the covers of a scope's `spans`. A source's cover stays the same `Arc` until its spans change.
+    pub fn covers(&self, scope: &ScopeId, spans: Arc<ExternalSpans>) -> Arc<ExternalCovers> {
+        let mut all = lock(&self.covers);
+        let (known_spans, known) = all.entry(scope.clone()).or_default();
+        if !Arc::ptr_eq(known_spans, &spans) {
+            let cover = |(source, own): (&String, &Vec<_>)| {
+                let unchanged = known.get(source).filter(|_| known_spans.get(source) == Some(own));
+                let cover = unchanged.cloned().unwrap_or_else(|| Arc::new(ExternalCover::new(own)));
+                (source.clone(), cover)
+            };
+            *known = Arc::new(spans.iter().filter(|it| !it.1.is_empty()).map(cover).collect());
+            *known_spans = spans;
+        }
+        Arc::clone(known)
+    }
+
+    fn find(&self, key: (Hash, Interval), times: &Range<u64>) -> Option<Arc<Vec<TableCandle>>> {
+        let mut parts = lock(&self.parts);
+        let has_all = |it: &CachedPart| {
+            it.key == key && it.times.start <= times.start && times.end <= it.times.end
+        };
+        let found = parts.iter().rposition(has_all)?;
+        let part = parts.remove(found)?;
+        let rows = Arc::clone(&part.rows);
+        parts.push_back(part);
+        Some(rows)
+    }
+
+    fn insert(&self, part: CachedPart) {
+        // Each part counts as 100 rows larger than it is, because it also makes searching the list slower.
+        let size_of = |it: &CachedPart| it.rows.len() + 100;
+        let mut parts = lock(&self.parts);
+        parts.push_back(part);
+        let mut size: usize = parts.iter().map(size_of).sum();
+        while size > CACHED_ROWS_MAX
+            && let Some(dropped) = parts.pop_front()
+        {
+            size -= size_of(&dropped);
+        }
+    }
+}
+
+/// Returns the unit to which a read's times are widened for the cache, or `None` if its rows should not be cached.
+fn cached_unit(interval: Interval, selection: &Selection) -> Option<Interval> {
+    let Selection { symbols, times, .. } = selection;
+    if interval >= Interval::Hour {
+        let is_short = times.end - times.start <= CACHED_INTERVALS_MAX * interval.micros();
+        return is_short.then_some(Interval::Day);
+    }
+    let is_wide = symbols.is_empty() || symbols.len() >= CACHED_SYMBOLS_MIN;
+    let is_short = times.end <= Interval::Hour.floor(times.start) + Interval::Hour.micros();
+    (is_wide && is_short).then_some(Interval::Hour)
+}

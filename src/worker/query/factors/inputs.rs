@@ -1,0 +1,195 @@
+//! Reads the candles that a batch of factor rows needs, with few reads.
+
+use crate::query::QueryError;
+use crate::query::candles::{CandleReader, SourceView, selection_of};
+use cryptorun_archive::export::IntervalCandle;
+use cryptorun_archive::factors::{self, FactorInput, NearbyCandles, WINDOW_HOURS};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::responses::FactorRow;
+use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::time::WallTime;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+const HOUR_US: u64 = 3_600_000_000;
+/// The time before `as_of`'s hour whose hourly candles the factors use.
+pub const WINDOW_US: u64 = WINDOW_HOURS * HOUR_US;
+/// For a pair that rarely trades, how far before that window to search for the last price.
+pub const PRICE_LOOKBACK_US: u64 = 30 * 24 * HOUR_US;
+
+#[derive(Clone, Copy)]
+pub struct FactorRequest<'a> {
+    pub source: SourceView<'a>,
+    pub as_of_us: u64,
+}
+
+/// The finest candles around one time, or where to find them.
+enum Lookup {
+    /// The last minute before that time in its hour, from the warm tier.
+    Warm(Option<IntervalCandle>),
+    /// The candles of this interval in the window that contains this time.
+    Read(Interval, u64),
+}
+
+/// The windows of fine candles that a batch needs, and then their content.
+#[derive(Default)]
+struct FineCandles<'a> {
+    /// By interval and by the start and end of a window.
+    wanted: BTreeMap<(Interval, u64, u64), Vec<SourceView<'a>>>,
+    /// By interval and by the start of a run of adjacent windows.
+    found: BTreeMap<(Interval, u64), Vec<IntervalCandle>>,
+}
+
+/// Computes one row for each request, or `None` if its source had no price then. Memory grows with the number of
+/// sources times the hours from the first request to the last.
+pub fn compute(
+    reader: &CandleReader,
+    requests: &[FactorRequest<'_>],
+) -> Result<Vec<Option<FactorRow>>, QueryError> {
+    let ends = requests.iter().map(|it| Interval::Hour.floor(it.as_of_us));
+    let Some((first_end, last_end)) = ends.clone().min().zip(ends.max()) else {
+        return Ok(Vec::new());
+    };
+    let start = first_end.saturating_sub(WINDOW_US);
+    let hours = reader.read(
+        Interval::Hour,
+        &selection_of(requests.iter().map(|it| it.source), start..last_end),
+    )?;
+    let lacks_price = |it: &&FactorRequest<'_>| {
+        let oldest_us =
+            Interval::Hour.floor(factors::reference_times(it.as_of_us).min().unwrap_or(0));
+        it.source
+            .rows_in(&hours, |it| &it.candle)
+            .first()
+            .is_none_or(|it| it.candle.open_us >= oldest_us)
+    };
+    let lacking = requests.iter().filter(lacks_price).map(|it| it.source);
+    let before = selection_of(lacking, start.saturating_sub(PRICE_LOOKBACK_US)..start);
+    let earlier = if before.symbols.is_empty() {
+        Vec::new()
+    } else {
+        reader.read(Interval::Hour, &before)?
+    };
+    let hours_of = |FactorRequest { source, as_of_us }: FactorRequest<'_>| {
+        let (own, end) = (source.rows_in(&hours, |it| &it.candle), Interval::Hour.floor(as_of_us));
+        let until = |at_us| own.partition_point(|it| it.candle.open_us < at_us);
+        let (before, window) = own[..until(end)].split_at(until(end.saturating_sub(WINDOW_US)));
+        let last = before.last().or(source.rows_in(&earlier, |it| &it.candle).last());
+        (window, last.filter(|it| it.candle.open_us + WINDOW_US + PRICE_LOOKBACK_US >= end))
+    };
+
+    let (mut fine, mut lookups) = (FineCandles::default(), Vec::with_capacity(requests.len()));
+    for request in requests {
+        let references = factors::reference_times(request.as_of_us);
+        let references = references
+            .map(|at_us| fine.request(reader, request.source, Interval::Hour.floor(at_us)..at_us));
+        let references = references.collect::<Result<Vec<_>, _>>()?;
+        let (window, earlier) = hours_of(*request);
+        let last_hour = window.last().or(earlier).map(|it| it.candle.open_us);
+        let last_hour = last_hour.filter(|_| !matches!(references[0], Lookup::Warm(Some(_))));
+        let last_hour = last_hour
+            .map(|it| fine.request(reader, request.source, it..it + HOUR_US))
+            .transpose()?;
+        lookups.push((references, last_hour));
+    }
+    fine.read(reader)?;
+
+    let row = |(request, (references, last_hour)): (
+        &FactorRequest<'_>,
+        &(Vec<Lookup>, Option<Lookup>),
+    )| {
+        let (FactorRequest { source, as_of_us }, (hours, earlier_candle)) =
+            (*request, hours_of(*request));
+        let nearby = std::array::from_fn(|n| fine.get(source, &references[n]));
+        let gap_unproven_reason = &|interval, times, is_linked| {
+            source.timeline.unproven_reason_at(interval, times, is_linked)
+        };
+        let mut row = factors::compute(&FactorInput {
+            as_of_us,
+            hours,
+            earlier_candle,
+            nearby,
+            gap_unproven_reason,
+        })?;
+        if let Some((lookup, hour)) = last_hour.as_ref().zip(hours.last().or(earlier_candle)) {
+            let candles = fine.get(source, lookup).candles;
+            let in_hour = &candles
+                [..candles.partition_point(|it| it.candle.open_us < hour.candle.open_us + HOUR_US)];
+            row.last_trade =
+                row.last_trade.max(in_hour.last().map(|it| WallTime(it.candle.open_us / 1000)));
+        }
+        Some(row)
+    };
+    Ok(requests.iter().zip(&lookups).map(row).collect())
+}
+
+/// Returns the shortest interval whose candles show the source's price before `at_us`.
+pub fn resolution(reader: &CandleReader, source: SourceView<'_>, at_us: u64) -> Interval {
+    let Some(cover) = source.timeline.external() else { return Interval::Minute };
+    let last_minute = at_us.saturating_sub(Interval::Minute.micros())..at_us;
+    let has_trades = !source
+        .timeline
+        .unproven_reason(last_minute, false)
+        .is_some_and(UnprovenReason::voids_values)
+        || reader.has_imported_trades(source, &(at_us.saturating_sub(HOUR_US)..at_us));
+    cover.finest_before(at_us).filter(|_| !has_trades).unwrap_or(Interval::Minute)
+}
+
+impl<'a> FineCandles<'a> {
+    /// Prepares the search for the last candle in `times`, which begin with an hour and end within it.
+    fn request(
+        &mut self,
+        reader: &CandleReader,
+        source: SourceView<'a>,
+        times: Range<u64>,
+    ) -> Result<Lookup, QueryError> {
+        let interval = resolution(reader, source, times.end);
+        let window = if interval > Interval::Hour {
+            let start = interval.floor(times.end.saturating_sub(PRICE_LOOKBACK_US));
+            start..interval.ceil(times.end)
+        } else if interval == Interval::Hour {
+            return Ok(Lookup::Read(interval, times.start));
+        } else if times.is_empty() {
+            return Ok(Lookup::Read(Interval::Hour, times.start));
+        } else if interval == Interval::Minute
+            && let Some(last) = reader.last_warm_minute(source, times.clone())?
+        {
+            return Ok(Lookup::Warm(last));
+        } else {
+            times.start..times.start + HOUR_US
+        };
+        self.wanted.entry((interval, window.start, window.end)).or_default().push(source);
+        Ok(Lookup::Read(interval, window.start))
+    }
+
+    fn read(&mut self, reader: &CandleReader) -> Result<(), QueryError> {
+        let mut wanted = std::mem::take(&mut self.wanted).into_iter().peekable();
+        while let Some(((interval, start, mut end), mut sources)) = wanted.next() {
+            while let Some(((_, _, next_end), more)) =
+                wanted.next_if(|((it, from, _), _)| *it == interval && *from <= end)
+            {
+                end = end.max(next_end);
+                sources.extend(more);
+            }
+            self.found.insert(
+                (interval, start),
+                reader.read(interval, &selection_of(sources, start..end))?,
+            );
+        }
+        Ok(())
+    }
+
+    fn get<'b>(&'b self, source: SourceView<'_>, lookup: &'b Lookup) -> NearbyCandles<'b> {
+        match lookup {
+            Lookup::Warm(last) => {
+                NearbyCandles { interval: Interval::Minute, candles: last.as_slice() }
+            }
+            &Lookup::Read(interval, at_us) => {
+                let run = self.found.range((interval, 0)..=(interval, at_us)).next_back();
+                let candles =
+                    run.map_or(&[][..], |(_, rows)| source.rows_in(rows, |it| &it.candle));
+                NearbyCandles { interval, candles }
+            }
+        }
+    }
+}

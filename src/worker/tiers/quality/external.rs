@@ -1,0 +1,90 @@
+//! The minutes of one source that fetched and imported candles cover.
+
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use cryptorun_archive::candles::CandleOrigin;
+use cryptorun_archive::external::ExternalSpan;
+use cryptorun_archive::intervals::Interval;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+const MINUTE_US: u64 = 60_000_000;
+
+/// Sets of minutes since 1970. Within a covered span, an interval without a candle had no trades.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ExternalCover {
+    exact: BTreeMap<(CandleOrigin, Interval), IdSet>,
+    /// The union of each interval's cover with those of the shorter intervals, which can be summed to it. The key
+    /// without an origin has both origins.
+    cumulative: BTreeMap<(Option<CandleOrigin>, Interval), IdSet>,
+}
+
+impl ExternalCover {
+    pub fn new(spans: &[ExternalSpan]) -> Self {
+        let mut cover = Self::default();
+        for span in spans.iter().filter(|it| !it.times.is_empty()) {
+            let minutes = minutes_of(&span.times);
+            cover.exact.entry((span.origin, span.interval)).or_default().insert_range(minutes);
+        }
+        for ((origin, interval), minutes) in &cover.exact {
+            for longer in Interval::ALL.into_iter().filter(|it| it >= interval) {
+                for origin in [Some(*origin), None] {
+                    cover.cumulative.entry((origin, longer)).or_default().insert_all(minutes);
+                }
+            }
+        }
+        cover
+    }
+
+    /// Returns the minutes that candles of `interval` or shorter ones cover, from one origin or from any.
+    pub fn minutes(&self, origin: Option<CandleOrigin>, interval: Interval) -> Option<&IdSet> {
+        self.cumulative.get(&(origin, interval))
+    }
+
+    /// Returns whether candles of `interval` or shorter ones cover any part of `times`.
+    pub fn overlaps(
+        &self,
+        origin: Option<CandleOrigin>,
+        interval: Interval,
+        times: &Range<u64>,
+    ) -> bool {
+        self.minutes(origin, interval).is_some_and(|it| it.contains_any(minutes_of(times)))
+    }
+
+    /// Returns the longest interval up to `longest` whose candles from `origin` cover all of `times`.
+    pub fn covering(
+        &self,
+        origin: CandleOrigin,
+        longest: Interval,
+        times: &Range<u64>,
+    ) -> Option<Interval> {
+        let mut candidates = self.exact.range((origin, Interval::Minute)..=(origin, longest));
+        candidates.rfind(|(_, it)| it.contains_all(minutes_of(times))).map(|((_, it), _)| *it)
+    }
+
+    /// Returns the shortest interval whose last candle boundary up to `at_us` ends a covered span or lies in one.
+    pub fn finest_before(&self, at_us: u64) -> Option<Interval> {
+        Interval::ALL.into_iter().find(|interval| {
+            let end_us = interval.floor(at_us);
+            let is_covered = |it: &IdSet| it.contains((end_us / MINUTE_US).saturating_sub(1));
+            let mut exact = self.exact.iter().filter(|((_, it), _)| it == interval);
+            exact.any(|(_, minutes)| is_covered(minutes))
+        })
+    }
+
+    /// Returns the times from the first covered minute to the last.
+    pub fn extent(&self) -> Option<Range<u64>> {
+        let all = self.minutes(None, Interval::Week)?;
+        Some(times_of(IdRange { first: all.first()?, last: all.last()? }))
+    }
+}
+
+/// Returns the minutes since 1970 that overlap `times`. For an empty range, that is the minute that ends with it.
+pub fn minutes_of(times: &Range<u64>) -> IdRange {
+    let last = times.end.saturating_sub(1) / MINUTE_US;
+    IdRange { first: (times.start / MINUTE_US).min(last), last }
+}
+
+pub fn times_of(minutes: IdRange) -> Range<u64> {
+    minutes.first * MINUTE_US..(minutes.last + 1).saturating_mul(MINUTE_US)
+}
