@@ -6,7 +6,7 @@ mod manual;
 mod roles;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use cryptorun_admin::{backup, deploy, pki, settings_files, users};
+use cryptorun_admin::{backup, deploy, pki, settings_files, start, users};
 use cryptorun_cli::Host;
 use cryptorun_core::wire::Versions;
 use std::process::ExitCode;
@@ -31,6 +31,8 @@ struct Program {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Follow the market on this machine, with one node, one worker and the console
+    Start(Box<start::StartArgs>),
     #[command(flatten)]
     Client(Box<cryptorun_cli::Verb>),
     /// Invite users, and manage their keys
@@ -61,9 +63,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // Processes that the demo starts must not outlive it.
-    #[cfg(feature = "lab")]
-    if let Err(error) = cryptorun_lab::supervisor::die_with_parent() {
+    // Processes that `start` or the demo runs must not outlive it.
+    if let Err(error) = cryptorun_platform::supervisor::die_with_parent() {
         eprintln!("error: {error}");
         return ExitCode::from(8);
     }
@@ -74,6 +75,7 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> ExitCode {
     match command {
+        Command::Start(args) => start::run(&args, cfg!(feature = "lab")).into(),
         Command::Node(args) => roles::run_node(&args),
         Command::Worker(args) => roles::run_worker(&args),
         #[cfg(feature = "lab")]

@@ -23,6 +23,7 @@ use cryptorun_view::contexts;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use file::Deployment;
+pub(crate) use settings::ordered_mapping;
 use state::RenderState;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -104,6 +105,17 @@ pub fn renew(location: &Location) -> ExitCode {
     ))
 }
 
+/// Renders a deployment for `cryptorun start`, which needs no instructions and chooses the context itself.
+pub(crate) fn render_quietly(
+    location: &Location,
+    user: &str,
+    renew: bool,
+) -> Result<(), DeployError> {
+    let issuance = IssueOptions { renew, prune: false, force: false, own_user: Some(user) };
+    let deployment = Deployment::read(Reader::open(&location.file)?, &location.file)?;
+    write_bundles(&deployment, &location.folder(), issuance).map(drop)
+}
+
 /// Checks a deployment file and the settings that it would render, and writes nothing.
 pub fn check(file: Reader, path: &Path) -> Result<(), SettingsError> {
     let deployment = Deployment::read(file, path)?;
@@ -171,24 +183,12 @@ fn render(location: &Location, issuance: IssueOptions<'_>) -> Result<Exit, Deplo
         let reason = format!("--as {name}: {} has no such user", location.file.display());
         return Err(Failure::usage(reason).into());
     }
-    let earlier = RenderState::load(&out)?;
-    if issuance.renew && earlier.is_none() {
-        let reason =
-            format!("{} has no deployment to renew; run: cryptorun deploy render", out.display());
-        return Err(DeployError::Refused(reason));
+    let had_ca = out.join("ca").exists();
+    let (bundles, unsigned, is_first) = write_bundles(&deployment, &out, issuance)?;
+    if !had_ca && out.join("ca").exists() {
+        let (ca, out) = (out.join("ca"), out.display());
+        say!("created the CA in {}; back up {out} and keep it secret", ca.display());
     }
-    let state = earlier.clone().unwrap_or_default().updated(&deployment);
-    let rendered = settings::render(&deployment, &state)?;
-
-    private::create_folder(&out).map_err(file_error(&out))?;
-    let _lock = std::fs::File::open(&out)
-        .and_then(|it| it.lock().map(|()| it))
-        .map_err(file_error(&out))?;
-    let mut bundles = Bundles::new(&deployment, &state, &out)?;
-    let signer = certificates::Signer::open(&bundles, earlier.is_some(), issuance)?;
-    state.save(&out)?;
-    let unsigned = signer.issue(&mut bundles)?;
-    bundles.write(&rendered)?;
     match user.map(|name| (name, bundles.user_folder(name))) {
         // A user who has joined has a context with their own key, which a bundle without a key must not replace.
         Some((name, folder)) if deployment.signed_approvals && !folder.join("key.pem").exists() => {
@@ -210,8 +210,34 @@ fn render(location: &Location, issuance: IssueOptions<'_>) -> Result<Exit, Deplo
         unsigned.iter().for_each(|request| say!("  {}", request.display()));
         return Ok(Exit::Pending);
     }
-    say!("{}", bundles.summary(earlier.is_none()).trim_end());
+    say!("{}", bundles.summary(is_first).trim_end());
     Ok(Exit::Done)
+}
+
+/// Writes all bundles. Also returns the signing requests that are still open, and whether this was the first render.
+fn write_bundles<'a>(
+    deployment: &'a Deployment,
+    out: &'a Path,
+    issuance: IssueOptions<'_>,
+) -> Result<(Bundles<'a>, Vec<PathBuf>, bool), DeployError> {
+    let earlier = RenderState::load(out)?;
+    if issuance.renew && earlier.is_none() {
+        let reason =
+            format!("{} has no deployment to renew; run: cryptorun deploy render", out.display());
+        return Err(DeployError::Refused(reason));
+    }
+    let state = earlier.clone().unwrap_or_default().updated(deployment);
+    let rendered = settings::render(deployment, &state)?;
+
+    private::create_folder(out).map_err(file_error(out))?;
+    let _lock =
+        std::fs::File::open(out).and_then(|it| it.lock().map(|()| it)).map_err(file_error(out))?;
+    let mut bundles = Bundles::new(deployment, &state, out)?;
+    let signer = certificates::Signer::open(&bundles, earlier.is_some(), issuance)?;
+    state.save(out)?;
+    let unsigned = signer.issue(&mut bundles)?;
+    bundles.write(&rendered)?;
+    Ok((bundles, unsigned, earlier.is_none()))
 }
 
 fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> DeployError {

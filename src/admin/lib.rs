@@ -1,4 +1,5 @@
-//! The commands that work on a host's own files: deployment bundles, certificates, invitations, backups and settings checks.
+//! The commands that work on a host's own files: deployment bundles, certificates, invitations, backups and settings checks,
+//! and `start`.
 
 /// Prints a line. Unlike `println!`, it does not panic when the reader has closed the pipe.
 macro_rules! say {
@@ -15,4 +16,5 @@ mod issued;
 pub mod pki;
 pub mod process;
 pub mod settings_files;
+pub mod start;
 pub mod users;

@@ -15,5 +15,6 @@ mod proxy;
 mod settings_formats;
 mod setup_mistakes;
 mod shipped_files;
+mod start;
 mod users;
 mod version;

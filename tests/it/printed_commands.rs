@@ -32,6 +32,7 @@ enum Grammar {
     Lease(Box<cryptorun_cli::commands::lease::LeaseArgs>),
     User(Box<cryptorun_admin::users::UserArgs>),
     Pki(Box<cryptorun_admin::pki::PkiArgs>),
+    Start(Box<cryptorun_admin::start::StartArgs>),
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! The layout of the output folder, and the files in each bundle.
 
 use super::alertmanager::Alertmanager;
-use super::file::{Deployment, PROMETHEUS, User};
+use super::file::{Deployment, HostEntry, PROMETHEUS, User};
 use super::settings::{
-    self, DATA_FOLDER, NODE_PORT, ProcessSettings, RenderedSettings, WORKER_PORT, ordered_mapping,
+    self, DATA_FOLDER, ProcessSettings, RenderedSettings, is_plain_path, ordered_mapping,
 };
 use super::state::RenderState;
 use super::{DeployError, file_error};
@@ -152,6 +152,9 @@ impl<'a> Bundles<'a> {
             for (ProcessSettings { role, yaml, data }, unit) in processes.iter().zip(SYSTEMD_UNITS)
             {
                 self.write_public(folder.join(format!("{role}.yaml")), yaml)?;
+                if !is_plain_path(data) {
+                    continue;
+                }
                 let unit = match data == &Path::new(DATA_FOLDER).join(role) {
                     true => unit.to_owned(),
                     false => {
@@ -256,7 +259,8 @@ impl<'a> Bundles<'a> {
         let deployment = self.deployment;
         let mut hosts: Vec<_> = deployment.read_hosts.iter().collect();
         hosts.sort_by_key(|host| Some(host.region.as_str()) != region);
-        let endpoints: Vec<String> = hosts.iter().map(|host| host.endpoint(NODE_PORT)).collect();
+        let endpoints: Vec<String> =
+            hosts.iter().map(|host| host.endpoint(host.base_port)).collect();
         let context = ordered_mapping([
             ("name", json!(format!("{name}@{}", deployment.cluster))),
             ("endpoints", json!(endpoints)),
@@ -293,12 +297,12 @@ impl<'a> Bundles<'a> {
 
 /// Returns the Prometheus settings. They scrape the mutual TLS API ports, so the health ports can stay on loopback.
 fn prometheus_config(deployment: &Deployment) -> String {
-    let job = |(role, port): (&str, u16)| {
+    let job = |role: &str, port: fn(&HostEntry) -> u16| {
         json!({
             "job_name": format!("cryptorun-{role}"),
             "scheme": "https",
             "tls_config": { "ca_file": "ca.pem", "cert_file": "cert.pem", "key_file": "key.pem" },
-            "static_configs": [{ "targets": deployment.read_hosts.iter().map(|host| host.endpoint(port)).collect::<Vec<_>>() }],
+            "static_configs": [{ "targets": deployment.read_hosts.iter().map(|host| host.endpoint(port(host))).collect::<Vec<_>>() }],
         })
     };
     let receivers: Vec<_> = deployment.alertmanagers.iter().map(Alertmanager::config).collect();
@@ -307,6 +311,9 @@ fn prometheus_config(deployment: &Deployment) -> String {
         ("global", json!({ "scrape_interval": "15s", "evaluation_interval": "15s" })),
         ("rule_files", json!(["alerts.yaml"])),
         ("alerting", json!(alerting)),
-        ("scrape_configs", json!([("node", NODE_PORT), ("worker", WORKER_PORT)].map(job))),
+        (
+            "scrape_configs",
+            json!([job("node", |host| host.base_port), job("worker", HostEntry::worker_port)]),
+        ),
     ]))
 }

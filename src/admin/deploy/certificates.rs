@@ -232,8 +232,6 @@ fn open_ca(
         private::create_folder(folder).map_err(file_error(folder))?;
         authority.write(folder)?;
         authority.update_crl(folder, &[], settings.lifetime)?;
-        let (folder, out) = (folder.display(), bundles.out.display());
-        say!("created the CA in {folder}; back up {out} and keep it secret");
         return Ok(authority);
     }
     if let Some(missing) =

@@ -84,6 +84,11 @@ fn check_users(config: &ClusterConfig, roster: Option<&Roster>) -> Vec<Finding> 
             }));
         }
     }
+    // One user with one region is `cryptorun start`, where no failover waits for an approver.
+    if config.regions.len() == 1 && humans().count() == 1 && approvers.len() >= needed {
+        findings.push(probe.ok(format!("{} runs this single region alone", list(&approvers))));
+        return findings;
+    }
     let count =
         format!("a request needs {needed} and can get {} ({})", approvers.len(), list(&approvers));
     findings.push(match approvers.len().cmp(&needed) {
@@ -182,6 +187,15 @@ mod tests {
         }
         assert!(problems(&admins(&["ana", "ben"]), None).contains("one approver's departure"));
         assert!(!problems(&admins(&["ana"]), None).contains("signed approvals are off"));
+    }
+
+    #[test]
+    fn one_user_is_enough_only_for_one_region() {
+        let mut alone = admins(&["ana"]);
+        alone.scopes.values_mut().for_each(|policy| policy.people = 1);
+        assert!(problems(&alone, None).contains("would leave no admin"));
+        alone.regions = alone.regions.into_iter().take(1).collect();
+        assert_eq!(problems(&alone, None), "");
     }
 
     #[test]
