@@ -28,6 +28,7 @@ mod runbook;
 mod shares;
 mod signatures;
 mod soak;
+mod start;
 mod stopped_primary;
 mod stored;
 mod switchovers;
@@ -99,6 +100,9 @@ pub struct Arguments {
     /// Duration of `soak` (default 30m), of `chaos` (default 3m), or of a region's total isolation in `feeds`
     #[arg(long = "for", value_name = "SPAN", value_parser = parse_span)]
     span: Option<Millis>,
+    /// Number of pairs that `start` follows (default 200)
+    #[arg(long, value_name = "N")]
+    pairs: Option<usize>,
     /// Seed for the order and targets of the faults in `chaos`
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     seed: u64,
@@ -159,7 +163,11 @@ enum Scenario {
     SoakFaults,
     /// Run the soak test and kill the primary region; the cluster must fail over by itself and lose no trade
     SoakFailover,
-    /// Run all scenarios except `chaos`, `indicators`, `recorded` and the soaks
+    /// Run the soak test under the rule `*/USD`, and list and delist pairs; each is followed in time, and no alarm may fire
+    Universe,
+    /// Run `cryptorun start --simulated` in a fresh home folder, time the first scan, and restart it
+    Start,
+    /// Run all scenarios except `chaos`, `indicators`, `recorded`, `start`, `universe` and the soaks
     All,
 }
 
@@ -223,6 +231,8 @@ impl Scenario {
             Self::Soak => soak::run_without_faults(arguments).await,
             Self::SoakFaults => soak::faults::run(arguments, &self.faults()).await,
             Self::SoakFailover => soak::failover::run(arguments).await,
+            Self::Universe => soak::universe::run(arguments).await,
+            Self::Start => start::run(arguments).await,
             Self::All => {
                 for one in Self::INCLUDED_IN_ALL {
                     Box::pin(one.run(arguments)).await?;

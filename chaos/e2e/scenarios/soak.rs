@@ -5,6 +5,7 @@ pub mod failover;
 pub mod faults;
 mod prometheus;
 mod timeliness;
+pub mod universe;
 pub mod watch;
 
 use crate::verdict::{begin_case, begin_part};
@@ -50,11 +51,20 @@ async fn run_soak(
     arguments: &Arguments,
     body: impl AsyncFnOnce(&World, Option<&Prometheus>) -> Result,
 ) -> Result {
-    begin_case(name);
     let options = |options: &mut DemoOptions| {
         use_production_options(options);
         options.pairs = PAIRS;
     };
+    run_soak_with(name, arguments, options, body).await
+}
+
+async fn run_soak_with(
+    name: &str,
+    arguments: &Arguments,
+    options: fn(&mut DemoOptions),
+    body: impl AsyncFnOnce(&World, Option<&Prometheus>) -> Result,
+) -> Result {
+    begin_case(name);
     let config = LabConfig { adjust_options: Some(options), ..LabConfig::default() };
     launch(&config, name, arguments, async |world| {
         let prometheus =

@@ -26,10 +26,17 @@ const TABLE_UNIT_DIVISOR: u128 = 10_000_000_000;
 type Row = (u64, u128, u128);
 /// Trades by venue and symbol, sorted by id.
 type Trades = BTreeMap<(String, String), Vec<Row>>;
+/// A symbol, and the period of its trades to check.
+type SymbolSpan<'a> = (&'a str, Range<WallTime>);
 
 /// Checks that every trade that the venues list for the period `span` is in each region's event log exactly once.
 pub async fn check_event_logs(world: &World, span: &Range<WallTime>) -> Result {
-    let listed = venue_trades(world, span).await?;
+    check_event_logs_of(world, &all_symbols(world, span)).await
+}
+
+/// Runs [`check_event_logs`] for some symbols, each with its own period.
+pub async fn check_event_logs_of(world: &World, spans: &[SymbolSpan<'_>]) -> Result {
+    let listed = venue_trades(world, spans).await?;
     let read = async |site: &Site| read_event_log(world, site, &listed).await;
     check_store("event log", world, &listed, REPAIRED_WITHIN, read).await;
     Ok(())
@@ -38,7 +45,7 @@ pub async fn check_event_logs(world: &World, span: &Range<WallTime>) -> Result {
 /// Checks that every trade that the venues list for the period `span` is in each region's `trades` table exactly once.
 /// Reads the table's files directly.
 pub async fn check_tables(world: &World, span: &Range<WallTime>) -> Result {
-    let listed = venue_trades(world, span).await?;
+    let listed = venue_trades(world, &all_symbols(world, span)).await?;
     let read = async |site: &Site| read_table(world, site).await;
     let within = if world.options.shipped_timers { COMMITTED_WITHIN } else { REPAIRED_WITHIN };
     check_store("trades table", world, &listed, within, read).await;
@@ -86,14 +93,18 @@ fn differences(listed: &Trades, stored: &Trades) -> Vec<String> {
     listed.iter().filter_map(differs).collect()
 }
 
-/// Returns the venues' own trades in `span`, without the rows that a fault has made unreadable.
-async fn venue_trades(world: &World, span: &Range<WallTime>) -> Result<Trades> {
+fn all_symbols(world: &World, span: &Range<WallTime>) -> Vec<SymbolSpan<'static>> {
+    world.options.symbols().into_iter().map(|symbol| (symbol, span.clone())).collect()
+}
+
+/// Returns the venues' own trades in `spans`, without the rows that a fault has made unreadable.
+async fn venue_trades(world: &World, spans: &[SymbolSpan<'_>]) -> Result<Trades> {
     sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
     let mut all = Trades::new();
 
     let venues = if world.options.all_venues { &Exchange::ALL[..] } else { &[Exchange::Kraken] };
     for venue in venues.iter().map(|venue| venue.name()) {
-        for symbol in world.options.symbols() {
+        for &(symbol, ref span) in spans {
             for trade in world.venue.listed_trades((venue, symbol), span).await? {
                 let row = parse_row(trade.id, &trade.price, &trade.quantity)?;
                 let rows = all.entry((venue.to_owned(), symbol.to_owned())).or_default();

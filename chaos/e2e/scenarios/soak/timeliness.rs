@@ -53,7 +53,8 @@ impl Timeliness {
                 let trades =
                     world.venue.listed_trades((venue, symbol), &minute).await?.len() as u64;
                 let is_right = |row: &DataCandle| {
-                    (row.venue.as_str(), row.symbol.as_str(), row.trades) == (venue, symbol, trades)
+                    (row.venue.as_str(), row.symbol.as_str(), row.trades)
+                        == (venue, symbol, Some(trades))
                         && row.complete
                 };
                 for response in responses.iter().filter(|_| trades > 0) {
