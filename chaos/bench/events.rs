@@ -5,6 +5,7 @@ use crate::host::{cpu_us, elapsed_ms, load_average, own_pid, resident_mib};
 use crate::report::{PerfThreshold, check_thresholds};
 use crate::{BenchError, ResultExt};
 use clap::Args;
+use cryptorun_archive::liquidity::HotLiquidity;
 use cryptorun_core::wire::{HotQuote, HotStream};
 use cryptorun_lab::demo::operator::Operator;
 use cryptorun_lab::demo::{DemoOptions, Lab, tiers};
@@ -159,6 +160,10 @@ pub struct WorkerUsage {
     pub max_resident_mib: f64,
     /// Number of sources for which the first region has at least one trade and no gap.
     pub sources_without_gaps: usize,
+    pub sources: usize,
+    /// The number of books that have a spread and depth, and of those that reach 2 % on both sides.
+    pub measured_books: usize,
+    pub complete_books: usize,
 }
 
 async fn measure_at_trade_rate(options: &Options, trades: u32) -> Result<WorkerUsage, BenchError> {
@@ -220,6 +225,10 @@ async fn measure_workers(lab: &Lab, span: Duration) -> Result<WorkerUsage, Bench
     let streams = streams.response_context("a worker")?;
     let sources_without_gaps =
         streams.iter().filter(|it| it.last.is_some() && it.missing.is_empty()).count();
+    let books = ana.get_from_worker::<Vec<HotLiquidity>>(&worker, "/v1/hot/liquidity").await;
+    let books = books.response_context("a worker")?;
+    let is_complete =
+        |it: &&HotLiquidity| (it.bid_complete_2, it.ask_complete_2) == (Some(true), Some(true));
     let (secs, count) = ((ended - begun).as_secs_f64(), workers.len().max(1) as f64);
     // There are as many pairs of regions as workers (three), so total bytes sent divided by total bytes stored equals
     // the traffic of one pair of regions divided by the storage of one worker.
@@ -228,6 +237,9 @@ async fn measure_workers(lab: &Lab, span: Duration) -> Result<WorkerUsage, Bench
         sent_per_stored_byte: (sent_after - sent) as f64 / (stored_after - stored) as f64,
         cpu_cores_used: (cpu_after - cpu) as f64 / 1e6 / secs / count,
         sources_without_gaps,
+        sources: books.len(),
+        measured_books: books.iter().filter(|it| it.spread_bps.is_some()).count(),
+        complete_books: books.iter().filter(is_complete).count(),
         max_resident_mib: workers.iter().filter_map(|pid| resident_mib(*pid)).fold(0.0, f64::max),
     })
 }

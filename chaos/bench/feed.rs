@@ -1,7 +1,7 @@
 //! Benchmarks venue frame processing on one core: decoding, counting, updating the order book and verifying its
 //! checksum. The baseline only parses the same frames into fixed-point structs with `serde_json`.
 //!
-//! Also measures workers that follow many pairs at four venues.
+//! Also measures workers that follow many pairs at four venues, with the spread and depth of each.
 
 use crate::BenchError;
 use crate::cluster::BenchLabArgs;
@@ -41,8 +41,8 @@ pub struct Options {
     /// Number of rounds; each measures cryptorun's frame processing and the serde_json baseline
     #[arg(long, default_value_t = 7)]
     rounds: usize,
-    /// Number of pairs that workers follow at each of four venues
-    #[arg(long, default_value_t = 200)]
+    /// Number of pairs in the market of four venues; workers follow the traded USD pairs, about 800 by default
+    #[arg(long, default_value_t = 225)]
     pairs: u16,
     /// How long to measure the workers, in seconds
     #[arg(long, default_value_t = 30)]
@@ -81,6 +81,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     println!("| serde_json into fixed point alone | {peer:.0} |");
     let wide = DemoOptions {
         all_venues: true,
+        whole_market: true,
         pairs: options.pairs,
         ..options.lab_args.lab_options("wide")
     };
@@ -90,14 +91,16 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
         stored_mb_per_hour,
         sent_per_stored_byte,
         sources_without_gaps,
+        sources,
+        measured_books,
+        complete_books,
     } = events::run_and_measure_workers(wide, Duration::from_secs(options.secs)).await?;
-    println!("\n| a worker with {} pairs at each of four venues | |\n|---|---|", options.pairs);
+    println!("\n| a worker with {sources} pairs at four venues | |\n|---|---|");
     println!("| CPU | {:.1} % of a core |", 100.0 * cpu_cores_used);
     println!("| memory | {max_resident_mib:.0} MiB |");
-    println!(
-        "| pairs without a gap, of {} | {sources_without_gaps} |",
-        4 * u32::from(options.pairs)
-    );
+    println!("| pairs without a gap | {sources_without_gaps} |");
+    println!("| with spread and depth; known up to ±2 % | {measured_books}; {complete_books} |");
+    let complete_share = complete_books as f64 / sources.max(1) as f64;
     println!("| stored | {stored_mb_per_hour:.0} MB an hour |");
     println!(
         "| sent between two regions, both ways | {:.1} % of that |",
@@ -105,7 +108,9 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     );
     let bounds = [
         PerfThreshold::at_least("frames a second ≥ 0.7 million", 700_000.0, ours),
-        PerfThreshold::at_most("cores ≤ 0.1", 0.1, cpu_cores_used),
+        PerfThreshold::at_most("cores ≤ 0.15", 0.15, cpu_cores_used),
+        // Without this bound, shallow books could meet the one for CPU. The densest books exceed any subscription.
+        PerfThreshold::at_least("share of books known up to ±2 % ≥ 0.8", 0.8, complete_share),
         PerfThreshold::at_most("MiB ≤ 200", 200.0, max_resident_mib),
     ];
     Ok(check_thresholds(before, &bounds))

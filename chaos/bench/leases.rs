@@ -194,8 +194,16 @@ impl LeaseFixture {
         self.sessions[n].directives_index = directed;
         let index = self.log_index;
         let (wall, people) = (WallTime(0), None);
-        let answer =
-            RenewAnswer { index, wall, renewed, directed, directives, people, assignment: None };
+        let answer = RenewAnswer {
+            index,
+            wall,
+            renewed,
+            directed,
+            directives,
+            people,
+            assignment: None,
+            assignment_version: None,
+        };
         let written = serde_json::to_vec(&answer);
         written.map(drop).context("an answer")
     }

@@ -173,6 +173,10 @@ async fn route(
                 &api.compared_trades(&caller, call.idempotency.as_deref(), session, found).await?,
             )
         }
+        ("POST", ["v1", "sessions", key, "universe"]) => {
+            to_json(&api.record_universe(&caller, session(key)?, parse_body(call)?).await?)
+        }
+        ("GET", ["v1", "assignment"]) => to_json(&api.assignment(&caller)?),
         ("POST", ["v1", "roster", "entries"]) => {
             to_json(&api.offer_roster(&caller, parse_body(call)?).await?)
         }

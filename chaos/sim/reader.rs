@@ -222,7 +222,7 @@ impl Tables {
                 for row in rows {
                     let newest =
                         self.candles.entry((source_of(&row.symbol), row.open_us)).or_default();
-                    *newest = (*newest).max((row.revision, row.trades));
+                    *newest = (*newest).max((row.revision, row.trades.unwrap_or(0)));
                 }
             }
         }
@@ -291,8 +291,8 @@ fn verified_candles(world: &World, file: Bytes) -> Result<FileRows, Violation> {
         let stored = CandleAggregates {
             prices: [row.open, row.high, row.low, row.close],
             volume: row.volume,
-            quote_volume: row.quote_volume,
-            trades: row.trades,
+            quote_volume: row.quote_volume.unwrap_or(0),
+            trades: row.trades.unwrap_or(0),
         };
         let issued = issued.in_table_units();
         if stored != issued {

@@ -9,19 +9,20 @@ use crate::world::World;
 use async_trait::async_trait;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
-use cryptorun_worker::ingest::book::Book;
 use cryptorun_worker::ingest::feed::{
     ConnectionPhase, FeedEvent, FeedReport, SymbolReport, SymbolState, Via,
 };
 use cryptorun_worker::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::intake::{FetchKind, IntakeAction};
-use cryptorun_worker::ingest::model::{IdRange, Instrument, PairStatus, Source, Symbol, Trade};
+use cryptorun_worker::ingest::model::{
+    IdRange, Instrument, PairStatus, Source, Symbol, Trade, VenueId,
+};
 use cryptorun_worker::ingest::region_updates::{RegionUpdate, UPDATES_MAX, Update};
-use cryptorun_worker::ingest::sequence::ResumePoints;
+use cryptorun_worker::ingest::sequence::{FollowedPairs, ResumePoints};
 use cryptorun_worker::ingest::session::Feed;
 use cryptorun_worker::ingest::settings::VenueSettings;
-use cryptorun_worker::ingest::stream::{SnapshotSource, Stream};
+use cryptorun_worker::ingest::stream::Stream;
 use cryptorun_worker::ingest::venue::{Channel, TradePage, VenueAdapter};
 use cryptorun_worker::tiers::venues::{OpenedVenue, Venues};
 use std::collections::BTreeMap;
@@ -52,25 +53,21 @@ impl Venues for SimVenue {
         resume: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<OpenedVenue, UrlError> {
-        let stream = |symbol: &Symbol| {
-            let source = Source { venue: settings.venue, symbol: symbol.clone() };
-            let (book, resume) = (Book::new(1), resume.get(symbol));
-            let stream =
-                Stream::new(source, &[Channel::Trade], book, SnapshotSource::Stream, resume);
-            (symbol.clone(), stream)
-        };
+        let pairs = watch::Sender::new(Arc::new(settings.followed_pairs(resume)));
         let (report, reports) = watch::channel(Arc::default());
         let (updates, received) = mpsc::channel(UPDATES_MAX);
         let connection = Connection {
             venue: self.clone(),
             adapter: settings.adapter(),
-            streams: settings.symbols.iter().map(stream).collect(),
+            id: settings.venue,
+            pairs: pairs.subscribe(),
+            streams: BTreeMap::new(),
             streamed_to_us: None,
             last_data: None,
             report,
         };
         Ok(OpenedVenue {
-            feed: Feed { report: reports, updates },
+            feed: Feed { report: reports, updates, pairs },
             history: Arc::new(self.clone()),
             run: Box::new(|stop| {
                 Box::pin(async move {
@@ -137,6 +134,8 @@ impl SimVenue {
 struct Connection {
     venue: SimVenue,
     adapter: Box<dyn VenueAdapter>,
+    id: VenueId,
+    pairs: watch::Receiver<Arc<FollowedPairs>>,
     streams: BTreeMap<Symbol, Stream>,
     /// The time of the last burst of trades, or `None` while disconnected. A new connection does not replay older
     /// trades.
@@ -152,17 +151,19 @@ impl Connection {
         events: mpsc::Sender<FeedEvent>,
     ) {
         let mut next_burst = Instant::now();
+        self.follow_pairs();
         loop {
             let mut actions = Vec::new();
             tokio::select! {
-                biased;
-                () = sleep_until(next_burst) => {
-                    next_burst = Instant::now() + BURST_INTERVAL;
-                    self.deliver_burst(&mut actions);
-                    self.publish_report();
-                }
-                Some(update) = updates.recv() => self.apply(update, &mut actions),
-            }
+                            biased;
+                            Ok(()) = self.pairs.changed() => self.follow_pairs(),
+            () = sleep_until(next_burst) => {
+                                next_burst = Instant::now() + BURST_INTERVAL;
+                                self.deliver_burst(&mut actions);
+                                self.publish_report();
+                            }
+                            Some(update) = updates.recv() => self.apply(update, &mut actions),
+                        }
             for action in actions {
                 if let IntakeAction::Emit(event) = action
                     && events.send(event).await.is_err()
@@ -170,6 +171,20 @@ impl Connection {
                     return;
                 }
             }
+        }
+    }
+
+    /// Adds and removes streams. The next burst subscribes the new ones.
+    fn follow_pairs(&mut self) {
+        let pairs = Arc::clone(&self.pairs.borrow_and_update());
+        if self.streams.extract_if(.., |symbol, _| !pairs.contains_key(symbol)).count() > 0 {
+            self.venue.world.tally("pair_unsubscribed");
+        }
+        for (symbol, pair) in pairs.iter() {
+            let source = Source { venue: self.id, symbol: symbol.clone() };
+            let stream = self.streams.entry(symbol.clone());
+            let stream = stream.or_insert_with(|| Stream::of_trades(source, pair.resume.as_ref()));
+            stream.set_followed_since(pair.since_us);
         }
     }
 
@@ -191,13 +206,13 @@ impl Connection {
         let receives_trades =
             !is_silent && world.state().venue.streams_only_to.is_none_or(|only| only == region_id);
         for stream in self.streams.values_mut() {
-            if receives_trades {
+            if receives_trades && stream.is_listing_known() {
                 let ids = market::ids_within(&stream.source, from_us + 1..now_us + 1);
                 for trade in market::trades(&stream.source, &ids) {
                     stream.on_trade(now, trade, out);
                 }
             }
-            if stream.due_request(now, Channel::Trade).is_some() {
+            if !stream.is_listing_known() || stream.due_request(now, Channel::Trade).is_some() {
                 subscribe(stream, now);
             }
             let mut requests = Vec::new();
@@ -273,7 +288,7 @@ impl Connection {
             (symbol.clone(), SymbolReport { state, ..stream.report(now) })
         };
         self.report.send_replace(Arc::new(FeedReport {
-            venue: self.streams.values().next().map(|stream| stream.source.venue),
+            venue: Some(self.id),
             phase: if live { ConnectionPhase::Live } else { ConnectionPhase::Disconnected },
             live,
             last_data_at: self.last_data,

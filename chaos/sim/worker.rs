@@ -29,6 +29,7 @@ use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::tls::error_chain;
 use cryptorun_platform::{Platform, lock};
 use cryptorun_worker::app::assembly::{Environment, RunningWorker, Worker};
+use cryptorun_worker::app::assignment::KnownAssignment;
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker_text};
 use cryptorun_worker::ingest::model::Source;
 use cryptorun_worker::query::worker_state::WorkerState;
@@ -116,7 +117,9 @@ pub(crate) fn start(
     let platform = world.platform(&host.clock, &tasks, disk);
     world.trace(format_args!("w{region_id} starts, life {lifetime_id}"));
     let environment = environment(world, &platform, (address, lifetime_id), host.disks_lost);
-    let opened = Worker::open(&settings(world, region_id, host)?, &platform, environment);
+    let known = KnownAssignment::load(&*platform.disk);
+    let settings = settings(world, region_id, host)?.assigned(known.as_ref());
+    let opened = Worker::open(&settings, &platform, environment);
     let mut worker = opened.map_err(|error| {
         tasks.abort_all();
         error_chain(&error)

@@ -16,8 +16,10 @@ mod promotions;
 mod proof;
 mod reconcile;
 mod rendering;
+mod scan;
 mod signing;
 mod slo;
 mod tls;
+mod universe;
 
 use cryptorun_view::fixtures;

@@ -16,6 +16,7 @@ mod nodes;
 mod overview;
 pub mod phone;
 mod promotion;
+mod scan;
 mod topology;
 mod widgets;
 

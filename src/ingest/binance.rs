@@ -16,8 +16,8 @@ use super::decimal::SCALE_MAX;
 use super::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging, TradeCursor,
-    TradePage, UpdateRange, VenueAdapter, VenueEvent,
+    BookExtent, BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging,
+    TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
 
 /// The maximum number of trades in one REST response.
@@ -161,7 +161,7 @@ impl Binance {
     }
 }
 
-fn binance_pair_name(symbol: &Symbol) -> String {
+pub(crate) fn binance_pair_name(symbol: &Symbol) -> String {
     format!("{}{}", symbol.base(), symbol.quote())
 }
 
@@ -189,6 +189,7 @@ fn request_weight(path: &str) -> u32 {
         (true, Some(..=1_000)) => 10,
         (true, _) => 50,
         (false, _) if path.starts_with("/api/v3/exchangeInfo") => 10,
+        (false, _) if path.starts_with("/api/v3/ticker/24hr") => 40,
         (false, _) => 1,
     }
 }
@@ -204,7 +205,7 @@ impl VenueAdapter for Binance {
             paging: Paging::Forwards(PAGE_SIZE as u64),
             max_connection_age: Some(Duration::from_secs(24 * 3_600)),
             streams_instruments: false,
-            truncates_books: false,
+            book_extent: BookExtent::Fetched,
             // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
             probe_after_no_data_for: Duration::from_secs(15),

@@ -1,8 +1,8 @@
 //! An order book: the price levels of both sides.
 //!
-//! Kraken sends only a fixed number of best levels. The other venues send every level, and all are kept. If a snapshot
-//! was truncated, nothing is known beyond its worst level, and the book needs a new snapshot when the price moves
-//! there.
+//! Kraken and OKX send only a fixed number of best levels. The other venues send every change, and all levels are
+//! kept. If a snapshot was truncated, nothing is known beyond its worst level, and the book needs a new snapshot when
+//! the price moves there.
 //!
 //! A snapshot replaces the book; it is never merged with older levels.
 
@@ -21,6 +21,8 @@ const REFILL_THRESHOLD_LEVELS: usize = 25;
 pub struct Book {
     /// The depth at which the venue truncates the book, if it does.
     max_depth: Option<usize>,
+    /// The number of best levels that the venue sends, if it does not send all. A side with fewer levels is whole.
+    window: Option<usize>,
     /// The quantity at each price; never zero.
     asks: BTreeMap<i64, i64>,
     bids: BTreeMap<i64, i64>,
@@ -33,12 +35,17 @@ pub struct Book {
 impl Book {
     /// Creates a book that the venue truncates to `depth` levels per side.
     pub fn new(depth: usize) -> Self {
-        Self { max_depth: Some(depth), ..Self::default() }
+        Self { max_depth: Some(depth), ..Self::of_best(depth) }
+    }
+
+    /// Creates a book of the best `levels` per side, for a venue that sends a deletion when a level drops out of them.
+    pub fn of_best(levels: usize) -> Self {
+        Self { window: Some(levels), ..Self::default() }
     }
 
     /// Replaces the book with a complete snapshot.
     pub fn load_snapshot(&mut self, bids: &[BookLevel], asks: &[BookLevel]) {
-        *self = Self { max_depth: self.max_depth, ..Self::default() };
+        *self = Self { max_depth: self.max_depth, window: self.window, ..Self::default() };
         self.apply(bids, asks);
     }
 
@@ -72,6 +79,27 @@ impl Book {
     pub fn needs_refill(&self) -> bool {
         (self.lowest_known_bid.is_some() && self.bids.len() <= REFILL_THRESHOLD_LEVELS)
             || (self.highest_known_ask.is_some() && self.asks.len() <= REFILL_THRESHOLD_LEVELS)
+    }
+
+    /// Returns the price below which bids are unknown, or `None` if the book has every bid.
+    pub fn bids_known_to(&self) -> Option<i64> {
+        let worst = self.bids.keys().next().filter(|_| self.fills_window(&self.bids));
+        self.lowest_known_bid.or(worst.copied())
+    }
+
+    /// Returns the price above which asks are unknown, or `None` if the book has every ask.
+    pub fn asks_known_to(&self) -> Option<i64> {
+        let worst = self.asks.keys().next_back().filter(|_| self.fills_window(&self.asks));
+        self.highest_known_ask.or(worst.copied())
+    }
+
+    fn fills_window(&self, side: &BTreeMap<i64, i64>) -> bool {
+        self.window.is_some_and(|window| side.len() >= window)
+    }
+
+    /// Returns the numbers of bids and of asks.
+    pub fn level_counts(&self) -> (usize, usize) {
+        (self.bids.len(), self.asks.len())
     }
 
     /// Returns the asks, lowest price first.

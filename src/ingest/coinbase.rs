@@ -18,8 +18,8 @@ use serde_json::value::RawValue;
 use super::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging, TradeCursor,
-    TradePage, VenueAdapter, VenueEvent,
+    BookExtent, BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging,
+    TradeCursor, TradePage, VenueAdapter, VenueEvent,
 };
 use super::venue_time::rfc3339_us;
 
@@ -240,7 +240,7 @@ impl VenueAdapter for Coinbase {
             paging: Paging::Backwards(PAGE_SIZE as u64),
             max_connection_age: None,
             streams_instruments: false,
-            truncates_books: false,
+            book_extent: BookExtent::Whole,
             // The venue sends a heartbeat every second.
             silence_max: Duration::from_secs(5),
             probe_after_no_data_for: Duration::from_secs(10),

@@ -1,20 +1,28 @@
-//! Runs as many connections to a venue as its limits and protocol require, and presents them as one feed.
+//! Runs as many connections to a venue as its pairs, limits and protocol require, and presents them as one feed.
+//!
+//! The pairs can change at any time. A pair stays on its connection until it is removed, so a change never interrupts
+//! another pair. A connection is opened when the others are full, and closed with its last pair.
 
 use super::feed::{FeedEvent, FeedReport};
 use super::history::VenueHistory;
 use super::intake::Intake;
+use super::model::Symbol;
 use super::pace::Budget;
-use super::region_updates::{RegionUpdate, UPDATES_MAX, UpdateRouter};
+use super::region_updates::{RegionUpdate, UPDATES_MAX};
 use super::rest::RestClient;
-use super::sequence::ResumePoints;
+use super::sequence::{FollowedPairs, ResumePoints};
 use super::session::{Feed, VenueSession};
 use super::settings::VenueSettings;
 use super::socket::{Connector, VenueAddress};
-use super::venue::Channel;
+use super::venue::{Channel, VenueAdapter};
 use cryptorun_platform::dial::{Dial, UrlError};
+use cryptorun_platform::random::Random;
 use cryptorun_platform::web::Web;
 use cryptorun_platform::{Platform, boxed};
-use futures_util::future::{join, join_all, select_all};
+use futures_util::future::{BoxFuture, select_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -26,25 +34,45 @@ use tokio_util::sync::CancellationToken;
 const REPORT_MERGE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Connections {
-    rest: Arc<RestClient>,
-    sessions: Vec<VenueSession>,
-    multiplexer: Option<Multiplexer>,
+    opener: Opener,
+    pairs: watch::Receiver<Arc<FollowedPairs>>,
+    merged_report: watch::Sender<Arc<FeedReport>>,
+    region_updates: mpsc::Receiver<RegionUpdate>,
 }
 
-/// Presents several connections as one feed: merges their status reports, and routes updates from other regions to
-/// them.
-struct Multiplexer {
-    /// The latest status of each connection. Connections that carry trades come first.
-    reports: Vec<watch::Receiver<Arc<FeedReport>>>,
-    merged_report: watch::Sender<Arc<FeedReport>>,
-    /// Updates from other regions. `router` forwards each to the connection that carries the pair's trades.
-    region_updates: mpsc::Receiver<RegionUpdate>,
-    router: UpdateRouter,
+/// The resources from which sessions are created.
+struct Opener {
+    connector: Connector,
+    random: Arc<dyn Random>,
+    /// The address and adapter of each kind of connection that a pair needs. The kind that carries trades comes first.
+    kinds: Vec<(Option<VenueAddress>, Box<dyn VenueAdapter>)>,
+    depth: Option<usize>,
+    events: mpsc::Sender<FeedEvent>,
 }
+
+#[derive(Clone, Default)]
+struct OpenConnections {
+    /// The connections, ordered by kind.
+    all: Vec<Connection>,
+    /// The counters of the connections that were closed.
+    closed: FeedReport,
+}
+
+#[derive(Clone)]
+struct Connection {
+    /// An index into [`Opener::kinds`].
+    kind: usize,
+    carries_trades: bool,
+    feed: Feed,
+    stop: CancellationToken,
+}
+
+/// The running sessions. Each ends with whether it was told to stop.
+type Sessions = FuturesUnordered<BoxFuture<'static, bool>>;
 
 impl Connections {
-    /// Creates the venue's sessions. `resume` gives the end of each symbol's stored trades, so that later trades are
-    /// fetched. Several venues may share the `events` channel.
+    /// Creates the venue's feed, which follows `settings.symbols` until [`Feed::pairs`] changes. `resume` gives the end
+    /// of each symbol's stored trades, so that later trades are fetched. Several venues may share the `events` channel.
     pub fn open(
         platform: Platform,
         dial: Arc<dyn Dial>,
@@ -60,69 +88,203 @@ impl Connections {
         let connect_budget =
             Budget::new(capabilities.connect_every * share, capabilities.connect_burst / share);
         let (rest, connect_budget) = (Arc::new(rest), Arc::new(Mutex::new(connect_budget)));
-        let connector = Connector { clock, dial, rest: Arc::clone(&rest), connect_budget };
-        let (mut sessions, mut feeds) = (Vec::new(), Vec::new());
-        for spec in settings.connection_specs() {
-            let brings_trades = spec.venue.capabilities().channels.contains(&Channel::Trade);
-            let none = ResumePoints::new();
-            let resume = if brings_trades { resume } else { &none };
-            let to = VenueAddress::of(&spec.url)?;
-            let to = settings.connects.then_some(to);
-            let intake = Intake::new(spec.venue, &spec.symbols, settings.depth.into(), resume);
-            let (connector, random) = (connector.clone(), platform.random.clone());
-            let (session, feed) = VenueSession::new(connector, random, to, intake, events.clone());
-            sessions.push(session);
-            feeds.push((feed, brings_trades.then_some(spec.symbols)));
+        let connector = Connector { clock, dial, rest, connect_budget };
+        let mut kinds = Vec::new();
+        for (url, adapter) in settings.connection_kinds() {
+            kinds.push((settings.connects.then_some(VenueAddress::of(&url)?), adapter));
         }
-        if let [(feed, _)] = feeds.as_slice() {
-            let feed = feed.clone();
-            return Ok((Self { rest, sessions, multiplexer: None }, feed));
-        }
-        let reports = feeds.iter().map(|(feed, _)| feed.report.clone()).collect();
-        let follows = |(feed, symbols): (Feed, Option<Vec<_>>)| Some((symbols?, feed.updates));
-        let router = UpdateRouter::new(feeds.into_iter().filter_map(follows));
+        let (random, depth) = (platform.random, settings.depth.map(usize::from));
+        let opener = Opener { connector, random, kinds, depth, events };
+        let pairs = watch::Sender::new(Arc::new(settings.followed_pairs(resume)));
         let (merged_report, report) = watch::channel(Arc::default());
         let (updates, region_updates) = mpsc::channel(UPDATES_MAX);
-        let multiplexer = Some(Multiplexer { reports, merged_report, region_updates, router });
-        Ok((Self { rest, sessions, multiplexer }, Feed { report, updates }))
+        let connections = Self { opener, pairs: pairs.subscribe(), merged_report, region_updates };
+        Ok((connections, Feed { report, updates, pairs }))
     }
 
     /// Returns a client for the venue's trade history that shares this feed's REST rate limit.
     pub fn history(&self, settings: &VenueSettings) -> VenueHistory {
-        VenueHistory::new(settings.adapter(), Arc::clone(&self.rest))
+        VenueHistory::new(settings.adapter(), Arc::clone(&self.opener.connector.rest))
     }
 
     /// Runs until `stop` is cancelled or the event receiver is dropped.
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
-        let running = join_all(self.sessions.into_iter().map(|it| it.run(stop.clone())));
-        match self.multiplexer {
-            Some(multiplexer) => drop(join(running, multiplexer.run()).await),
-            None => drop(running.await),
+        let Self { opener, pairs, merged_report, region_updates } = self;
+        let open = watch::Sender::new(OpenConnections::default());
+        tokio::select! {
+            biased;
+            () = opener.follow(pairs, &open, &stop) => {}
+            () = route_updates(region_updates, open.subscribe()) => {}
+            () = merge_reports(open.subscribe(), &merged_report) => {}
         }
     }
 }
 
-impl Multiplexer {
-    /// Runs until a session ends.
-    async fn run(self) {
-        let Self { mut reports, merged_report, mut region_updates, router } = self;
-        let join_reports = async {
-            loop {
-                let all = reports.iter().map(|report| report.borrow().clone());
-                merged_report.send_replace(Arc::new(FeedReport::merged(all)));
-                let changes = reports.iter_mut().map(|report| Box::pin(report.changed()));
-                if select_all(changes).await.0.is_err() {
-                    return;
-                }
-                sleep(REPORT_MERGE_INTERVAL).await;
-            }
-        };
-        tokio::pin!(join_reports);
+impl Opener {
+    /// Runs the sessions that `pairs` need.
+    async fn follow(
+        &self,
+        mut pairs: watch::Receiver<Arc<FollowedPairs>>,
+        open: &watch::Sender<OpenConnections>,
+        stop: &CancellationToken,
+    ) {
+        let mut sessions = Sessions::new();
+        pairs.mark_changed();
         loop {
             tokio::select! {
-                () = &mut join_reports => return,
-                Some(region_updates) = region_updates.recv() => router.send(&region_updates).await,
+                biased;
+                () = stop.cancelled() => break,
+                Ok(()) = pairs.changed() => {
+                    let wanted = Arc::clone(&pairs.borrow_and_update());
+                    open.send_modify(|open| self.distribute(&wanted, open, &sessions, stop));
+                }
+                Some(was_stopped) = sessions.next() => if !was_stopped {
+                    return;
+                },
+            }
+        }
+        while sessions.next().await.is_some() {}
+    }
+
+    /// Gives each wanted pair to one connection of each kind, and takes all other pairs away.
+    fn distribute(
+        &self,
+        wanted: &FollowedPairs,
+        open: &mut OpenConnections,
+        sessions: &Sessions,
+        stop: &CancellationToken,
+    ) {
+        let before = std::mem::take(&mut open.all);
+        for (kind, (_, adapter)) in self.kinds.iter().enumerate() {
+            let running: Vec<&Connection> = before.iter().filter(|it| it.kind == kind).collect();
+            let held = running.iter().map(|it| it.feed.pairs.borrow().keys().cloned().collect());
+            let shares = share_out(held.collect(), wanted, adapter.capabilities().pairs_max);
+            for (index, pairs) in shares.into_iter().enumerate() {
+                match running.get(index) {
+                    Some(connection) if pairs.is_empty() => open.close(connection),
+                    Some(connection) => {
+                        connection.feed.follow(pairs);
+                        open.all.push(Connection::clone(connection));
+                    }
+                    None => open.all.push(self.start(kind, pairs, sessions, stop.child_token())),
+                }
+            }
+        }
+    }
+
+    fn start(
+        &self,
+        kind: usize,
+        pairs: FollowedPairs,
+        sessions: &Sessions,
+        stop: CancellationToken,
+    ) -> Connection {
+        let (address, adapter) = &self.kinds[kind];
+        let intake = Intake::new(adapter.new_instance(), &[], self.depth, &ResumePoints::new());
+        let (connector, random) = (self.connector.clone(), Arc::clone(&self.random));
+        let (session, feed) =
+            VenueSession::new(connector, random, address.clone(), intake, self.events.clone());
+        feed.follow(pairs);
+        let token = stop.clone();
+        sessions.push(session.run(token.clone()).map(move |()| token.is_cancelled()).boxed());
+        let carries_trades = adapter.capabilities().channels.contains(&Channel::Trade);
+        Connection { kind, carries_trades, feed, stop }
+    }
+}
+
+impl OpenConnections {
+    fn close(&mut self, connection: &Connection) {
+        connection.stop.cancel();
+        let report = Arc::clone(&connection.feed.report.borrow());
+        self.closed.add_counters(&report);
+        report.symbols.values().for_each(|pair| self.closed.removed_pairs.add_counters(pair));
+    }
+}
+
+/// Returns the pairs of each connection: first of those that hold `held` now, then of the new ones that are needed.
+fn share_out(
+    held: Vec<BTreeSet<Symbol>>,
+    wanted: &FollowedPairs,
+    pairs_max: usize,
+) -> Vec<FollowedPairs> {
+    let mut unplaced = wanted.clone();
+    let keep = |symbols: &BTreeSet<Symbol>| -> FollowedPairs {
+        symbols.iter().filter_map(|symbol| unplaced.remove_entry(symbol)).collect()
+    };
+    let mut shares: Vec<FollowedPairs> = held.iter().map(keep).collect();
+    for (symbol, pair) in unplaced {
+        match shares.iter_mut().find(|share| share.len() < pairs_max) {
+            Some(share) => drop(share.insert(symbol, pair)),
+            None => shares.push([(symbol, pair)].into()),
+        }
+    }
+    shares
+}
+
+/// Forwards each update from another region to the connections that carry the trades of its pairs.
+async fn route_updates(
+    mut updates: mpsc::Receiver<RegionUpdate>,
+    open: watch::Receiver<OpenConnections>,
+) {
+    while let Some(RegionUpdate { region, update }) = updates.recv().await {
+        let part_for = |it: &Connection| {
+            let update = update.filter_by_pairs(&it.feed.pairs.borrow())?;
+            Some((it.feed.updates.clone(), RegionUpdate { region: region.clone(), update }))
+        };
+        let parts: Vec<_> =
+            open.borrow().all.iter().filter(|it| it.carries_trades).filter_map(part_for).collect();
+        for (connection, part) in parts {
+            drop(connection.send(part).await); // Fails only if the connection's last pair was just removed.
+        }
+    }
+    std::future::pending().await
+}
+
+async fn merge_reports(
+    mut open: watch::Receiver<OpenConnections>,
+    merged: &watch::Sender<Arc<FeedReport>>,
+) {
+    loop {
+        let OpenConnections { mut all, closed } = open.borrow_and_update().clone();
+        let reports = all.iter_mut().map(|it| Arc::clone(&it.feed.report.borrow_and_update()));
+        let mut report = FeedReport::merged(reports);
+        report.add_counters(&closed);
+        merged.send_replace(Arc::new(report));
+        let changes = all.iter_mut().map(|it| it.feed.report.changed().boxed());
+        drop(select_all(changes.chain([open.changed().boxed()])).await);
+        sleep(REPORT_MERGE_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sequence::FollowedPair;
+    use crate::test_util::symbol;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn pairs_never_move_and_a_connection_opens_only_when_the_others_are_full(
+            steps in prop::collection::vec(prop::collection::btree_set(0u8..40, 0..40), 1..8),
+        ) {
+            let mut held: Vec<BTreeSet<Symbol>> = Vec::new();
+            for numbers in steps {
+                let pair = |n: &u8| (symbol(&format!("P{n}/USD")), FollowedPair::default());
+                let wanted: FollowedPairs = numbers.iter().map(pair).collect();
+                let shares = share_out(held.clone(), &wanted, 7);
+                let mut placed: Vec<&Symbol> = shares.iter().flat_map(|it| it.keys()).collect();
+                placed.sort();
+                prop_assert_eq!(placed, Vec::from_iter(wanted.keys()));
+                prop_assert!(shares.iter().all(|share| share.len() <= 7));
+                prop_assert_eq!(shares.len(), held.len().max(wanted.len().div_ceil(7)));
+                for (before, after) in held.iter().zip(&shares) {
+                    let stays = |it: &Symbol| after.contains_key(it) == wanted.contains_key(it);
+                    prop_assert!(before.iter().all(stays));
+                }
+                let open = shares.into_iter().filter(|share| !share.is_empty());
+                held = open.map(|share| share.into_keys().collect()).collect();
             }
         }
     }

@@ -11,6 +11,7 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use serde::{Deserialize, Serialize};
 
+use super::liquidity::BookLiquidity;
 use super::model::{IdRange, Quote, Source, Symbol, Trade, VenueId};
 use super::sequence::TradeIdAndTime;
 
@@ -55,6 +56,8 @@ pub enum Fact {
     NotIssued(IdRange),
     /// The venue restarted its trade numbering; this is the first trade with the new numbering.
     SeriesBegan(TradeIdAndTime),
+    /// The trades with these ids happened while the pair was not followed, and are too many or too old to fetch.
+    NotRecorded(IdRange),
 }
 
 /// A venue's confirmation of a pair's latest trade: no trade before the time `to_us` has an id above `last_id`.
@@ -224,6 +227,8 @@ pub struct FeedReport {
     /// The median time from the venue's timestamp to local receipt, including any clock offset.
     pub delay_us: Option<i64>,
     pub symbols: BTreeMap<Symbol, SymbolReport>,
+    /// The summed counters of the pairs that are no longer followed, so that the feed's totals never decrease.
+    pub removed_pairs: SymbolReport,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -243,6 +248,8 @@ pub struct SymbolReport {
     pub book_resyncs: u64,
     /// The current quote; `None` while the book is unverified.
     pub quote: Option<Quote>,
+    /// The latest measurement of the book; `None` whenever `quote` is.
+    pub liquidity: Option<BookLiquidity>,
     /// The last quote from a time when the order book was valid. `unverified_for` is how long the book was not valid in
     /// the last five minutes.
     pub last_quote: Option<Quote>,
@@ -253,6 +260,14 @@ pub struct SymbolReport {
 }
 
 impl SymbolReport {
+    /// Adds the counters of another pair that are reported as totals of the feed.
+    pub fn add_counters(&mut self, other: &Self) {
+        self.trades += other.trades;
+        self.gaps += other.gaps;
+        self.ids_lost += other.ids_lost;
+        self.checksums_failed += other.checksums_failed;
+    }
+
     /// Combines this report's trade fields with the book fields from another connection's report.
     fn merge_book_report(&self, book: Self) -> Self {
         let state = match (self.state, book.state) {
@@ -270,6 +285,7 @@ impl SymbolReport {
             checksums_failed: book.checksums_failed,
             book_resyncs: book.book_resyncs,
             quote: book.quote,
+            liquidity: book.liquidity,
             last_quote: book.last_quote,
             unverified_for: book.unverified_for,
             set_aside: self.set_aside.clone().or(book.set_aside),
@@ -312,13 +328,19 @@ impl FeedReport {
         self.undecodable_frames += other.undecodable_frames;
         self.unknown_messages += other.unknown_messages;
         self.refused_requests += other.refused_requests;
+        self.removed_pairs.add_counters(&other.removed_pairs);
         self.last_data_at = self.last_data_at.max(other.last_data_at);
+    }
+
+    /// Returns the sum of a counter over the current and the removed pairs.
+    pub fn total(&self, counter: fn(&SymbolReport) -> u64) -> u64 {
+        self.symbols.values().chain([&self.removed_pairs]).map(counter).sum()
     }
 
     /// Returns the summary that a worker sends to its node with each lease renewal.
     pub fn summary(&self, now: BootTime) -> FeedState {
         let symbols = || self.symbols.values();
-        let sum = |field: fn(&SymbolReport) -> u64| symbols().map(field).sum::<u64>();
+        let sum = |field: fn(&SymbolReport) -> u64| self.total(field);
         let gaps_open = symbols().map(|symbol| symbol.gaps_open).sum();
         FeedState {
             live: self.live,

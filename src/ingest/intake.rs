@@ -10,6 +10,7 @@
 
 mod listing;
 mod liveness;
+mod pairs;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -17,9 +18,7 @@ use std::time::Duration;
 
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::random::Random;
 
-use super::book::Book;
 use super::decimal::DecimalError;
 use super::delay::DelayEstimator;
 use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, Via};
@@ -27,7 +26,7 @@ use super::model::{Source, Symbol, Trade};
 use super::region_updates::{RegionUpdate, Update};
 use super::rest::{Priority, RestResponse};
 use super::sequence::ResumePoints;
-use super::stream::{SnapshotSource, Stream, SubscriptionFailure};
+use super::stream::{Stream, SubscriptionFailure};
 use super::venue::{Capabilities, Channel, DecodeError, VenueAdapter, VenueEvent};
 use listing::Listing;
 use liveness::Liveness;
@@ -124,7 +123,7 @@ pub struct Intake {
     venue: Box<dyn VenueAdapter>,
     capabilities: Capabilities,
     streams: BTreeMap<Symbol, Stream>,
-    depth: usize,
+    depth: Option<usize>,
     phase: ConnectionPhase,
     connected_at: BootTime,
     listing: Listing,
@@ -146,20 +145,13 @@ impl Intake {
     pub fn new(
         venue: Box<dyn VenueAdapter>,
         symbols: &[Symbol],
-        depth: usize,
+        depth: impl Into<Option<usize>>,
         resume: &ResumePoints,
     ) -> Self {
-        let capabilities = venue.capabilities();
+        let (capabilities, depth) = (venue.capabilities(), depth.into());
         let stream = |symbol: &Symbol| {
-            let source = Source { venue: capabilities.venue, symbol: symbol.clone() };
-            let book =
-                if capabilities.truncates_books { Book::new(depth) } else { Book::default() };
-            let snapshots = match venue.book_path(symbol, depth) {
-                Some(_) => SnapshotSource::Rest { deep_levels: depth },
-                None => SnapshotSource::Stream,
-            };
-            let (channels, resume) = (capabilities.channels, resume.get(symbol));
-            (symbol.clone(), Stream::new(source, channels, book, snapshots, resume))
+            let stream = Stream::of_venue(&capabilities, symbol.clone(), depth, resume.get(symbol));
+            (symbol.clone(), stream)
         };
         Self {
             streams: symbols.iter().map(stream).collect(),
@@ -181,14 +173,6 @@ impl Intake {
             },
             events: Vec::new(),
         }
-    }
-
-    /// Randomizes the order in which pairs without recent trades are checked by REST. Regions share the results of
-    /// these checks, so each region should start with different pairs.
-    pub fn shuffle_confirmation_order(&mut self, random: &dyn Random) {
-        self.streams
-            .values_mut()
-            .for_each(|stream| stream.set_confirmation_order(random.below(u64::MAX)));
     }
 
     pub fn capabilities(&self) -> Capabilities {
@@ -446,6 +430,13 @@ impl Intake {
         let (venue, symbol) = (self.venue.as_ref(), &fetch.symbol);
         let at_us = response.and_then(|it| now.plausible_venue_time(it.at.0.saturating_mul(1_000)));
         let (at_us, is_trusted) = (at_us.unwrap_or(0), self.liveness.has_no_recent_stall(now.boot));
+        if fetch.kind == FetchKind::Instrument {
+            // The list also describes other pairs, so it counts even if the pair that it was requested for is gone.
+            let decode = |it: &RestResponse| venue.decode_instruments(symbol, &it.body);
+            let listed = response.and_then(|it| ok_or_log(fetch, decode(it)));
+            self.on_fetched_listing(now, fetch, listed, at_us);
+            return self.run_due_work(now, out);
+        }
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let page = || ok_or_log(fetch, venue.decode_trades(symbol, &response?.body));
         match fetch.kind {
@@ -468,11 +459,7 @@ impl Intake {
                     self.liveness.record_lag_behind_rest(now.boot);
                 }
             }
-            FetchKind::Instrument => {
-                let decode = |it: &RestResponse| venue.decode_instruments(symbol, &it.body);
-                let listed = response.and_then(|it| ok_or_log(fetch, decode(it)));
-                self.on_fetched_listing(now, fetch, listed, at_us);
-            }
+            FetchKind::Instrument => {}
         }
         self.run_due_work(now, out);
     }
@@ -485,6 +472,7 @@ impl Intake {
         let symbol = |(symbol, stream): (&Symbol, &Stream)| {
             let mut report = stream.report(now.boot);
             report.quote = report.quote.filter(|_| books_are_current);
+            report.liquidity = report.liquidity.filter(|_| books_are_current);
             (symbol.clone(), report)
         };
         FeedReport {

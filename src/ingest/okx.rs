@@ -21,12 +21,14 @@ use super::decimal::render;
 use super::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, ChecksumResult, DecodeError, LATEST_TRADES_COUNT, Paging,
-    TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
+    BookExtent, BookMessage, Capabilities, Channel, ChecksumResult, DecodeError,
+    LATEST_TRADES_COUNT, Paging, TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
 
 /// The maximum number of trades in one REST response.
 const PAGE_SIZE: usize = 100;
+/// The number of levels per side in the `books` channel.
+const BOOK_LEVELS: usize = 400;
 /// The number of levels per side that a checksum covers.
 const CHECKSUM_LEVELS: usize = 25;
 /// The code of the notice that the venue sends a minute before it closes a connection.
@@ -108,7 +110,7 @@ fn millis_to_us(text: &str) -> Option<u64> {
     text.parse::<u64>().ok()?.checked_mul(1_000)
 }
 
-fn parse_rest_response<'a, T: Deserialize<'a>>(
+pub(crate) fn parse_rest_response<'a, T: Deserialize<'a>>(
     channel: Channel,
     body: &'a [u8],
 ) -> Result<Vec<T>, DecodeError> {
@@ -249,7 +251,7 @@ impl VenueAdapter for Okx {
             paging: Paging::Backwards(PAGE_SIZE as u64),
             max_connection_age: None,
             streams_instruments: false,
-            truncates_books: false,
+            book_extent: BookExtent::Best(BOOK_LEVELS),
             // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
             // Testing a quiet connection by resubscribing to a book uses two of the 480 requests an hour that a

@@ -2,10 +2,9 @@
 //! for use while the feed is disconnected.
 
 use super::feed::Fact;
-use super::model::{Source, Symbol, Trade};
+use super::model::{Source, Trade};
+use super::sequence::FollowedPairs;
 use cryptorun_core::types::region::RegionName;
-use std::collections::BTreeSet;
-use tokio::sync::mpsc;
 
 /// The capacity of a feed's update channel. Senders block when it is full.
 pub const UPDATES_MAX: usize = 64;
@@ -34,10 +33,10 @@ pub enum Update {
 }
 
 impl Update {
-    /// Returns the part of the update that concerns these symbols, if any.
-    fn filter_by_symbols(&self, symbols: &BTreeSet<Symbol>) -> Option<Self> {
+    /// Returns the part of the update that concerns these pairs, if any.
+    pub(crate) fn filter_by_pairs(&self, pairs: &FollowedPairs) -> Option<Self> {
         let own = |trades: &[Trade]| {
-            let own = trades.iter().filter(|trade| symbols.contains(&trade.source.symbol));
+            let own = trades.iter().filter(|trade| pairs.contains_key(&trade.source.symbol));
             let own: Vec<Trade> = own.cloned().collect();
             (!own.is_empty()).then_some(own)
         };
@@ -45,24 +44,7 @@ impl Update {
             Self::Trades(trades) => own(trades).map(Self::Trades),
             Self::Repaired(trades) => own(trades).map(Self::Repaired),
             Self::Complete { source, .. } | Self::Evidence { source, .. } => {
-                symbols.contains(&source.symbol).then(|| self.clone())
-            }
-        }
-    }
-}
-
-/// Routes region updates to the connections that carry the affected pairs.
-pub struct UpdateRouter(Vec<(BTreeSet<Symbol>, mpsc::Sender<RegionUpdate>)>);
-
-impl UpdateRouter {
-    pub fn new(all: impl Iterator<Item = (Vec<Symbol>, mpsc::Sender<RegionUpdate>)>) -> Self {
-        Self(all.map(|(symbols, sender)| (symbols.into_iter().collect(), sender)).collect())
-    }
-
-    pub async fn send(&self, RegionUpdate { region, update }: &RegionUpdate) {
-        for (symbols, sender) in &self.0 {
-            if let Some(update) = update.filter_by_symbols(symbols) {
-                drop(sender.send(RegionUpdate { region: region.clone(), update }).await);
+                pairs.contains_key(&source.symbol).then(|| self.clone())
             }
         }
     }
@@ -73,15 +55,11 @@ mod tests {
     use super::*;
     use crate::test_util::{symbol, trade};
 
-    #[tokio::test]
-    async fn each_connection_receives_only_its_own_pairs() {
-        let ((own, mut own_receiver), (others, mut other_receiver)) =
-            (mpsc::channel(2), mpsc::channel(2));
-        let all = [(vec![symbol("BTC/USD")], own), (vec![symbol("ETH/USD")], others)];
-        let region = RegionName::from("us-west-2");
-        let sent = RegionUpdate { region, update: Update::Trades(vec![trade(7)]) };
-        UpdateRouter::new(all.into_iter()).send(&sent).await;
-        assert_eq!(own_receiver.recv().await, Some(sent));
-        assert!(other_receiver.try_recv().is_err());
+    #[test]
+    fn each_connection_receives_only_its_own_pairs() {
+        let only = |name| FollowedPairs::from([(symbol(name), Default::default())]);
+        let update = Update::Trades(vec![trade(7)]);
+        assert_eq!(update.filter_by_pairs(&only("BTC/USD")), Some(update.clone()));
+        assert_eq!(update.filter_by_pairs(&only("ETH/USD")), None);
     }
 }

@@ -17,6 +17,9 @@ use super::model::{IdRange, Symbol, Trade};
 use super::series::{self, SERIES_SPAN};
 use serde::{Deserialize, Serialize};
 
+/// The most trades that are fetched for the time in which a pair was not followed: ten pages at most venues.
+pub const ABSENT_TRADES_REPAIRED_MAX: u64 = 10_000;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TradeSequence {
     last: Option<TradeIdAndTime>,
@@ -26,6 +29,8 @@ pub struct TradeSequence {
     lost_id_count: u64,
     /// The first trade since the venue last restarted its trade numbering, if this process knows of a restart.
     series_first_trade: Option<TradeIdAndTime>,
+    /// See [`FollowedPair::since_us`].
+    pub(crate) followed_since_us: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +65,17 @@ pub struct ResumePoint {
 
 /// The resume point of each symbol of one venue.
 pub type ResumePoints = BTreeMap<Symbol, ResumePoint>;
+
+/// The pairs that a feed follows.
+pub type FollowedPairs = BTreeMap<Symbol, FollowedPair>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FollowedPair {
+    /// The end of the pair's stored trades. It is read only when the feed starts to follow the pair.
+    pub resume: Option<ResumePoint>,
+    /// When the pair was last added, or zero. A long gap that begins earlier is an absence, and is not repaired.
+    pub since_us: u64,
+}
 
 /// A range of missing ids, and a lower bound for the times of their trades.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The session loop, which keeps one connection to a venue open for the lifetime of the process.
+//! The session loop, which keeps one connection to a venue open for as long as it has pairs.
 //!
 //! The session owns the socket, the clock and all waiting, so that the intake has no I/O. It connects within the
 //! venue's rate limit, passes frames to the intake, executes the resulting actions, and reconnects indefinitely. If a
@@ -24,6 +24,7 @@ use super::intake::{EndReason, Intake, IntakeAction};
 use super::next_connection::NextConnection;
 use super::pace::backoff;
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
+use super::sequence::FollowedPairs;
 use super::socket::{CloseReason, Connector, Socket, SocketEvent, VenueAddress};
 
 /// The capacity of the event channel: about one second of the busiest market.
@@ -35,12 +36,28 @@ pub const READ_EVERY: Duration = Duration::from_millis(50);
 /// After a connection that lasted this long, the session reconnects without backoff.
 const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
-/// A handle to a running feed: its latest status report, and the channel for updates from other regions.
+/// A handle to a running feed: its pairs, its latest status report, and the channel for updates from other regions.
 #[derive(Clone)]
 pub struct Feed {
     /// The feed's current state and counters, updated a few times a second.
     pub report: watch::Receiver<Arc<FeedReport>>,
     pub updates: mpsc::Sender<RegionUpdate>,
+    /// The pairs that the feed should follow.
+    pub pairs: watch::Sender<Arc<FollowedPairs>>,
+}
+
+impl Feed {
+    /// Makes the feed follow exactly these pairs.
+    pub fn follow(&self, pairs: FollowedPairs) {
+        if **self.pairs.borrow() != pairs {
+            self.pairs.send_replace(Arc::new(pairs));
+        }
+    }
+
+    /// Returns whether the feed has no pair, and therefore no connection.
+    pub fn is_idle(&self) -> bool {
+        self.pairs.borrow().is_empty()
+    }
 }
 
 pub struct VenueSession {
@@ -52,6 +69,7 @@ pub struct VenueSession {
     events: mpsc::Sender<FeedEvent>,
     report: watch::Sender<Arc<FeedReport>>,
     region_updates: mpsc::Receiver<RegionUpdate>,
+    pairs: watch::Receiver<Arc<FollowedPairs>>,
 }
 
 impl VenueSession {
@@ -59,14 +77,15 @@ impl VenueSession {
         connector: Connector,
         random: Arc<dyn Random>,
         address: Option<VenueAddress>,
-        mut intake: Intake,
+        intake: Intake,
         events: mpsc::Sender<FeedEvent>,
     ) -> (Self, Feed) {
-        intake.shuffle_confirmation_order(&*random);
+        let (followed, pairs) = watch::channel(Arc::default());
         let (report, report_out) = watch::channel(Arc::default());
         let (updates, region_updates) = mpsc::channel(UPDATES_MAX);
-        let session = Self { connector, random, address, intake, events, report, region_updates };
-        (session, Feed { report: report_out, updates })
+        let session =
+            Self { connector, random, address, intake, events, report, region_updates, pairs };
+        (session, Feed { report: report_out, updates, pairs: followed })
     }
 
     /// Runs until `stop` is cancelled or the event receiver is dropped.
@@ -141,6 +160,9 @@ impl VenueSession {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return None,
+                Ok(()) = self.pairs.changed() => {
+                    self.follow_pairs();
+                }
                 done = &mut future => return Some(done),
                 Some(update) = self.region_updates.recv() => {
                     self.intake.on_region_update(self.connector.now(), update, &mut actions);
@@ -198,6 +220,11 @@ impl VenueSession {
                     socket.close().await;
                     return Err(CloseReason::Stopped);
                 }
+                Ok(()) = self.pairs.changed() => {
+                    if self.follow_pairs() {
+                        successor = None; // It has the old pairs. The intake asks for another.
+                    }
+                }
                 Some(update) = self.region_updates.recv() => {
                     self.intake.on_region_update(self.connector.now(), update, &mut actions);
                 }
@@ -217,6 +244,16 @@ impl VenueSession {
                 }
             }
         }
+    }
+
+    /// Passes the wanted pairs to the intake, and returns whether any was added or removed.
+    fn follow_pairs(&mut self) -> bool {
+        let pairs = Arc::clone(&self.pairs.borrow_and_update());
+        let has_changed = self.intake.follow(self.connector.now(), &pairs, &*self.random);
+        if self.address.is_some() {
+            self.publish_report();
+        }
+        has_changed
     }
 
     /// Switches to the replacement connection's intake and returns its socket, or `None` if preparing it failed.
@@ -248,8 +285,8 @@ impl VenueSession {
                 tracing::warn!(%source, ?gap, "gap opened");
             }
             FeedEvent::GapClosed { source, gap } => tracing::info!(%source, ?gap, "gap closed"),
-            FeedEvent::GapLost { source, ids } => {
-                tracing::error!(%source, %ids, "the venue no longer lists these trades");
+            FeedEvent::Evidence { source, fact: Fact::NotRecorded(ids) } => {
+                tracing::info!(%source, %ids, "the trades of the pair's absence are not fetched");
             }
             FeedEvent::Evidence { source, fact: Fact::NotIssued(ids) } => {
                 tracing::info!(%source, %ids, "the venue did not issue these ids");
@@ -257,7 +294,10 @@ impl VenueSession {
             FeedEvent::Evidence { source, fact: Fact::SeriesBegan(first) } => {
                 tracing::warn!(%source, first = first.id, "the venue restarted its ids; a new series begins");
             }
-            FeedEvent::Trade(..) | FeedEvent::Watermark { .. } | FeedEvent::Evidence { .. } => {}
+            FeedEvent::Trade(..)
+            | FeedEvent::GapLost { .. }
+            | FeedEvent::Watermark { .. }
+            | FeedEvent::Evidence { .. } => {}
         }
         let event = match self.events.try_send(event) {
             Ok(()) => return Ok(()),

@@ -2,22 +2,22 @@
 //!
 //! There is no I/O here: the time is an argument, and work to be done is returned as [`IntakeAction`]s.
 
+mod book_depth;
 mod book_repair;
 mod confirmation;
 mod gap_repair;
 mod renumbering;
 mod subscription;
 
-pub use book_repair::{SnapshotSource, UNVERIFIED_WINDOW};
+pub use book_repair::UNVERIFIED_WINDOW;
 pub use confirmation::{ConfirmationResult, REFRESH_AFTER};
 pub use subscription::{SubscriptionFailure, SubscriptionRequest};
 
-use crate::book::Book;
 use crate::feed::{Fact, FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
 use crate::intake::{Actions, IntakeAction};
-use crate::model::{Instrument, PairStatus, Source, Trade};
+use crate::model::{Instrument, PairStatus, Source, Symbol, Trade};
 use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
-use crate::venue::Channel;
+use crate::venue::{Capabilities, Channel};
 use book_repair::VerifiedBook;
 use confirmation::Confirmation;
 use cryptorun_core::types::region::RegionName;
@@ -64,11 +64,26 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn new(
+    /// Creates a pair's stream on a connection with these capabilities. `depth` is the venue's setting of that name.
+    pub fn of_venue(
+        venue: &Capabilities,
+        symbol: Symbol,
+        depth: Option<usize>,
+        resume: Option<&ResumePoint>,
+    ) -> Self {
+        let book = VerifiedBook::new(venue.book_extent, depth);
+        Self::with_book(Source { venue: venue.venue, symbol }, venue.channels, book, resume)
+    }
+
+    /// Creates a stream that carries only trades.
+    pub fn of_trades(source: Source, resume: Option<&ResumePoint>) -> Self {
+        Self::with_book(source, &[Channel::Trade], VerifiedBook::default(), resume)
+    }
+
+    fn with_book(
         source: Source,
         channels: &[Channel],
-        book: Book,
-        snapshots: SnapshotSource,
+        book: VerifiedBook,
         resume: Option<&ResumePoint>,
     ) -> Self {
         let missing = resume.map(|resume| resume.missing.as_slice()).unwrap_or_default();
@@ -90,7 +105,7 @@ impl Stream {
             suspected_renumbering: None,
             gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
             page_request: None,
-            book: VerifiedBook::new(book, snapshots),
+            book,
             disconnected_since: None,
             report: SymbolReport::default(),
         }
@@ -256,7 +271,7 @@ impl Stream {
     pub fn on_region_evidence(&mut self, now: BootTime, fact: Fact, out: &mut Actions) {
         match fact {
             Fact::Latest(latest) => self.on_region_confirmation(now, latest),
-            Fact::NotIssued(ids) => {
+            Fact::NotIssued(ids) | Fact::NotRecorded(ids) => {
                 self.sequence.remove_from_missing(ids);
                 self.close_filled_gaps(out);
             }
@@ -314,6 +329,7 @@ impl Stream {
 
     pub fn report(&self, now: BootTime) -> SymbolReport {
         let set_aside = self.set_aside();
+        let quote = self.book.quote(self.price_and_qty_scales()).filter(|_| self.is_traded());
         SymbolReport {
             state: self.state(set_aside.as_ref()),
             last_trade: self.sequence.last(),
@@ -321,7 +337,8 @@ impl Stream {
             gaps_open: self.gaps.len() as u32 + u32::from(self.book.broken_since().is_some()),
             ids_missing: self.sequence.missing().count(),
             ids_lost: self.sequence.lost_id_count(),
-            quote: self.book.quote(self.price_and_qty_scales()).filter(|_| self.is_traded()),
+            quote,
+            liquidity: quote.and(self.book.liquidity.latest()),
             last_quote: self.book.last_quote,
             unverified_for: self.book.unverified_for(now),
             set_aside,

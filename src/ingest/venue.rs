@@ -39,6 +39,9 @@ pub trait VenueAdapter: Send + Sync + 'static {
 
     fn unsubscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String>;
 
+    /// Sets the levels per side for the following book subscriptions, at a venue with [`BookExtent::Subscribed`].
+    fn set_book_depth(&mut self, _levels: usize) {}
+
     /// Returns an application-level ping, if the venue has one. The response may contain the venue's time.
     fn ping(&mut self) -> Option<String>;
 
@@ -106,8 +109,7 @@ pub struct Capabilities {
     pub max_connection_age: Option<Duration>,
     /// Whether the stream sends the pairs' precision. If not, it is requested by REST right after connecting.
     pub streams_instruments: bool,
-    /// Whether the venue truncates books to the subscribed depth, instead of sending every level.
-    pub truncates_books: bool,
+    pub book_extent: BookExtent,
     /// A connection without any message for this long is considered dead, even if the socket is open.
     pub silence_max: Duration,
     /// After this long without market data, a snapshot is requested to check that the stream works.
@@ -117,6 +119,19 @@ pub struct Capabilities {
     /// The number of connection attempts that may be made in a burst.
     pub connect_burst: u32,
     pub rest: RestLimits,
+}
+
+/// Which levels of an order book a venue sends.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum BookExtent {
+    #[default]
+    Whole,
+    /// This many best levels per side.
+    Best(usize),
+    /// As many best levels as the subscription requests.
+    Subscribed,
+    /// The stream has changes of every level but no snapshot. A snapshot by REST has as many levels as requested.
+    Fetched,
 }
 
 /// How a venue's REST API selects a page of trades.

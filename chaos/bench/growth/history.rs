@@ -29,6 +29,7 @@ use cryptorun_worker::tiers::cold::copier::Copier;
 use cryptorun_worker::tiers::cold::folder::Folder;
 use cryptorun_worker::tiers::cold::versions::{SharedVersionStore, VersionEntry};
 use cryptorun_worker::tiers::cold::writer::TableWriter;
+use cryptorun_worker::tiers::sources::ScopeSources;
 use cryptorun_worker::tiers::store::{self, TierStore};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -96,7 +97,8 @@ pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BoxError> {
     let regions =
         Regions::new(Arc::new(NoPeers), Arc::clone(&clock), BTreeMap::new(), Box::new(|_, _| {}));
     let copier = Arc::new(Copier::new(scope(), tables, versions, regions));
-    let mut writer = TableWriter::new(consumer, [btc_usd()].into(), copier, clock, None, RETENTION);
+    let sources = ScopeSources::fixed([btc_usd()].into());
+    let mut writer = TableWriter::new(consumer, sources, copier, clock, None, RETENTION);
 
     let begun = SystemClock.boot();
     let token = Token { incarnation: 0, epoch: sink.view().highest_token.epoch + 1 };

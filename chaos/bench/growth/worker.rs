@@ -252,6 +252,7 @@ pub fn candle(number: usize, minute: u64) -> Option<Candle> {
         close: price + 1,
         volume: 1_000_000_000,
         quote_volume: 1_000_000_000 * i128::from(price),
+        taker_buy_volume: Some(400_000_000),
         trades: 10,
         first_trade_id: minute * 10,
         last_trade_id: minute * 10 + 9,

@@ -21,6 +21,7 @@ PAGES = {
     "approvals": (VIEWS["approvals"], "#plan-form"),
     "promotion": (VIEWS["promotion"], ".timeline"),
     "data": (VIEWS["data"], "#heat"),
+    "data, filtering the scan": ("data?sort=turnover_24h&min_turnover=1&traded_within=1d", "#scan-table"),
     "audit": (VIEWS["audit"], "#audit"),
     "audit, searching every entry": ("audit?search=switchover", "#audit"),
 }

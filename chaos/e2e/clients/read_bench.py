@@ -10,6 +10,7 @@ import warnings
 import zipfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from threading import Event
@@ -17,7 +18,7 @@ from threading import Event
 import duckdb
 
 from data_api import Worker
-from world import REGIONS, Demo, check, demo, wait_for
+from world import REGIONS, Demo, Failure, check, demo, wait_for
 
 # DuckDB recommends `sql` for Arrow results, but `execute` has given its best time for this query.
 warnings.filterwarnings("ignore", "Arrow output")
@@ -73,22 +74,39 @@ def import_history(world: Demo, sources: list[list[str]]) -> None:
     command(world, "cold", "import", "history.csv")
 
 
+def first_request_after_a_start(world: Demo, region: str) -> float:
+    """Restarts a worker, and times a scan that is sent as soon as the worker accepts connections."""
+    world.run("lab", "kill", f"worker-{region}", "--keep-down", "--term")
+    time.sleep(5)
+    world.run("lab", "start", f"worker-{region}")
+    for _ in range(3_000):
+        worker = Worker(world, region)
+        with suppress(OSError):
+            worker.connection.connect()
+            return seconds(lambda: worker.rows("factors"))  # noqa: B023
+        time.sleep(0.02)
+    raise Failure(f"the worker of {region} did not start")
+
+
 def factors(program: Path) -> None:
-    with demo(program, "--no-history", "--pairs=250") as world:
+    with demo(program, "--no-history", "--pairs=365") as world:
         worker = Worker(world, REGIONS[0])
         rows = json.loads(world.run("data", "coverage", "-o", "json", codes=(0, 1)))
         live = {
             (it["venue"].replace("binance", "binance.us"), it["symbol"]) for it in rows if it["scope"] == "warm/global"
         }
         import_history(world, [list(it) for it in sorted(live)])
-        first = seconds(lambda: worker.rows("factors"))
-        count = len(wait_for("factors", lambda: worker.rows("factors")))
+        wait_for("factors", lambda: sum(it["rsi"] is not None for it in worker.rows("factors")) > len(live) / 2, 300)
+        count = len(worker.rows("factors"))
         times = []
         for _ in range(1_000):
             times.append(seconds(lambda: worker.open("factors", sort="return_24h").read()) * 1000)
             time.sleep(0.02)
         p50, p99 = statistics.median(times), statistics.quantiles(times, n=100)[98]
+        first = first_request_after_a_start(world, REGIONS[1])
         print(f"factors of {count} sources: p50 {p50:.1f} ms, p99 {p99:.1f} ms; the first request {first:.2f} s")
+        check("a scan of 1,000 sources has a p99 of at most 10 ms", count >= 1_000 and p99 <= 10)
+        check("the first request after a start takes at most 0.5 s", first <= 0.5)
 
 
 def watch(world: Demo, stop: Event) -> list[str]:

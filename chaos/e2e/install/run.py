@@ -240,13 +240,14 @@ class Scenario:
         check("the audit chain verifies", self.desk("cryptorun audit verify"))
 
 
-def main() -> int:
+def in_namespaces(scenario: Callable[[Path, Path], None]) -> int:
+    """Runs a scenario with its folder and the package, and returns the exit code."""
     if os.getpid() != 1:
         isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         os.execvp("unshare", [*isolate, sys.executable, "-B", *sys.argv])
     folder = Path(tempfile.mkdtemp(prefix="cryptorun-install-", dir="/tmp"))
     try:
-        Scenario(folder, Path(sys.argv[1]).resolve()).run(only_users=sys.argv[2:] == ["users"])
+        scenario(folder, Path(sys.argv[1]).resolve())
     except Failure as failure:
         print(f"FAIL  {failure}\n      transcript and logs: {folder}")
         return 1
@@ -255,4 +256,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(in_namespaces(lambda folder, package: Scenario(folder, package).run(sys.argv[2:] == ["users"])))

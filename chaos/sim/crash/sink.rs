@@ -226,6 +226,7 @@ fn row(minute: u64) -> Candle {
         close: 11,
         volume: 1_000,
         quote_volume: 10_000,
+        taker_buy_volume: None,
         trades: 3,
         first_trade_id: minute * 10,
         last_trade_id: minute * 10 + 2,

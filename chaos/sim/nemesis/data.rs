@@ -1,16 +1,20 @@
-//! Faults that lose or corrupt data: wiped disks, omitted symbols, damaged table files, clock jumps and venue outages.
+//! Faults that lose or corrupt data: wiped disks, omitted and removed symbols, damaged table files, clock jumps and
+//! venue outages.
 
 use super::{Nemesis, Recovery};
 use crate::cluster::{Cluster, NODES, cold_scope, warm_scope};
 use crate::market;
+use crate::net::spawn;
 use crate::network::WORKER;
 use crate::reader::live_files;
 use crate::worker::WorkerHandle;
-use crate::world::Theme;
+use crate::world::{Theme, World};
 use cryptorun_archive::{candles, trades};
+use cryptorun_core::model::config::market::Listing;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::{CrashSurvival, Disk};
+use std::collections::{BTreeMap, BTreeSet};
 
 const CLOCK_JUMP_MS: i64 = 2 * 24 * 60 * 60 * 1000;
 
@@ -29,7 +33,7 @@ impl Nemesis {
     }
 
     pub(super) fn inject_data_fault(&mut self, cluster: &mut Cluster) {
-        match self.world.random_below(14) {
+        match self.world.random_below(16) {
             0 => self.wipe_disk(cluster),
             1 | 2 => self.omit_symbol(cluster),
             3..6 => self.flip_bit(),
@@ -37,6 +41,7 @@ impl Nemesis {
             8 | 9 => self.take_venue_history_down(),
             10 => self.drop_venue_history(),
             11 | 12 => self.silence_streams(),
+            13 | 14 => self.remove_pair(),
             _ => self.disconnect_venue_everywhere(),
         }
     }
@@ -77,6 +82,42 @@ impl Nemesis {
         cluster.crash_worker(region_id, CrashSurvival::Everything);
         self.schedule_in(50, 1000, Recovery::Start(WORKER + region_id));
         self.schedule_in(10_000, 40_000, Recovery::RestoreSymbols(region_id));
+    }
+
+    /// Removes one pair from one or both scopes of the running workers, and adds it back later. Each region learns of
+    /// each change after its own delay. A worker that restarts in between gets the cluster's assignment, with all pairs.
+    fn remove_pair(&mut self) {
+        let world = self.world.clone();
+        let choices = [vec![warm_scope()], vec![cold_scope()], vec![warm_scope(), cold_scope()]];
+        let scopes = &choices[usize::try_from(world.random_below(6)).unwrap_or(0).min(2)];
+        let (source, absence) =
+            (world.pick(&market::sources()).clone(), world.random_ms(5000, 110_000));
+        world.trace(format_args!(
+            "{source} is removed from {} scopes for {absence:?}",
+            scopes.len()
+        ));
+        let mut symbols: BTreeSet<_> = market::sources().into_iter().map(|it| it.symbol).collect();
+        symbols.remove(&source.symbol);
+        let venues = [source.venue.to_string()].into();
+        let listing = Listing { symbols, venues, ..Listing::default() };
+        let listings: BTreeMap<_, _> =
+            scopes.iter().map(|id| (id.clone(), listing.clone())).collect();
+        for region_id in NODES {
+            let steps = [
+                (world.random_ms(0, 4000), listings.clone(), "pair_removed"),
+                (absence + world.random_ms(0, 4000), BTreeMap::new(), "pair_returned"),
+            ];
+            let world = world.clone();
+            spawn(&self.world, async move {
+                for (delay, listings, tally) in steps {
+                    tokio::time::sleep(delay).await;
+                    if assign(&world, region_id, listings) {
+                        world.trace(format_args!("w{region_id}: {tally}"));
+                        world.tally(tally);
+                    }
+                }
+            });
+        }
     }
 
     /// Flips one bit of a table file. Only a file of which both other regions have an intact copy is chosen, so that
@@ -153,4 +194,20 @@ impl Nemesis {
             self.schedule_in(3000, 12_000, Recovery::ReconnectVenue(region_id));
         }
     }
+}
+
+/// Gives a running worker a newer assignment with these listings, and returns whether it had one to replace. Scopes
+/// without a listing have the symbols of the worker's settings.
+fn assign(world: &World, region_id: u64, listings: BTreeMap<ScopeId, Listing>) -> bool {
+    let Some(worker) = world.state().workers.get(&(WORKER + region_id)).cloned() else {
+        return false;
+    };
+    let Some(mut assignment) = worker.state.watch_assignment().borrow().clone() else {
+        return false;
+    };
+    // Stay ahead of the versions of the cluster's own configuration.
+    assignment.version += 1000;
+    assignment.market.scopes = listings;
+    worker.state.set_assignment(assignment);
+    true
 }

@@ -102,7 +102,7 @@ impl Reader {
             let source = source_of(&row.symbol);
             let issued = market::ids_within(&source, row.open_us..row.open_us + interval.micros());
             let issued = CandleAggregates::of(&market::trades(&source, &issued)).in_table_units();
-            if (row.trades, row.volume) != (issued.trades, issued.volume) {
+            if (row.trades, row.volume) != (Some(issued.trades), issued.volume) {
                 return Err(format!("{row:?} is served as complete; the venue has {issued:?}"));
             }
         }

@@ -309,7 +309,10 @@ impl Columns {
         let first = rows.first().map_or(&[][..], Vec::as_slice);
         let width = first.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         let numbers: Vec<String> = (1..=first.len()).map(|number| number.to_string()).collect();
-        let price_order = candle_columns::price_order(rows);
+        let is_boolean = |cell: &String| matches!(normalize_name(cell).as_str(), "true" | "false");
+        // Binance's trades have flags, and their small ids and amounts could pass for the prices of a candle.
+        let price_order =
+            candle_columns::price_order(rows).filter(|_| !first.iter().any(is_boolean));
         let kind = choose_kind(price_order.is_some(), overrides)?;
         if kind == RowKind::Candles {
             let indexes = match (price_order, overrides) {
@@ -319,7 +322,6 @@ impl Columns {
             let found = Self { kind, indexes, has_individual_fills: false };
             return found.with_overrides(overrides, &numbers, &numbers);
         }
-        let is_boolean = |cell: &String| matches!(normalize_name(cell).as_str(), "true" | "false");
         let (indexes, has_individual_fills) = match (width, first.iter().position(is_boolean)) {
             // This is the column order of the headerless files from Kraken and Bitcoincharts.
             (3, None) => (&[(Time, 0), (Price, 1), (Quantity, 2)][..], false),

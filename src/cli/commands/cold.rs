@@ -1,6 +1,7 @@
 //! `cryptorun cold`: inspects and manages each region's tables of historical data.
 
 mod export;
+mod fetch;
 mod import;
 mod imports;
 mod rollback;
@@ -35,11 +36,15 @@ pub enum Verb {
     Backfill(TableArgs),
     /// Permanently remove files from their table when no region has a copy of them
     MarkLost(MarkLost),
-    /// Import trades from CSV or Parquet files; each trade is stored once
+    /// Fetch candles or trades from the venues; exits 1 if a pair fails
+    Fetch(Box<fetch::Fetch>),
+    /// Show the progress of the look-back and of fetches
+    Fetches(fetch::Fetches),
+    /// Import trades or candles from CSV, Parquet or JSON files; each row is stored once
     Import(Box<import::Import>),
-    /// List imports, newest first
+    /// List imports and fetches, newest first
     Imports(TableArgs),
-    /// Remove an import's trades and their candles from every region
+    /// Remove the rows of an import or fetch from every region
     Revert(imports::Revert),
     /// Write trades or candles as CSV or Parquet
     Export(Box<export::Export>),
@@ -137,6 +142,8 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
         Verb::Imports(TableArgs { filter, group }) => {
             return imports::list(&group, filter.region.as_ref(), context).await;
         }
+        Verb::Fetch(args) => return fetch::run(*args, context).await,
+        Verb::Fetches(args) => return fetch::list(args, context).await,
         Verb::Revert(args) => return imports::revert(args, context).await,
         Verb::Export(args) => return export::run(*args, context).await,
         Verb::Rollback(args) => return rollback::run(args, context).await,

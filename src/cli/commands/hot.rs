@@ -2,6 +2,7 @@
 
 mod feeds;
 pub(crate) mod gaps;
+mod liquidity;
 mod pairs;
 mod quotes;
 mod reconcile;
@@ -16,6 +17,8 @@ pub enum Verb {
     Tail(tail::Tail),
     /// Show the current best bid and ask of each symbol
     Quotes(quotes::Quotes),
+    /// Show the current spread and order book depth of each symbol
+    Liquidity(liquidity::Liquidity),
     /// Show the state of each venue's connections, and pairs that are set aside (not being streamed)
     Feeds(feeds::Feeds),
     /// List the pairs that each venue trades
@@ -30,6 +33,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Tail(args) => tail::run(args, context).await,
         Verb::Quotes(args) => quotes::run(args, context).await,
+        Verb::Liquidity(args) => liquidity::run(args, context).await,
         Verb::Feeds(args) => feeds::run(args, context).await,
         Verb::Pairs(args) => pairs::run(args, context).await,
         Verb::Gaps(args) => gaps::run(args, context).await,

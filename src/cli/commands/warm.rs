@@ -9,13 +9,18 @@ use clap::Subcommand;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
+use cryptorun_view::client::CliClient;
 use cryptorun_view::workers::{STATUS_HINT, resolve_region, resolve_scope};
+use futures_util::TryStreamExt;
+use serde::de::DeserializeOwned;
+
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Read candles, and show how current the copy is and whether it is authoritative
     Get(get::Get),
-    /// Rank symbols by their returns and other factors
+    /// Filter and rank symbols by their returns, turnover, liquidity and other factors
     Scan(scan::Scan),
     /// Compare every region's copy at the same log position; exits 1 if they differ
     Digest(digest::Digest),
@@ -52,4 +57,41 @@ pub(crate) async fn find_worker(
         }
         (None, None) => Err(Failure::check_hint(format!("nobody holds {scope}"), STATUS_HINT)),
     }
+}
+
+/// Explains the refusal of a query that this program has validated, which means that the worker does not know a part of
+/// it.
+pub(crate) fn explain_older_worker(failure: Failure) -> Failure {
+    match failure {
+        Failure::Refused(mut problem)
+            if ["malformed_query", "unknown_interval", "unknown_factor"]
+                .contains(&problem.name()) =>
+        {
+            let hint = "if the worker runs an older release, upgrade it, or omit the option that it does not know";
+            problem.hint.get_or_insert_with(|| hint.to_owned());
+            Failure::Refused(problem)
+        }
+        other => other,
+    }
+}
+
+/// Reads a JSON response of many rows. `hint` names another way to get more of them than fit in memory.
+async fn fetch_rows<T: DeserializeOwned>(
+    worker: &CliClient,
+    path: &str,
+    hint: &str,
+) -> Result<T, Failure> {
+    let (mut parts, mut body) =
+        (worker.download(path).await.map_err(explain_older_worker)?, Vec::new());
+    while let Some(part) = parts.try_next().await.map_err(incomplete_response)? {
+        body.extend(part);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(Failure::usage_hint("the rows take more than 64 MiB", hint));
+        }
+    }
+    serde_json::from_slice(&body).map_err(incomplete_response)
+}
+
+fn incomplete_response(cause: impl std::fmt::Display) -> Failure {
+    Failure::check(format!("the response is incomplete: {cause}"))
 }

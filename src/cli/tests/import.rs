@@ -1,12 +1,15 @@
 //! Tests of `cold import`.
 
-use super::harness::{MockCluster, TestNode, assert_contains, run};
+use super::harness::{MockCluster, TestNode, assert_contains, run, serve};
 use super::rendering::sessions;
 use axum::body::Bytes;
+use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use cryptorun_archive::external;
 use cryptorun_archive::import::batch::{Group, decode};
+use cryptorun_archive::imports::{self, ImportKind, ImportStatus};
 use cryptorun_core::wire::{ImportedRows, Problem, SessionStatus};
 use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
@@ -48,9 +51,20 @@ fn cluster() -> (MockCluster, Arc<Mutex<Vec<Group>>>) {
     };
     let path = "/v1/cold/import";
     let finish = post(async || r#"{"done":true}"#);
-    let holder = Router::new().route(path, post(writer)).route("/v1/cold/imports/finish", finish);
+    let candles = async |body: Bytes| {
+        let counts = |group: external::CandleGroup| ImportedRows {
+            source: group.source(),
+            new: group.rows.len() as u64,
+            ..ImportedRows::default()
+        };
+        Json(Vec::from_iter(external::decode(&body).unwrap().into_iter().map(counts)))
+    };
+    let holder = Router::new()
+        .route(path, post(writer))
+        .route("/v1/cold/import/candles", post(candles))
+        .route("/v1/cold/imports/finish", finish);
     let cluster = MockCluster::with_routes([("/v1/sessions", get(listed))])
-        .unlisted_node("w1:7410", TestNode::Up(Router::new().route(path, post(former))))
+        .unlisted_node("w1:7410", TestNode::Up(Router::new().fallback(former)))
         .unlisted_node("w2:7410", TestNode::Up(holder));
     (cluster, received)
 }
@@ -76,7 +90,7 @@ async fn import_follows_the_holder_and_unreadable_file_changes_nothing() {
     assert!(cluster.sent_requests().last().unwrap().ends_with("&name=XBTUSD.csv&dry_run=true"));
     let shown = ran.out.replace(&folder.path().display().to_string(), "FOLDER");
     assert_snapshot!(shown, @r"
-    FOLDER/XBTUSD.csv: 2 rows
+    FOLDER/XBTUSD.csv: 2 trades
       form     text, separated by commas, decimal point
       columns  price = 2, quantity = 3, time = 1
       times    counted in s
@@ -172,4 +186,127 @@ async fn archive_or_folder_name_contradicting_the_source_is_rejected() {
             import("--source x:BTC/USD").await.unwrap_err().contains("names ETH/USD, not BTC/USD")
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn archive_of_candles_is_one_batch_and_its_omissions_are_reported() {
+    let (folder, (cluster, _)) = (tempfile::tempdir().unwrap(), cluster());
+    let path = folder.path().join("q.zip");
+    let mut archive = zip::ZipWriter::new(std::fs::File::create(&path).unwrap());
+    for (member, minutes) in [
+        ("XBTUSD_60.csv", &[0, 60, 120, 6_000][..]),
+        ("XBTUSD_1440.csv", &[0]),
+        ("XBTUSD_120.csv", &[0, 120]),
+        ("TUSD_60.csv", &[60]),
+        ("ETHUSD_1.csv", &[]),
+        ("ETHUSD_5.csv", &[]),
+        ("DOTXYZ_60.csv", &[0]),
+    ] {
+        archive.start_file(member, zip::write::SimpleFileOptions::default()).unwrap();
+        let rows: String = minutes
+            .iter()
+            .map(|it| format!("{},5,7,4,6,1.5,3\n", 1_704_067_200 + it * 60))
+            .collect();
+        std::io::Write::write_all(&mut archive, rows.as_bytes()).unwrap();
+    }
+    archive.finish().unwrap();
+    let line = format!("cryptorun cold import {} --source kraken", path.display());
+    let ran = run(&cluster, &line).await;
+    assert!(ran.exit == Exit::Usage && ran.err.contains("--skip-unreadable"), "{ran:?}");
+    assert!(cluster.sent_requests().is_empty());
+
+    let ran = run(&cluster, &format!("{line} --skip-unreadable")).await;
+    let shown = (ran.err + &ran.out).replace(&folder.path().display().to_string(), "");
+    assert_snapshot!(shown.split("imported as").next().unwrap(), @r"
+    skipped /q.zip/ETHUSD_1.csv and 1 more: it is empty
+    skipped /q.zip/XBTUSD_120.csv: its interval, 2h, is not supported
+    skipped /q.zip/DOTXYZ_60.csv: nothing says which pair this is
+    another region writes now; waiting for the writer
+    SOURCE          NEW  KNOWN  LEFT OUT
+    kraken:BTC/USD  5    0      0
+    kraken:T/USD    1    0      0
+    /q.zip/XBTUSD_60.csv: holes that stay unknown, since data may be missing: 1
+      the longest is from 2024-01-01T03:00:00Z to 2024-01-05T04:00:00Z, in /q.zip/XBTUSD_60.csv
+      if nothing was traded in such holes, import with --quiet-holes
+    ");
+    let sent =
+        Vec::from_iter(cluster.sent_requests().into_iter().filter(|it| it.starts_with("w2")));
+    let [batch, finish] = &sent[..] else { panic!("{sent:?}") };
+    assert!(
+        batch.ends_with("&will_finish=true")
+            && finish.contains("/finish?scope=cold%2Fglobal&id=I-"),
+        "{sent:?}"
+    );
+}
+
+fn problem(status: StatusCode, name: &str) -> (StatusCode, Json<Problem>) {
+    let kind = format!("https://cryptorun.dev/problems/{name}");
+    (status, Json(Problem { kind, status: status.as_u16(), ..Problem::default() }))
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_holder_gets_trades_and_a_failed_import_reports_its_stop() {
+    let folder = tempfile::tempdir().unwrap();
+    let (trades, candles) = (folder.path().join("XBTUSD.csv"), folder.path().join("XBTUSD_60.csv"));
+    std::fs::write(&trades, "1704067200,5,1\n").unwrap();
+    std::fs::write(&candles, "1704067200,5,7,4,6,1.5,3\n").unwrap();
+    for is_released in [true, false] {
+        let import = async move |RawQuery(query): RawQuery| match is_released
+            && query.unwrap().contains("will_finish")
+        {
+            true => Err(problem(StatusCode::BAD_REQUEST, "malformed_query")),
+            false => Ok(Json([ImportedRows { new: 1, ..ImportedRows::default() }])),
+        };
+        let other = async move || match is_released {
+            true => problem(StatusCode::NOT_FOUND, "not_found"),
+            false => problem(StatusCode::CONFLICT, "other_candle"),
+        };
+        let holder = Router::new().route("/v1/cold/import", post(import)).fallback(other);
+        let cluster = cluster().0.unlisted_node("w2:7410", TestNode::Up(holder));
+        let ran = run(
+            &cluster,
+            &format!(
+                "cryptorun cold import {} {} --source kraken",
+                candles.display(),
+                trades.display()
+            ),
+        )
+        .await;
+        assert!(
+            ran.exit == Exit::Refused && ran.err.contains("the import is incomplete"),
+            "{ran:?}"
+        );
+        assert_eq!(ran.err.contains("older release"), is_released);
+        assert_eq!(
+            cluster.sent_requests().last().unwrap().ends_with("&stopped=true"),
+            !is_released
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn list_shows_kinds_and_what_to_do_about_unfinished_imports() {
+    let import = |id: &str, kind, candles, state: &str| ImportStatus {
+        id: id.to_owned(),
+        kind,
+        by: "ana".to_owned(),
+        name: "q.zip".to_owned(),
+        rows: [("kraken:BTC/USD".to_owned(), 9)].into(),
+        candles,
+        state: state.to_owned(),
+        ..ImportStatus::default()
+    };
+    let listed = [
+        import("I-2", ImportKind::Candles, 9, imports::UNFINISHED),
+        import("I-1", ImportKind::Trades, 0, imports::STORED),
+    ];
+    let worker = TestNode::Up(Router::new().route("/v1/cold/imports", serve(listed)));
+    let cluster =
+        cluster().0.unlisted_node("w1:7410", worker.clone()).unlisted_node("w2:7410", worker);
+    assert_snapshot!(run(&cluster, "cryptorun cold imports").await.out, @r"
+    ID   AT                    BY   KIND     STATE       TRADES  CANDLES  SOURCES         FILES
+    I-2  1970-01-01T00:00:00Z  ana  candles  unfinished  0       9        kraken:BTC/USD  q.zip
+    I-1  1970-01-01T00:00:00Z  ana  trades   stored      9       0        kraken:BTC/USD  q.zip
+    I-2 stopped before its end; run the same command again to add the rest, or remove it with: cryptorun cold revert I-2
+    ");
 }

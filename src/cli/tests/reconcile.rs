@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 
 pub fn row(trades: u64) -> CandleRow {
     CandleRow {
+        taker_buy_volume: None,
         complete: true,
         quality: None,
         reason: String::new(),

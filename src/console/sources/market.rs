@@ -101,14 +101,7 @@ impl MarketSource {
         copy.read(&self.candles, "candles", parameters).await
     }
 
-    /// Returns the symbols, per venue, whose price rose or fell the most over a period such as `24h`.
-    pub async fn top_movers(
-        &self,
-        copy: &ScopeCopy,
-        period: &str,
-        count: usize,
-    ) -> Reading<DataFactors> {
-        copy.read(&self.factors, "factors", format!("sort=return_{period}&order=abs&limit={count}"))
-            .await
+    pub async fn factors(&self, copy: &ScopeCopy, parameters: String) -> Reading<DataFactors> {
+        copy.read(&self.factors, "factors", parameters).await
     }
 }

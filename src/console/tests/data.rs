@@ -88,3 +88,32 @@ async fn heat_map_is_complete_only_where_candles_and_coverage_agree() {
     let filtered = world.page("data?filter=a39-usd&page=7").await;
     assert_eq!(between(&filtered, "<tr id=\"symbol-", "\""), ["A39/USD"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn scan_shows_liquidity_and_keeps_its_filters_as_text() {
+    let row = json!({
+        "venue": "kraken", "symbol": "ZEC/USD", "as_of": hours_ago(0).to_string(), "price": 2.0, "complete": false,
+        "status": "halted", "turnover_24h": 1_500_000.0, "bid_depth_2": 9_000.0, "ask_depth_2": 12_000.0,
+        "depth_complete_2": false,
+    });
+    let world = TestConsole::start(|it| {
+        serve(it, vec![source("ZEC/USD")], Vec::new());
+        it.data.get_mut("/v1/data/factors").unwrap()["rows"] = json!([row]);
+    })
+    .await;
+
+    let page = world
+        .page("data?sort=spread_mean_bps&min_turnover=250k&status=halted&min_depth=%22%3E%3Cb%3E")
+        .await;
+    for part in [
+        "kraken, halted",
+        "<td>1.50m</td>",
+        "≥9.00k",
+        "aria-sort=\"ascending\"",
+        "scan --sort spread_mean_bps --order asc --min-turnover 250k",
+    ] {
+        assert!(page.contains(part), "{part} is not in {page}");
+    }
+    assert!(!page.contains("\"><b>"));
+    assert!(world.page("data?sort=x&order=y").await.contains("scan --sort 24h --order abs"));
+}

@@ -45,7 +45,7 @@ impl TimeAxis {
         let day = format_time(at).get(5..10).unwrap_or_default().to_owned();
         let minute = time_of_day(at).chars().take(5).collect();
         match self.interval.minutes() * self.count {
-            _ if self.interval == Interval::Day => day,
+            _ if self.interval >= Interval::Day => day,
             ..=1_440 => minute,
             _ => format!("{day} {minute}"),
         }
@@ -112,7 +112,7 @@ pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
                     @let (open, close) = (number(&it.open), number(&it.close));
                     @let volume = (VOLUME_HEIGHT * number(&it.volume) / volume_max).ceil();
                     g class=(if close >= open { "up" } else { "down" }) {
-                        title { (format_time(it.time)) ": open " (it.open) ", high " (it.high) ", low " (it.low) ", close " (it.close) ", " (it.trades) " trades" }
+                        title { (format_time(it.time)) ": open " (it.open) ", high " (it.high) ", low " (it.low) ", close " (it.close) @if let Some(trades) = it.trades { ", " (trades) " trades" } }
                         line x1=(x(place, 0.5)) x2=(x(place, 0.5)) y1=(y(number(&it.high))) y2=(y(number(&it.low))) {}
                         rect x=(x(place, 0.18)) width=(percent(width * 0.64)) y=(y(open.max(close))) height=((y(open) - y(close)).abs().max(1.0)) {}
                         rect.volume x=(x(place, 0.18)) width=(percent(width * 0.64)) y=(VOLUME_BOTTOM - volume) height=(volume) {}

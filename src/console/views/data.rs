@@ -1,20 +1,19 @@
 //! The market data page. It shows whether each region is missing trades and, for one region's copy of the data, a heat
-//! map, candles and the largest price moves.
+//! map, candles and a scan of the factors.
 
 use super::charts::{self, TimeAxis};
 use super::heat_map::{self, SymbolCoverage};
-use super::widgets::{badge, choices, command, panel, render_reading, select};
+use super::scan::ScanChoices;
+use super::widgets::{badge, choices, command, other_parameters, panel, render_reading, select};
 use crate::cache::Reading;
 use crate::monitor::NodeSnapshot;
 use crate::page::PageAddress;
 use crate::sources::market::{MarketSource, ScopeCopy};
 use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::responses::DataFactors;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{CoverageState, SourceCoverage};
 use cryptorun_view::args::shell_quote;
-use cryptorun_view::render::text::{NONE, format_change, format_price};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,10 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const SYMBOLS_PER_PAGE: usize = 15;
 const HEAT_MAP_INTERVALS: u64 = 24;
 const CHART_INTERVALS: u64 = 60;
-const MOVERS_SHOWN: usize = 10;
-/// The number of venues. A symbol can appear among the top movers once per venue.
-const VENUE_COUNT: usize = 4;
-const TOP_MOVER_PERIODS: [&str; 4] = ["1h", "4h", "24h", "7d"];
 
 type Coverage = Reading<Vec<SourceCoverage>>;
 
@@ -95,42 +90,40 @@ impl Selection<'_> {
         let filter = self.page.get("filter").unwrap_or_default().to_uppercase().replace('-', "/");
         symbols.retain(|it| it.name.contains(&filter));
         let charted = self.page.get("symbol").or(symbols.iter().map(|it| it.name).min());
-        let ((heat_map, is_loading), chart) =
-            tokio::join!(self.heat_map(scopes, &coverage, &symbols), self.chart(charted));
-        let movers = self.movers(is_loading).await;
-        html! { (heat_map) div.columns.wide-first #market { (chart) (movers) } }
+        let (scan, heat_map, chart) = tokio::join!(
+            self.scan(),
+            self.heat_map(scopes, &coverage, &symbols),
+            self.chart(charted)
+        );
+        html! { (scan) (chart) (heat_map) }
     }
 
-    /// Renders the heat map panel. Also returns whether its data is still loading.
     async fn heat_map(
         &self,
         scopes: &[&ScopeId],
         coverage: &Coverage,
         symbols: &[SymbolCoverage<'_>],
-    ) -> (Markup, bool) {
+    ) -> Markup {
         let (page, axis) = (self.page, self.axis(HEAT_MAP_INTERVALS));
         let pages = symbols.len().div_ceil(SYMBOLS_PER_PAGE).max(1);
         let number = page.get("page").and_then(|it| it.parse().ok()).unwrap_or(1).clamp(1, pages);
         let shown = symbols.chunks(SYMBOLS_PER_PAGE).nth(number - 1).unwrap_or_default();
         let names: Vec<&str> = shown.iter().map(|it| it.name).collect();
-        let mut is_loading = coverage.is_pending();
         let map = match names.is_empty() {
             true => html! { p.muted { "No symbol matches." } },
             false => {
                 let candles =
                     self.source.candles(&self.copy, &names, self.interval, axis.count).await;
-                is_loading = candles.is_pending();
                 render_reading("heat-candles", &candles, |it| {
                     heat_map::render(shown, &it.rows, axis, page)
                 })
             }
         };
-        let intervals =
-            [Interval::Minute].into_iter().chain(Interval::ABOVE_ONE_MINUTE).map(Interval::as_str);
+        let intervals = Interval::ALL.map(Interval::as_str);
         let turn = |number: usize, label: &str| html! { a.button id={ "page-" (label) } href={ (page.with("page", number).link()) "#coverage" } { (label) } };
         let body = html! {
-            form.controls #data-form action="./data" {
-                @if let Some(region) = page.get("region") { input type="hidden" name="region" value=(region); }
+            form.controls #data-form action="./data#coverage" {
+                (other_parameters(page, &["group", "interval", "filter", "page", "symbol", "venue"]))
                 (select("Group", "group", scopes.iter().map(|it| &it.group), &self.copy.scope.group))
                 (select("Interval", "interval", intervals, self.interval.as_str()))
                 label { span { "Symbol contains" } input type="search" name="filter" value=[page.get("filter")]; }
@@ -146,7 +139,7 @@ impl Selection<'_> {
             }))
             (command(format_args!("cryptorun data coverage --all --region {}", self.copy.region)))
         };
-        (panel("coverage", &format!("Coverage in {}", self.copy.region), body), is_loading)
+        panel("coverage", &format!("Coverage in {}", self.copy.region), body)
     }
 
     async fn chart(&self, symbol: Option<&str>) -> Markup {
@@ -175,53 +168,15 @@ impl Selection<'_> {
         panel("chart", &format!("{symbol} · {interval} candles"), body)
     }
 
-    /// Renders the symbols with the largest price moves. A worker needs seconds of CPU time to compute them for the
-    /// first time, so the request is deferred until the heat map has loaded.
-    async fn movers(&self, is_deferred: bool) -> Markup {
-        let period =
-            self.page.get("period").filter(|it| TOP_MOVER_PERIODS.contains(it)).unwrap_or("24h");
-        let factors = match is_deferred {
-            true => Reading::pending(),
-            false => self.source.top_movers(&self.copy, period, MOVERS_SHOWN * VENUE_COUNT).await,
-        };
+    async fn scan(&self) -> Markup {
+        let choices = ScanChoices::of(self.page);
+        let factors = self.source.factors(&self.copy, choices.parameters()).await;
         let body = html! {
-            (choices(self.page, "movers", "period", &TOP_MOVER_PERIODS, period))
-            (render_reading("factors", &factors, |factors| self.movers_table(factors, period)))
-            (self.command(&format!("scan --sort {period} --order abs")))
+            (choices.form())
+            (render_reading("factors", &factors, |factors| choices.table(&factors.rows)))
+            (self.command(&choices.arguments()))
         };
-        panel("movers", "Top movers", body)
-    }
-
-    fn movers_table(&self, factors: &DataFactors, period: &str) -> Markup {
-        let (mut listed, place) =
-            (BTreeSet::new(), TOP_MOVER_PERIODS.iter().position(|it| *it == period).unwrap_or(0));
-        let returns = factors.rows.iter().filter_map(|it| {
-            Some((it, [it.return_1h, it.return_4h, it.return_24h, it.return_7d][place]?))
-        });
-        let rows: Vec<_> =
-            returns.filter(|(it, _)| listed.insert(&it.symbol)).take(MOVERS_SHOWN).collect();
-        html! {
-            @if rows.is_empty() {
-                p.muted { "No symbol has " (period) " of candles yet." }
-            } @else {
-                table.numbers {
-                    thead { tr { @for title in ["Symbol", "Price", period, "RSI"] { th scope="col" { (title) } } } }
-                    tbody { @for (it, ratio) in rows {
-                        tr {
-                            td {
-                                a href={ (self.page.with("symbol", &it.symbol).with("venue", &it.venue).link()) "#chart" } { (it.symbol) }
-                                " " span.muted { (it.venue) }
-                                @if !it.complete { " ~" span.unseen { " not proven complete" } }
-                            }
-                            td { (format_price(it.price)) }
-                            td class=(if ratio < 0.0 { "down" } else { "up" }) { (format_change(ratio)) }
-                            td { (it.rsi.map_or(NONE.to_owned(), |rsi| format!("{rsi:.0}"))) }
-                        }
-                    } }
-                }
-                p.muted { "~ marks input that is not proven complete." }
-            }
-        }
+        panel("scan", "Scan", body)
     }
 
     fn axis(&self, count: u64) -> TimeAxis {

@@ -72,7 +72,7 @@ impl SymbolCoverage<'_> {
             else {
                 continue;
             };
-            *trades += candle.trades;
+            *trades += candle.trades.unwrap_or(0);
             *state = (*state).max(match (candle.closed, candle.complete) {
                 (false, _) => CellState::Open,
                 (true, true) => CellState::Complete,
@@ -148,7 +148,7 @@ pub fn render(
                         th scope="row" { a href={ (page.with("symbol", symbol.name).link()) "#chart" } { (symbol.name) } }
                         @for ((state, trades), label) in cells.iter().zip(&labels) {
                             @let (class, sign, text) = state.appearance();
-                            td class={ "slot " (class) " shade-" ((trades * SHADE_COUNT).div_ceil(most)) } title={ (label) ": " (text) ", " (trades) " trades" } { (sign) }
+                            td class={ "slot " (class) " shade-" ((trades * SHADE_COUNT).div_ceil(most)) } title={ (label) ": " (text) (trade_count(*state, *trades)) } { (sign) }
                         }
                         td.now { (badge(coverage_severity(symbol.state), symbol.state)) }
                     }
@@ -161,5 +161,13 @@ pub fn render(
             }
             li { "A stronger shade has more trades. Times are UTC." }
         }
+    }
+}
+
+/// Describes the number of trades in a cell. Fetched and imported candles may not count their trades.
+fn trade_count(state: CellState, trades: u64) -> String {
+    match (state, trades) {
+        (CellState::Complete | CellState::Unproven, 0) => ", trades not counted".to_owned(),
+        _ => format!(", {trades} trades"),
     }
 }

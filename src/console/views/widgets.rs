@@ -109,6 +109,15 @@ pub fn select<T: Display>(
     }
 }
 
+/// Renders hidden fields that keep a page's parameters when a form is sent, except the `replaced` ones.
+pub fn other_parameters(page: &PageAddress, replaced: &[&str]) -> Markup {
+    let kept = page
+        .query
+        .iter()
+        .filter(|(name, value)| !value.is_empty() && !replaced.contains(&name.as_str()));
+    html! { @for (name, value) in kept { input type="hidden" name=(name) value=(value); } }
+}
+
 /// Renders links that each set the query parameter `name` and scroll to the panel `anchor`.
 pub fn choices(
     page: &PageAddress,

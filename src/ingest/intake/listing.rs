@@ -4,9 +4,11 @@
 //! just goes silent there.
 
 use super::{Actions, Fetch, FetchKind, Intake, IntakeAction, Now};
+use crate::feed::ConnectionPhase;
 use crate::model::{Instrument, Symbol};
 use crate::rest::Priority;
 use crate::stream::Stream;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,14 +21,21 @@ const POLL_EVERY: Duration = Duration::from_secs(60);
 const POLL_HALTED_EVERY: Duration = Duration::from_secs(15);
 /// The delay before polling again after a failed request, or after a number that does not fit the known precision.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
+/// How long the list is polled at that short delay for an added pair that it lacks. The REST client may return a list
+/// from shortly before the pair was listed.
+const ADDED_PAIR_WAIT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     /// Whether this connection's WebSocket has delivered the list of pairs. If so, it also delivers changes, and no
     /// polling is needed.
     is_streamed: bool,
-    /// Pairs that the stream has listed on this connection.
+    /// Every pair that the stream has listed on this connection, because any of them may be added later.
+    streamed: BTreeMap<Symbol, Instrument>,
+    /// The pairs of the streamed list that is arriving.
     streamed_symbols: BTreeSet<Symbol>,
+    /// Pairs that were added to this connection and are not in the polled list yet, with the end of the wait for each.
+    awaited: BTreeMap<Symbol, BootTime>,
     next_poll: BootTime,
     pending_requests: usize,
     /// The venue's time of the last list fetched by REST.
@@ -36,7 +45,9 @@ pub(super) struct Listing {
 impl Listing {
     pub(super) fn connected(&mut self, now: BootTime, is_streamed: bool) {
         let next_poll = if is_streamed { now + STREAMED_LISTING_TIMEOUT } else { now };
-        *self = Self { next_poll, last_poll_time_us: self.last_poll_time_us, ..Self::default() };
+        let (last_poll_time_us, awaited) =
+            (self.last_poll_time_us, std::mem::take(&mut self.awaited));
+        *self = Self { next_poll, last_poll_time_us, awaited, ..Self::default() };
     }
 
     pub(super) fn refresh_soon(&mut self, now: BootTime) {
@@ -57,6 +68,21 @@ impl Intake {
         }
     }
 
+    /// Finds the precision and status of a pair that was just added. `since_us` is when its scope added it.
+    pub(super) fn look_up_added_pair(&mut self, now: Now, symbol: &Symbol, since_us: u64) {
+        let is_connected = self.phase != ConnectionPhase::Disconnected;
+        match self.listing.streamed.get(symbol).filter(|_| is_connected) {
+            Some(instrument) => self.update_instrument(now, instrument.clone()),
+            None if is_connected && self.listing.is_streamed => self.set_listed(now, symbol, None),
+            None => {
+                self.listing.next_poll = self.listing.next_poll.min(now.boot);
+                if now.wall.since(WallTime(since_us / 1000)) < ADDED_PAIR_WAIT.into() {
+                    self.listing.awaited.insert(symbol.clone(), now.boot + ADDED_PAIR_WAIT);
+                }
+            }
+        }
+    }
+
     fn set_listed(&mut self, now: Now, symbol: &Symbol, listed: Option<Instrument>) {
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let before = (stream.is_listing_known(), stream.is_traded());
@@ -74,15 +100,15 @@ impl Intake {
 
     pub(super) fn on_streamed_instrument(&mut self, now: Now, instrument: Instrument) {
         self.report_counters.data_frames += 1;
-        if self.streams.contains_key(&instrument.symbol) {
-            self.listing.streamed_symbols.insert(instrument.symbol.clone());
-        }
+        self.listing.streamed_symbols.insert(instrument.symbol.clone());
+        self.listing.streamed.insert(instrument.symbol.clone(), instrument.clone());
         self.update_instrument(now, instrument);
     }
 
     pub(super) fn on_streamed_listing_complete(&mut self, now: Now) {
         let seen = std::mem::take(&mut self.listing.streamed_symbols);
         self.listing.is_streamed = true;
+        self.listing.streamed.retain(|symbol, _| seen.contains(symbol));
         self.mark_pairs_unlisted(now, |_, symbol| !seen.contains(symbol));
     }
 
@@ -131,6 +157,11 @@ impl Intake {
             !symbols.contains(symbol) && intake.venue.instrument_path(symbol) == fetch.path
         });
         self.listing.last_poll_time_us = self.listing.last_poll_time_us.max(at_us);
+        self.listing.awaited.retain(|symbol, until| now.boot < *until && !symbols.contains(symbol));
+        if !self.listing.awaited.is_empty() || !self.streams.values().all(Stream::is_listing_known)
+        {
+            self.listing.refresh_soon(now.boot);
+        }
         if self.streams.values().any(Stream::is_halted) {
             self.listing.next_poll = self.listing.next_poll.min(now.boot + POLL_HALTED_EVERY);
         }

@@ -7,6 +7,7 @@ use crate::stream::{Stream, SubscriptionFailure, SubscriptionRequest};
 use crate::venue::Channel;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The maximum number of subscription messages sent at once. Binance disconnects a client that sends more than five
@@ -32,9 +33,18 @@ pub(super) struct Requests {
     rate_limit_rejections: u32,
     /// The venue's last error that named no pair: the likely reason for an unanswered request.
     unattributed_error: Option<String>,
+    /// The removed pairs whose subscriptions are still to be ended.
+    removed: BTreeMap<Channel, BTreeSet<Symbol>>,
 }
 
 impl Requests {
+    /// Schedules the requests that unsubscribe a removed pair.
+    pub(super) fn end_subscriptions(&mut self, stream: &Stream) {
+        for channel in Channel::ALL.iter().filter(|it| stream.may_be_subscribed(**it)) {
+            self.removed.entry(*channel).or_default().insert(stream.source.symbol.clone());
+        }
+    }
+
     fn next_batch_at(&self) -> BootTime {
         let waits = [
             self.sent_at.map(|at| at + BATCH_WAIT_MAX),
@@ -50,6 +60,15 @@ impl Intake {
             return;
         }
         let before = out.len();
+        // Unsubscribe removed pairs first: until then they count towards the connection's limit on pairs.
+        for (channel, symbols) in &mut self.requests.removed {
+            while !symbols.is_empty() && out.len() - before < MESSAGES_PER_BATCH {
+                let next = std::iter::from_fn(|| symbols.pop_first());
+                let next: Vec<Symbol> = next.take(self.capabilities.pairs_per_request).collect();
+                let messages = self.venue.unsubscribe(*channel, &next);
+                out.extend(messages.into_iter().map(IntakeAction::Send));
+            }
+        }
         for channel in self.capabilities.channels.iter().copied() {
             while let Some(left @ 1..) = MESSAGES_PER_BATCH.checked_sub(out.len() - before) {
                 let (unsubscribe, subscribe) = self.take_due_subscriptions(now, channel, left);
@@ -97,6 +116,11 @@ impl Intake {
         let largest =
             due.iter().map(|(_, it)| it.max_pairs_per_request(channel)).max().unwrap_or(0);
         due.retain(|(_, it)| it.max_pairs_per_request(channel) == largest);
+        let depth = due.first().and_then(|(_, it)| it.subscription_depth(channel));
+        due.retain(|(_, it)| it.subscription_depth(channel) == depth);
+        if let Some(levels) = depth {
+            self.venue.set_book_depth(levels);
+        }
         due.truncate(largest.min(self.capabilities.pairs_per_request));
         let except = |other| -> Vec<Symbol> {
             let matching = due.iter().filter(|(request, _)| *request != other);

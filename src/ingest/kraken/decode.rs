@@ -5,6 +5,7 @@
 //! may add them at any time.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::error::Category;
@@ -61,6 +62,7 @@ struct AckResult<'a> {
     channel: Cow<'a, str>,
     #[serde(borrow)]
     symbol: Option<Cow<'a, str>>,
+    depth: Option<usize>,
 }
 
 #[derive(Deserialize)]
@@ -131,7 +133,8 @@ impl Kraken {
             serde_json::from_slice(frame).map_err(|source| DecodeError::NotJson { source })?;
         if let Some(method) = &envelope.method {
             let requested = envelope.req_id.and_then(|id| self.recent_subscriptions.get(&id));
-            return decode_response(method, &envelope, requested.map(Vec::as_slice), out);
+            let (requested, depths) = (requested.map(Vec::as_slice), &mut self.subscribed_depths);
+            return decode_response(method, &envelope, requested, depths, out);
         }
         match envelope.channel.as_deref() {
             Some("heartbeat") => out.push(VenueEvent::Heartbeat),
@@ -243,6 +246,7 @@ fn decode_response(
     method: &str,
     envelope: &Envelope<'_>,
     requested: Option<&[Symbol]>,
+    subscribed_depths: &mut BTreeMap<Symbol, usize>,
     out: &mut Vec<VenueEvent>,
 ) -> Result<(), DecodeError> {
     if let Some(at_us) = envelope.time_out.as_deref().and_then(rfc3339_us) {
@@ -287,7 +291,9 @@ fn decode_response(
             return Ok(());
         }
     };
+    let depth = result.as_ref().and_then(|it| it.depth).filter(|_| method == "subscribe");
     let symbol = result.and_then(|it| it.symbol).map(|it| symbol_of(channel, &it)).transpose()?;
+    subscribed_depths.extend(symbol.clone().zip(depth));
     out.push(match method {
         "subscribe" => VenueEvent::Subscribed { channel, symbol },
         "unsubscribe" => VenueEvent::Unsubscribed { channel, symbol },

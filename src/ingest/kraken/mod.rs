@@ -2,12 +2,12 @@
 //!
 //! Trade ids are consecutive, so each missing trade is known and can be fetched by REST. Book messages have no sequence
 //! number, only a checksum of the ten best levels, so a loss is detected but not its size, and the book is reloaded
-//! from a snapshot. The next checksum detects 99% of dropped updates at depth 10, but only 75% at depth 1000, so the
-//! default depth is 10.
+//! from a snapshot. The next checksum detects 99% of dropped updates at depth 10, but only 75% at depth 1000, so a book
+//! is subscribed no deeper than its liquidity bands need.
 
 pub mod checksum;
 mod decode;
-mod rest;
+pub(crate) mod rest;
 pub mod v1;
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use super::book::Book;
 use super::model::{Instrument, PairStatus, Symbol, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    Capabilities, Channel, ChecksumResult, DecodeError, Paging, TradeCursor, TradePage,
+    BookExtent, Capabilities, Channel, ChecksumResult, DecodeError, Paging, TradeCursor, TradePage,
     VenueAdapter, VenueEvent,
 };
 
@@ -33,7 +33,10 @@ const RECENT_SUBSCRIPTIONS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct Kraken {
-    depth: u16,
+    /// The depth of the next book subscription.
+    depth: usize,
+    /// The depth of each book subscription that the venue has acknowledged. An unsubscribe request must repeat it.
+    subscribed_depths: BTreeMap<Symbol, usize>,
     instruments: BTreeMap<Symbol, Instrument>,
     requests: u64,
     /// The pairs of the latest subscription requests, by `req_id`.
@@ -42,7 +45,7 @@ pub struct Kraken {
 
 impl Kraken {
     pub fn new(depth: u16) -> Self {
-        Self { depth, ..Self::default() }
+        Self { depth: depth.into(), ..Self::default() }
     }
 
     /// Returns a new request id that encodes the channel, because a rejection names the symbol but not the channel.
@@ -58,15 +61,29 @@ impl Kraken {
     }
 
     fn requests(&mut self, method: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
-        let chunks = symbols.chunks(SYMBOLS_MAX);
-        chunks.map(|symbols| self.request(method, channel, symbols)).collect()
+        let ends_books = method == "unsubscribe" && channel == Channel::Book;
+        let mut by_depth: BTreeMap<usize, Vec<Symbol>> = BTreeMap::new();
+        for symbol in symbols {
+            let subscribed = self.subscribed_depths.get(symbol).filter(|_| ends_books);
+            by_depth.entry(*subscribed.unwrap_or(&self.depth)).or_default().push(symbol.clone());
+        }
+        let chunks = by_depth
+            .iter()
+            .flat_map(|(depth, symbols)| symbols.chunks(SYMBOLS_MAX).map(|it| (*depth, it)));
+        chunks.map(|(depth, symbols)| self.request(method, channel, symbols, depth)).collect()
     }
 
-    fn request(&mut self, method: &str, channel: Channel, symbols: &[Symbol]) -> String {
+    fn request(
+        &mut self,
+        method: &str,
+        channel: Channel,
+        symbols: &[Symbol],
+        depth: usize,
+    ) -> String {
         let names: Vec<&str> = symbols.iter().map(Symbol::as_str).collect();
         let mut params = json!({ "channel": channel.to_string(), "symbol": names });
         if channel == Channel::Book {
-            params["depth"] = json!(self.depth);
+            params["depth"] = json!(depth);
         }
         let req_id = self.request_id(channel);
         if method == "subscribe" {
@@ -115,7 +132,7 @@ impl VenueAdapter for Kraken {
             paging: Paging::ByTime,
             max_connection_age: None,
             streams_instruments: true,
-            truncates_books: true,
+            book_extent: BookExtent::Subscribed,
             // The venue sends a message every second: a heartbeat if there is no data.
             silence_max: Duration::from_secs(10),
             probe_after_no_data_for: Duration::from_secs(10),
@@ -132,10 +149,11 @@ impl VenueAdapter for Kraken {
     }
 
     fn new_instance(&self) -> Box<dyn VenueAdapter> {
-        Box::new(Self::new(self.depth))
+        Box::new(Self { depth: self.depth, ..Self::default() })
     }
 
     fn opening_messages(&mut self) -> Vec<String> {
+        self.subscribed_depths.clear();
         let req_id = self.request_id(Channel::Instrument);
         // Without `include_tokenized_assets`, tokenized shares such as `AAPLx/USD` are omitted.
         let params = json!({
@@ -150,6 +168,10 @@ impl VenueAdapter for Kraken {
 
     fn unsubscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
         self.requests("unsubscribe", channel, symbols)
+    }
+
+    fn set_book_depth(&mut self, levels: usize) {
+        self.depth = levels;
     }
 
     fn ping(&mut self) -> Option<String> {

@@ -52,14 +52,14 @@ pub(super) fn instrument_path(symbol: &Symbol) -> String {
 
 /// Returns whether the pair's base asset is a tokenized share, such as `AAPLx`. REST lists such pairs only if their
 /// asset class is requested.
-fn is_tokenized(symbol: &Symbol) -> bool {
+pub(crate) fn is_tokenized(symbol: &Symbol) -> bool {
     symbol.base().strip_suffix('x').is_some_and(|ticker| {
         !ticker.is_empty() && !ticker.bytes().any(|byte| byte.is_ascii_lowercase())
     })
 }
 
 /// Returns the pair's REST name, which uses the legacy codes `XBT` for BTC and `XDG` for DOGE.
-fn rest_name(symbol: &Symbol) -> String {
+pub(crate) fn rest_name(symbol: &Symbol) -> String {
     let old = |asset: &str| match asset {
         "BTC" => "XBT".to_owned(),
         "DOGE" => "XDG".to_owned(),
@@ -172,7 +172,7 @@ pub(super) fn decode_pairs(body: &[u8]) -> Result<Vec<Instrument>, DecodeError> 
     Ok(result.values().filter_map(pair).collect())
 }
 
-fn parse_rest_result(
+pub(crate) fn parse_rest_result(
     channel: Channel,
     body: &[u8],
 ) -> Result<BTreeMap<String, &RawValue>, DecodeError> {

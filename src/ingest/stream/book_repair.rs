@@ -3,12 +3,14 @@
 //! continue.
 
 use super::Stream;
+use super::book_depth::BookDepth;
 use crate::book::Book;
 use crate::feed::{BookGap, FeedEvent, FeedGap};
 use crate::intake::{Actions, FetchKind, IntakeAction};
+use crate::liquidity::LiquidityMeter;
 use crate::model::Quote;
 use crate::rest::Priority;
-use crate::venue::{BookMessage, Channel, ChecksumResult, VenueAdapter};
+use crate::venue::{BookExtent, BookMessage, Channel, ChecksumResult, VenueAdapter};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
@@ -27,9 +29,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 const SNAPSHOT_RETRY_FIRST: Duration = Duration::from_secs(1);
 const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// The number of levels per side in the first REST snapshot. This depth uses the least of the venue's rate limit, and
-/// is enough for a book with few orders.
-const SHALLOW_LEVELS: usize = 100;
+/// A book receives no updates while its subscription is renewed. It is not measured if that takes longer than this.
+const RENEWAL_GRACE: Duration = Duration::from_secs(1);
 
 /// If a book becomes invalid more often than this within [`STABLE_AFTER`], it is unsubscribed and retried later.
 const FAILURES_MAX: usize = 6;
@@ -37,17 +38,6 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The window over which a book's unverified time is reported.
 pub const UNVERIFIED_WINDOW: Duration = Duration::from_secs(300);
-
-/// Where a book's snapshots come from.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum SnapshotSource {
-    /// The WebSocket stream sends a snapshot after each subscription.
-    #[default]
-    Stream,
-    /// Snapshots are fetched by REST. They have few levels at first, and `deep_levels` per side once the book has run
-    /// short of levels.
-    Rest { deep_levels: usize },
-}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum State {
@@ -79,9 +69,9 @@ enum SnapshotRequest {
 #[derive(Debug, Default)]
 pub(super) struct VerifiedBook {
     levels: Book,
-    source: SnapshotSource,
-    /// Levels per side to request by REST.
-    rest_levels: usize,
+    extent: BookExtent,
+    depth: BookDepth,
+    pub(super) liquidity: LiquidityMeter,
     state: State,
     snapshot: SnapshotRequest,
     fetch_failures: u32,
@@ -101,8 +91,19 @@ pub(super) struct VerifiedBook {
 }
 
 impl VerifiedBook {
-    pub(super) fn new(levels: Book, source: SnapshotSource) -> Self {
-        Self { levels, source, rest_levels: SHALLOW_LEVELS, ..Self::default() }
+    /// Creates an empty book. A configured `depth` is that of every subscription, or of the deepest REST snapshot.
+    pub(super) fn new(extent: BookExtent, depth: Option<usize>) -> Self {
+        let depth = match (extent, depth) {
+            (BookExtent::Whole | BookExtent::Best(_), _) => BookDepth::default(),
+            (BookExtent::Subscribed, Some(levels)) => BookDepth::fixed(levels),
+            (BookExtent::Subscribed | BookExtent::Fetched, most) => BookDepth::growing(most),
+        };
+        Self { extent, depth, ..Self::default() }
+    }
+
+    /// Returns whether the stream sends a snapshot after each subscription. If not, snapshots are fetched by REST.
+    fn streams_snapshots(&self) -> bool {
+        self.extent != BookExtent::Fetched
     }
 
     /// Discards the state that belongs to a connection.
@@ -118,17 +119,20 @@ impl VerifiedBook {
         if self.state == State::Valid {
             self.invalidate(now, State::Discarded);
         }
+        self.depth.on_request_failed(now);
         self.snapshot = SnapshotRequest::NotNeeded;
         self.buffered_updates.clear();
     }
 
     fn invalidate(&mut self, now: BootTime, state: State) {
         (self.state, self.crossed_since) = (state, None);
+        self.liquidity.discard();
         self.unverified_since = self.unverified_since.or(Some(now));
     }
 
     pub(super) fn on_subscription_requested(&mut self, now: BootTime) {
-        if self.source == SnapshotSource::Stream {
+        if self.streams_snapshots() {
+            self.depth.on_requested();
             self.snapshot = SnapshotRequest::Requested { since: now };
         }
     }
@@ -136,13 +140,14 @@ impl VerifiedBook {
     /// Handles an acknowledged subscription by scheduling a REST snapshot, if the venue needs one. Updates arrive from
     /// now on, so they can be applied on top of that snapshot.
     pub(super) fn on_subscribed(&mut self, now: BootTime) {
-        if self.source != SnapshotSource::Stream {
+        if !self.streams_snapshots() {
             self.snapshot = SnapshotRequest::Due { at: now };
         }
     }
 
     pub(super) fn take_over(&mut self, now: BootTime, before: Self) {
         self.last_quote = self.last_quote.or(before.last_quote);
+        self.liquidity.take_over(before.liquidity);
         // Keep the old connection's record of when its book was invalid, because readers used that book while the new
         // book was loading.
         self.unverified_spans = before.unverified_spans;
@@ -186,9 +191,15 @@ impl VerifiedBook {
 
     /// Loads a snapshot and applies the buffered updates. Returns false if an update is missing.
     fn load_snapshot(&mut self, snapshot: &BookMessage) -> bool {
+        let depth = self.depth.on_loaded(snapshot.bids.len().max(snapshot.asks.len()));
+        self.levels = match self.extent {
+            BookExtent::Whole | BookExtent::Fetched => Book::default(),
+            BookExtent::Best(levels) => Book::of_best(levels),
+            BookExtent::Subscribed => Book::new(depth),
+        };
         self.levels.load_snapshot(&snapshot.bids, &snapshot.asks);
-        if self.source != SnapshotSource::Stream {
-            self.levels.mark_truncated(self.rest_levels);
+        if self.extent == BookExtent::Fetched {
+            self.levels.mark_truncated(depth);
         }
         (self.last_update_id, self.may_overlap_snapshot) =
             (snapshot.update_range.map(|range| range.last), true);
@@ -217,7 +228,7 @@ impl VerifiedBook {
     }
 
     fn buffer_update(&mut self, change: &BookMessage) {
-        if self.source != SnapshotSource::Stream {
+        if !self.streams_snapshots() {
             if self.buffered_updates.len() == BUFFERED_UPDATES_MAX {
                 self.buffered_updates.pop_front();
             }
@@ -227,6 +238,12 @@ impl VerifiedBook {
 }
 
 impl Stream {
+    /// Returns the levels per side that a subscription to this channel must request, if the venue needs a number.
+    pub fn subscription_depth(&self, channel: Channel) -> Option<usize> {
+        let has_depth = channel == Channel::Book && self.book.extent == BookExtent::Subscribed;
+        has_depth.then(|| self.book.depth.wanted())
+    }
+
     pub fn on_book_message(
         &mut self,
         now: BootTime,
@@ -251,10 +268,7 @@ impl Stream {
             if !follows {
                 return self.invalidate_book(now, BookGap::SequenceGap, out);
             }
-        } else if book.state == State::Starting
-            && book.source == SnapshotSource::Stream
-            && is_subscribed
-        {
+        } else if book.state == State::Starting && book.streams_snapshots() && is_subscribed {
             return self.invalidate_book(now, BookGap::NoSnapshot, out);
         } else {
             return book.buffer_update(message);
@@ -275,6 +289,7 @@ impl Stream {
         book.last_update_time_us = message.at_us.unwrap_or(0).max(book.last_update_time_us);
         book.crossed_since = book.levels.is_crossed().then(|| book.crossed_since.unwrap_or(now));
         book.last_quote = book.quote(scales).or(book.last_quote);
+        book.liquidity.on_book_changed();
     }
 
     fn on_snapshot_verified(&mut self, now: BootTime, out: &mut Actions) {
@@ -356,12 +371,12 @@ impl Stream {
 
     /// Requests a new snapshot. A valid book keeps serving until it arrives.
     pub fn refresh_book(&mut self, now: BootTime) {
-        match (self.book.source, self.book.snapshot, &mut self.book_subscription) {
-            (SnapshotSource::Stream, _, Some(subscription)) => {
+        match (self.book.streams_snapshots(), self.book.snapshot, &mut self.book_subscription) {
+            (true, _, Some(subscription)) => {
                 self.book.snapshot = SnapshotRequest::NotNeeded;
                 subscription.renew();
             }
-            (SnapshotSource::Rest { .. }, SnapshotRequest::NotNeeded, _) => {
+            (false, SnapshotRequest::NotNeeded, _) => {
                 self.book.snapshot = SnapshotRequest::Due { at: now };
             }
             _ => {}
@@ -390,12 +405,12 @@ impl Stream {
 
     fn overdue_snapshot(&self, now: BootTime) -> Option<BootTime> {
         let SnapshotRequest::Requested { since } = self.book.snapshot else { return None };
-        let is_owed = self.book.source == SnapshotSource::Stream && self.is_traded();
+        let is_owed = self.book.streams_snapshots() && self.is_traded();
         (is_owed && now - since >= SNAPSHOT_TIMEOUT).then_some(since)
     }
 
     /// Runs the book's periodic checks: whether a snapshot is overdue, whether the best bid has stayed at or above the
-    /// best ask, and whether too few levels are left.
+    /// best ask, and whether too few levels are left. Also measures its liquidity.
     pub fn check_book(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Actions) {
         if !self.is_traded() {
             return;
@@ -414,12 +429,31 @@ impl Stream {
         } else if self.has_valid_book_without_pending_snapshot() {
             self.maintain_book(now);
         }
+        self.measure_book(now);
         if matches!(self.book.snapshot, SnapshotRequest::Due { at } if now >= at) {
             self.book.snapshot = SnapshotRequest::Requested { since: now };
             let symbol = &self.source.symbol;
-            if let Some(path) = venue.book_path(symbol, self.book.rest_levels) {
-                out.push(IntakeAction::fetch(symbol, FetchKind::Book, path, Priority::Book));
+            // A snapshot that only extends a sound book must not delay the repair of other books.
+            let is_sound = self.book.is_valid() && !self.book.levels.needs_refill();
+            let priority = if is_sound { Priority::Candle } else { Priority::Book };
+            if let Some(path) = venue.book_path(symbol, self.book.depth.on_requested()) {
+                out.push(IntakeAction::fetch(symbol, FetchKind::Book, path, priority));
             }
+        }
+    }
+
+    /// Samples the liquidity of a valid book, and requests more levels if they end short of the widest band.
+    fn measure_book(&mut self, now: BootTime) {
+        let (price_scale, qty_scale) = self.price_and_qty_scales();
+        let (is_settled, book) = (self.has_valid_book_without_pending_snapshot(), &mut self.book);
+        let is_paused = book.streams_snapshots()
+            && matches!(book.snapshot, SnapshotRequest::Requested { since } if now - since > RENEWAL_GRACE);
+        if !book.is_valid() || is_paused {
+            return book.liquidity.discard();
+        }
+        let sample = book.liquidity.sample(now, &book.levels, price_scale + qty_scale);
+        if sample.is_some_and(|it| is_settled && book.depth.needs_snapshot(&it, &book.levels)) {
+            self.refresh_book(now);
         }
     }
 
@@ -430,9 +464,7 @@ impl Stream {
             subscription.reset_failures();
         }
         if self.book.levels.needs_refill() {
-            if let SnapshotSource::Rest { deep_levels } = self.book.source {
-                self.book.rest_levels = deep_levels;
-            }
+            self.book.depth.grow_to_most();
             self.refresh_book(now);
         }
     }

@@ -246,7 +246,14 @@ impl Stream {
     /// Reports that a halted pair has had no further trades up to `to_us`. Does nothing until the pair's final trades
     /// are known.
     pub(super) fn report_no_trades_while_halted(&mut self, to_us: u64, out: &mut Actions) {
-        let is_known = !(self.is_suspended() && self.are_last_trades_unconfirmed());
+        // A pair that was added back may have traded in between, and the venue cannot be asked about an unlisted pair.
+        let is_known = match self.instrument {
+            Some(_) => !(self.is_suspended() && self.are_last_trades_unconfirmed()),
+            None => self
+                .sequence
+                .last()
+                .is_none_or(|last| last.at_us >= self.sequence.followed_since_us),
+        };
         if is_known && to_us >= self.confirmed_to_us.saturating_add(HALTED_STEP_US) {
             self.last_id_before_halt = self.sequence.last().map(|last| last.id);
             self.report_no_newer_trade_before(to_us, out);

@@ -6,7 +6,7 @@ use crate::ids::IdSet;
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::IdRange;
 use crate::rest::Priority;
-use crate::sequence::SeriesAssignment;
+use crate::sequence::{ABSENT_TRADES_REPAIRED_MAX, SeriesAssignment};
 use crate::venue::{TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
@@ -22,6 +22,10 @@ const RESPONSES_UNTIL_NOT_ISSUED: u32 = 3;
 /// Missing trades are given up as lost once this many REST responses list later trades, but not the trades on both
 /// sides of the gap.
 const RESPONSES_UNTIL_LOST: u32 = 5;
+
+/// The trades that a pair had while it was not followed are fetched only if they begin at most this long before its
+/// return, and number at most [`ABSENT_TRADES_REPAIRED_MAX`]. Otherwise they count as not recorded.
+const ABSENCE_REPAIRED_US: u64 = 7 * 24 * 3_600_000_000;
 
 /// The wait between repair attempts; doubled each time, up to the maximum.
 pub(super) const REPAIR_WAIT: Duration = Duration::from_secs(1);
@@ -70,6 +74,11 @@ pub(super) struct PageRequest {
 }
 
 impl Stream {
+    /// Sets the time at which the pair was last added to the followed pairs.
+    pub fn set_followed_since(&mut self, at_us: u64) {
+        self.sequence.followed_since_us = at_us;
+    }
+
     pub(super) fn open_gap(
         &mut self,
         now: BootTime,
@@ -77,6 +86,16 @@ impl Stream {
         since_us: u64,
         out: &mut Actions,
     ) {
+        let absence_us = self.sequence.followed_since_us.saturating_sub(since_us);
+        if absence_us > ABSENCE_REPAIRED_US
+            || absence_us > 0 && ids.count() > ABSENT_TRADES_REPAIRED_MAX
+        {
+            self.sequence.remove_from_missing(ids);
+            self.emit_evidence(Fact::NotRecorded(ids), out);
+            // Evidence is not stored in the event log, and a restart must not begin to fetch these trades.
+            let source = self.source.clone();
+            return out.push(IntakeAction::Emit(FeedEvent::GapLost { source, ids }));
+        }
         self.gaps.push(OpenGap::new(ids, since_us, Some(now)));
         self.report.gaps += 1;
         let (source, gap) = (self.source.clone(), FeedGap::Trades(ids));
@@ -179,6 +198,7 @@ impl Stream {
             self.emit_evidence(Fact::NotIssued(ids), out);
         }
         for ids in self.sequence.mark_lost(request.ids) {
+            tracing::error!(%source, %ids, "the venue no longer lists these trades");
             out.push(IntakeAction::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
         }
         self.close_filled_gaps(out);

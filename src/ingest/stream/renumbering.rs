@@ -162,6 +162,7 @@ impl Stream {
             IdRange { first: next.saturating_add(u64::from(!is_proven)), last: first.id - 1 };
         if !is_proven {
             let ids = IdRange { first: next, last: next };
+            tracing::error!(%source, %ids, "the venue no longer lists these trades");
             out.push(IntakeAction::Emit(FeedEvent::GapLost { source, ids }));
         }
         let not_issued = (unused.first <= unused.last).then_some(Fact::NotIssued(unused));

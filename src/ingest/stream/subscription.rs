@@ -1,6 +1,7 @@
 //! A pair's subscription to one channel. It is requested, acknowledged, or set aside after a failure and retried later.
 
 use super::Stream;
+use crate::model::PairStatus;
 use crate::venue::Channel;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
@@ -166,6 +167,17 @@ impl Stream {
     pub fn is_subscribed(&self, channel: Channel) -> bool {
         let state = self.subscription(channel).map(|subscription| subscription.state);
         matches!(state, Some(State::Active | State::Renewing))
+    }
+
+    /// Returns whether the venue may hold a subscription to the channel. It holds none for a pair that it has delisted,
+    /// and may refuse a whole request that names such a pair.
+    pub fn may_be_subscribed(&self, channel: Channel) -> bool {
+        let is_listed = !self.is_unlisted
+            && self.instrument.as_ref().is_some_and(|it| it.status != PairStatus::Delisted);
+        self.subscription(channel).filter(|_| is_listed).is_some_and(|it| match it.state {
+            State::Due | State::SetAside { subscribed: false, .. } => it.is_unanswered,
+            _ => true,
+        })
     }
 
     pub fn on_subscription_acknowledged(&mut self, now: BootTime, channel: Channel) {

@@ -5,11 +5,12 @@ use crate::feed::{FeedEvent, FeedGap, FeedReport, SymbolReport};
 use crate::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
 use crate::model::Symbol;
 use crate::rest::RestResponse;
-use crate::sequence::ResumePoints;
+use crate::sequence::{FollowedPair, ResumePoints};
 use crate::test_util::symbol;
 use crate::venue::VenueAdapter;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::random::SeededRandom;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ impl IntakeHarness {
     pub fn open(
         venue: Box<dyn VenueAdapter>,
         symbols: &[Symbol],
-        depth: usize,
+        depth: impl Into<Option<usize>>,
         at_ms: u64,
     ) -> Self {
         let mut harness = Self {
@@ -66,6 +67,13 @@ impl IntakeHarness {
                 intake.on_rest_response(at, &fetch, response.as_ref(), actions)
             });
         }
+    }
+
+    /// Changes the connection's pairs, as if their scope had just added them.
+    pub fn follow(&mut self, symbols: &[Symbol]) {
+        let pair = FollowedPair { resume: None, since_us: self.now.wall.0 * 1000 };
+        let pairs = symbols.iter().map(|it| (it.clone(), pair.clone())).collect();
+        self.intake.follow(self.now, &pairs, &SeededRandom::new(1));
     }
 
     /// Ends the connection and opens another.

@@ -1,6 +1,5 @@
 //! Tests of silent streams, skipped ids and restarted ids, for each kind of paging. They use a manual clock.
 
-use crate::book::Book;
 use crate::feed::{Fact, FeedEvent, Latest, Via};
 use crate::ids::IdSet;
 use crate::intake::{Fetch, FetchKind, IntakeAction};
@@ -8,7 +7,7 @@ use crate::model::{IdRange, Trade, VenueId};
 use crate::sequence::TradeIdAndTime;
 use crate::series::SERIES_SPAN;
 use crate::settings::VenueSettings;
-use crate::stream::{SnapshotSource, Stream};
+use crate::stream::Stream;
 use crate::test_util::{instrument, source, trade};
 use crate::venue::{Channel, Paging, TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
@@ -33,8 +32,7 @@ struct Market {
 impl Market {
     /// Returns a market that has had ten trades, starting at id 5001.
     fn open(venue: VenueId) -> Self {
-        let mut stream =
-            Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
+        let mut stream = Stream::of_trades(source(), None);
         let now = BootTime::default() + Duration::from_secs(600_000);
         stream.update_listing(now, Some(instrument("BTC/USD", 1)));
         let (venue, (trades, events)) = (VenueSettings::of(venue).adapter(), Default::default());
@@ -284,8 +282,7 @@ fn one_wrongly_dated_frame_is_not_taken_for_an_id_restart() {
 
 #[test]
 fn new_worker_adopts_the_id_series_of_another_region() {
-    let mut stream =
-        Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
+    let mut stream = Stream::of_trades(source(), None);
     let (now, mut out) = (BootTime::default(), Vec::new());
     stream.on_region_evidence(
         now,

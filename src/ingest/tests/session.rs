@@ -175,6 +175,45 @@ async fn feed_without_a_connection_emits_trades_from_other_regions() {
     assert!(venue.sockets.try_recv().is_err(), "the session must not connect to the venue");
 }
 
+#[tokio::test(start_paused = true)]
+async fn pairs_change_on_the_open_connection_which_closes_with_the_last_one() {
+    let (mut venue, mut connection) = with_snapshots().await;
+    let only = |names: &[&str]| names.iter().map(|it| (symbol(it), Default::default())).collect();
+    assert_eq!(venue.trade_ids(1).await, [1]);
+    let listed =
+        json!({"symbol":"NEW/USD","status":"online","price_precision":1,"qty_precision":8});
+    connection
+        .send(json!({"channel":"instrument","type":"update","data":{"pairs":[listed]}}))
+        .await;
+    connection.send(trades("update", [2])).await;
+    assert_eq!(venue.trade_ids(1).await, [2]);
+    for (method, wanted, id) in
+        [("subscribe", &["BTC/USD", "NEW/USD"][..], 3), ("unsubscribe", &["BTC/USD"], 4)]
+    {
+        venue.feed.follow(only(wanted));
+        for channel in ["trade", "book"] {
+            let request = connection.expect_request(method, channel).await;
+            assert_eq!(request["params"]["symbol"], json!(["NEW/USD"]));
+            connection.acknowledge(&request).await;
+        }
+        connection.send(trades("update", [id])).await;
+        assert_eq!(venue.trade_ids(1).await, [id]);
+    }
+    let report = venue.wait_for_report(|it| it.total(|pair| pair.trades) == 4).await;
+    assert_eq!((btc_report(&report).state, report.connections), (SymbolState::Live, 1));
+
+    venue.feed.follow(only(&[]));
+    connection.wait_for_close().await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(venue.sockets.try_recv().is_err(), "a venue without pairs has no connection");
+    let report = venue.feed.report.borrow().clone();
+    assert_eq!((report.symbols.len(), report.total(|pair| pair.trades)), (0, 4));
+
+    venue.feed.follow(only(&["BTC/USD"]));
+    venue.accept_live().await.send(trades("update", [9])).await;
+    assert_eq!(venue.trade_ids(1).await, [9]);
+}
+
 impl MockVenue {
     async fn accept(&mut self) -> MockConnection {
         let far = self.sockets.recv().await.expect("a connection");

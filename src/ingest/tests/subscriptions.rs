@@ -1,11 +1,18 @@
-//! Tests of subscribing to many pairs at a venue that rate-limits, rejects or delays requests.
+//! Tests of subscribing to many pairs at a venue that rate-limits, rejects or delays requests, and of changing
+//! the pairs of a running connection.
+
+use crate::feed::{Fact, FeedEvent, FeedGap};
 
 use super::harness::IntakeHarness;
 use crate::binance::Binance;
-use crate::intake::FetchKind;
+use crate::intake::{FetchKind, IntakeAction};
 use crate::kraken::Kraken;
-use crate::model::Symbol;
-use crate::test_util::symbol;
+use crate::model::{IdRange, Symbol, Trade};
+use crate::sequence::ResumePoint;
+use crate::stream::Stream;
+use cryptorun_platform::clock::BootTime;
+
+use crate::test_util::{source, symbol, trade};
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,6 +25,12 @@ fn pairs(count: usize) -> Vec<Symbol> {
 
 fn open_binance(pairs: &[Symbol]) -> IntakeHarness {
     let mut harness = IntakeHarness::open(Box::<Binance>::default(), pairs, 100, 1_783_641_600_000);
+    list_at_binance(&mut harness, pairs);
+    harness
+}
+
+/// Responds to the pending requests for Binance's list of pairs.
+fn list_at_binance(harness: &mut IntakeHarness, pairs: &[Symbol]) {
     let pair = |it: &Symbol| {
         json!({ "status": "TRADING", "baseAsset": it.base(), "quoteAsset": "USD", "quotePrecision": 2,
             "filters": [{ "filterType": "LOT_SIZE", "stepSize": "1" }] })
@@ -26,7 +39,41 @@ fn open_binance(pairs: &[Symbol]) -> IntakeHarness {
         FetchKind::Instrument,
         |_| json!({ "symbols": pairs.iter().map(pair).collect::<Vec<_>>() }),
     );
-    harness
+}
+
+/// Acts for `seconds` as a Binance that lists `listed` and has the subscriptions `streams`. Asserts its limits of five
+/// messages a second and 1,024 streams, and returns the streams that requests named.
+fn serve_as_binance(
+    harness: &mut IntakeHarness,
+    streams: &mut BTreeSet<String>,
+    listed: &[Symbol],
+    seconds: u64,
+) -> BTreeSet<String> {
+    let (mut named, mut per_tick) = (BTreeSet::new(), Vec::new());
+    for _ in 0..seconds * 4 {
+        list_at_binance(harness, listed);
+        let requests = harness.requests();
+        per_tick.push(requests.len());
+        for request in requests {
+            for name in request["params"].as_array().into_iter().flatten() {
+                let name = name.as_str().unwrap().to_owned();
+                named.insert(name.clone());
+                let is_subscribe = request["method"] == "SUBSCRIBE";
+                assert!(if is_subscribe { streams.insert(name) } else { streams.remove(&name) });
+            }
+            assert!(streams.len() <= 1_024);
+            harness.receive_frame(json!({ "id": request["id"], "result": null }));
+        }
+        harness.advance(TICK);
+    }
+    assert!(per_tick.windows(4).all(|second| second.iter().sum::<usize>() <= 5), "{per_tick:?}");
+    assert_eq!(harness.end_reason, None);
+    named
+}
+
+fn binance_streams(pairs: &[Symbol]) -> BTreeSet<String> {
+    let names = pairs.iter().map(|it| format!("{}usd", it.base().to_lowercase()));
+    names.flat_map(|it| [format!("{it}@aggTrade"), format!("{it}@depth@100ms")]).collect()
 }
 
 /// Subscribes to 600 pairs at a mock Kraken that accepts `limit` messages a second. The mock responds to the first
@@ -128,4 +175,60 @@ fn a_refused_request_is_halved_until_the_pair_at_fault_is_alone() {
     let set_aside: Vec<_> = set_aside.map(|(it, _)| it.as_str()).collect();
     assert_eq!(set_aside, ["P077/USD"]);
     assert!(report.refused_requests <= 8, "{}", report.refused_requests);
+}
+
+#[test]
+fn full_connection_swaps_pairs_within_the_limits_and_leaves_the_others_alone() {
+    let (all, mut streams) = (pairs(800), BTreeSet::new());
+    let mut harness = open_binance(&all[..500]);
+    serve_as_binance(&mut harness, &mut streams, &all, 9);
+    assert_eq!(streams, binance_streams(&all[..500]));
+    harness.follow(&all[300..]);
+    let named = serve_as_binance(&mut harness, &mut streams, &all, 9);
+    assert_eq!(streams, binance_streams(&all[300..]));
+    assert!(named.is_disjoint(&binance_streams(&all[300..500])));
+    assert!(harness.report().symbols.keys().eq(&all[300..]));
+}
+
+#[test]
+fn new_listing_is_subscribed_within_seconds_although_the_first_list_lacks_it() {
+    let (all, mut streams) = (pairs(3), BTreeSet::new());
+    let mut harness = open_binance(&all[..2]);
+    serve_as_binance(&mut harness, &mut streams, &all[..2], 2);
+    harness.follow(&all);
+    harness.advance(TICK);
+    // The list was requested in the name of a pair that is gone when it arrives.
+    harness.follow(&[all[0].clone(), all[1].clone()]);
+    serve_as_binance(&mut harness, &mut streams, &all[..2], 1);
+    harness.follow(&all);
+    serve_as_binance(&mut harness, &mut streams, &all[..2], 5);
+    assert_eq!(streams, binance_streams(&all[..2]));
+    serve_as_binance(&mut harness, &mut streams, &all, 5);
+    assert_eq!(streams, binance_streams(&all));
+}
+
+#[test]
+fn absence_is_repaired_only_if_it_is_short_and_small() {
+    const DAY_US: u64 = 86_400_000_000;
+    let last = trade(100).id_and_time();
+    let first_event = |absent_for_us: Option<u64>, missed: u64| {
+        let mut stream =
+            Stream::of_trades(source(), Some(&ResumePoint { last, missing: Vec::new() }));
+        stream.set_followed_since(absent_for_us.map_or(0, |us| last.at_us + us));
+        let (next, mut out) =
+            (Trade { at_us: last.at_us + 30 * DAY_US, ..trade(101 + missed) }, Vec::new());
+        stream.on_trade(BootTime::default(), next, &mut out);
+        let report = stream.report(BootTime::default());
+        let IntakeAction::Emit(event) = out.remove(0) else { panic!("no event") };
+        (event, report.ids_missing, report.ids_lost)
+    };
+    let ids = |missed: u64| IdRange { first: 101, last: 100 + missed };
+    let repaired =
+        |n| (FeedEvent::GapOpened { source: source(), gap: FeedGap::Trades(ids(n)) }, n, 0);
+    let skipped =
+        |n| (FeedEvent::Evidence { source: source(), fact: Fact::NotRecorded(ids(n)) }, 0, 0);
+    assert_eq!(first_event(Some(7 * DAY_US), 10_000), repaired(10_000));
+    assert_eq!(first_event(Some(DAY_US), 10_001), skipped(10_001));
+    assert_eq!(first_event(Some(8 * DAY_US), 3), skipped(3));
+    assert_eq!(first_event(None, 1_000_000), repaired(1_000_000), "an outage is always repaired");
 }

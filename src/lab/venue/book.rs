@@ -114,10 +114,29 @@ impl SimulatedBook {
 /// Returns the changes that take a subscriber from `before` to `after`, the current top levels of `book`.
 pub fn difference(before: &BookLevels, after: &BookLevels, book: &SimulatedBook) -> BookLevels {
     let side = |side, before: &[PriceAndQuantity], after: &[PriceAndQuantity]| {
-        let gone = before.iter().filter(|(price, _)| book.get(side, *price).is_none());
-        let old: BTreeMap<i64, i64> = before.iter().copied().collect();
-        let set = after.iter().filter(|(price, qty)| old.get(price) != Some(qty)).copied();
-        gone.map(|(price, _)| (*price, 0)).chain(set).collect()
+        // Both lists are sorted, best first. One pass over them keeps books of a thousand levels cheap.
+        let outward = if side == SimulatedBookSide::Bid { -1 } else { 1 };
+        let (mut old, mut new, mut gone, mut set) = (before, after, Vec::new(), Vec::new());
+        loop {
+            match (old, new) {
+                ([], []) => break,
+                ([was, old_rest @ ..], [is, new_rest @ ..]) if was.0 == is.0 => {
+                    if was.1 != is.1 {
+                        set.push(*is);
+                    }
+                    (old, new) = (old_rest, new_rest);
+                }
+                ([was, rest @ ..], _) if new.is_empty() || (new[0].0 - was.0) * outward > 0 => {
+                    gone.extend(book.get(side, was.0).is_none().then_some((was.0, 0)));
+                    old = rest;
+                }
+                _ => {
+                    set.push(new[0]);
+                    new = &new[1..];
+                }
+            }
+        }
+        [gone, set].concat()
     };
     let bids = side(SimulatedBookSide::Bid, &before.bids, &after.bids);
     BookLevels { bids, asks: side(SimulatedBookSide::Ask, &before.asks, &after.asks) }

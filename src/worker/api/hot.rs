@@ -5,7 +5,7 @@ use super::{
     parse_source, problem,
 };
 use crate::ingest::decimal::render;
-use crate::ingest::model::{BookLevel, IdRange, Source, Symbol};
+use crate::ingest::model::{BookLevel, IdRange, Source, Symbol, UnknownVenue, VenueId};
 use crate::tiers::coverage::to_id_span;
 use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
@@ -127,12 +127,17 @@ pub(super) async fn pairs(
         q.quote.as_deref().is_none_or(|quote| symbol.quote().eq_ignore_ascii_case(quote))
     };
     let known = readable_sources(&api, &peer);
-    let listed = api.hot.pairs().await.into_iter().map(|(venue, listed)| {
+    let (lists, turnovers) = tokio::join!(api.hot.pairs(), api.hot.turnovers());
+    let listed = lists.into_iter().map(|(venue, listed)| {
         let why = listed.as_ref().err().map(ToString::to_string);
         let listed = listed.unwrap_or_default();
         let of_venue = known.iter().filter(|source| source.venue == venue);
         let followed = of_venue.map(|source| &source.symbol).filter(wanted);
+        let turnover = |symbol: &Symbol| {
+            Some((symbol.to_string(), format!("{:.2}", turnovers.get(&venue)?.get(symbol)?)))
+        };
         HotPairs {
+            turnover_24h: listed.iter().filter(wanted).filter_map(turnover).collect(),
             region: api.region.clone(),
             venue: venue.to_string(),
             pairs: listed.iter().filter(wanted).map(ToString::to_string).collect(),
@@ -173,7 +178,7 @@ pub(super) async fn reconcile(State(api): State<WorkerApi>) -> Json<HotReconcili
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct QuotesQuery {
+pub(super) struct BooksQuery {
     venue: Option<String>,
     symbol: Option<String>,
 }
@@ -181,26 +186,33 @@ pub(super) struct QuotesQuery {
 /// Returns the best bid and ask of one symbol or of all. For each symbol, the preferred venue comes first.
 pub(super) async fn quotes(
     ApiCall { api, peer }: ApiCall,
-    Params(q): Params<QuotesQuery>,
+    Params(q): Params<BooksQuery>,
 ) -> ApiResult<Json<Vec<HotQuote>>> {
-    let sources: Vec<Source> = match q.symbol {
-        Some(symbol) => {
-            let asked = parse_source(q.venue.as_deref(), &symbol)?;
-            let mut sources = readable_sources(&api, &peer);
-            sources.retain(|source| {
-                let venue = q.venue.is_none() || source.venue == asked.venue;
-                let there = Source { venue: source.venue, symbol: asked.symbol.clone() };
-                venue && *source == api.hot.resolve(there)
-            });
-            if sources.is_empty() {
-                sources.push(readable_stream(&api, &peer, asked, 0)?.source);
-            }
-            sources
-        }
-        None => readable_sources(&api, &peer),
-    };
-    let quotes = api.hot.ranked_quotes(sources).into_iter();
+    let quotes = api.hot.ranked_quotes(requested_books(&api, &peer, q)?).into_iter();
     Ok(Json(quotes.map(|(source, offer)| describe_quote(&api, &source, offer)).collect()))
+}
+
+/// Returns the sources that the query selects and that the caller's region may read.
+pub(super) fn requested_books(
+    api: &WorkerApi,
+    peer: &Peer,
+    q: BooksQuery,
+) -> ApiResult<Vec<Source>> {
+    let mut sources = readable_sources(api, peer);
+    if let Some(venue) = &q.venue {
+        let unknown = |error: UnknownVenue| problem(400, "unknown_venue", error.to_string());
+        let venue: VenueId = venue.parse().map_err(unknown)?;
+        sources.retain(|source| source.venue == venue);
+    }
+    let Some(symbol) = &q.symbol else { return Ok(sources) };
+    let asked = parse_source(q.venue.as_deref(), symbol)?;
+    sources.retain(|source| {
+        *source == api.hot.resolve(Source { venue: source.venue, symbol: asked.symbol.clone() })
+    });
+    if sources.is_empty() {
+        sources.push(readable_stream(api, peer, asked, 0)?.source);
+    }
+    Ok(sources)
 }
 
 fn readable_sources(api: &WorkerApi, peer: &Peer) -> Vec<Source> {

@@ -4,7 +4,8 @@
 //! checks each scope.
 
 use super::{
-    ErrorResponse, WorkerApi, cold, data, feeds, forks, hot, imports, problem, reads, stream, warm,
+    ErrorResponse, WorkerApi, cold, data, feeds, fetches, forks, hot, imports, liquidity, problem,
+    reads, stream, warm,
 };
 use axum::Router;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
@@ -39,6 +40,7 @@ pub(super) fn route_table() -> Vec<Route> {
     routes! {
         GET get "/v1/hot/trades" Reader Some(Hot) => hot::trades;
         GET get "/v1/hot/quotes" Reader Some(Hot) => hot::quotes;
+        GET get "/v1/hot/liquidity" Reader Some(Hot) => liquidity::liquidity;
         GET get "/v1/hot/traffic" Reader Some(Hot) => hot::traffic;
         GET get "/v1/hot/feeds" Reader Some(Hot) => feeds::feeds;
         GET get "/v1/hot/pairs" Reader Some(Hot) => hot::pairs;
@@ -56,9 +58,13 @@ pub(super) fn route_table() -> Vec<Route> {
         POST post "/v1/cold/verify" Operator Some(Cold) => cold::verify;
         POST post "/v1/cold/lost" Admin Some(Cold) => cold::mark_lost;
         POST post "/v1/cold/import" Admin Some(Cold) => imports::import;
+        POST post "/v1/cold/import/candles" Admin Some(Cold) => imports::import_candles;
         GET get "/v1/cold/imports" Reader Some(Cold) => imports::list;
         POST post "/v1/cold/imports/finish" Admin Some(Cold) => imports::finish;
         POST post "/v1/cold/imports/revert" Admin Some(Cold) => imports::revert;
+        GET get "/v1/cold/fetches" Reader Some(Cold) => fetches::list;
+        POST post "/v1/cold/fetches" Admin Some(Cold) => fetches::start;
+        POST post "/v1/cold/fetches/cancel" Admin Some(Cold) => fetches::cancel;
         POST post "/v1/cold/rollback" Admin Some(Cold) => cold::roll_back;
         GET get "/v1/data/candles" Reader None => reads::candles;
         GET get "/v1/data/factors" Reader Some(Warm) => reads::factors::factors;

@@ -151,6 +151,7 @@ pub(super) fn candle_row(candle: &Candle, doubt: Option<UnprovenReason>) -> Cand
         low: price(candle.low),
         close: price(candle.close),
         volume: render(candle.volume, candle.qty_scale),
+        taker_buy_volume: candle.taker_buy_volume.map(|it| render(it, candle.qty_scale)),
         trades: candle.trades,
         state: state_name(candle.state).to_owned(),
         revision: candle.revision,

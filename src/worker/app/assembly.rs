@@ -6,9 +6,10 @@ pub(crate) mod testkit;
 
 pub use running::RunningWorker;
 
+use crate::app::assignment::AssignmentFollower;
 use crate::app::report::ReportSources;
 use crate::app::run::WorkerError;
-use crate::app::settings::{ScopeSettings, WorkerSettings};
+use crate::app::settings::WorkerSettings;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::{TradeHistory, VenueHistories};
 use crate::ingest::model::VenueId;
@@ -33,11 +34,11 @@ use crate::tiers::context::{AssembledScope, TierContext, TierSettings};
 use crate::tiers::coverage::log_scrubber::EventLogScrubber;
 use crate::tiers::coverage::{CoverageConfig, CoverageTracker, CoveredScope};
 use crate::tiers::handle::{ScopeData, ScopeHandle};
-use crate::tiers::hot::stand_in::StandIn;
 use crate::tiers::hot::{self, HotTier, HotTierConfig};
+use crate::tiers::sources::ScopeSources;
 use crate::tiers::store::{self, StoreOptions, TierStore};
 use crate::tiers::venues::{OpenedVenue, Venues};
-use crate::tiers::{cold, warm};
+use crate::tiers::{cold, universe, warm};
 use cryptorun_client::session::client::{Participant, SessionClient};
 use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
@@ -85,6 +86,8 @@ pub struct Environment {
 /// An assembled worker. [`Worker::start`] runs it.
 pub struct Worker {
     pub shared: WorkerState,
+    /// Set while the worker must reload to add or remove a scope: how long it waits for its turn.
+    pub(crate) reload_after: watch::Receiver<Option<Duration>>,
     #[cfg(test)]
     reporter: Arc<ReportSources>,
     scope_jobs: Vec<Job>,
@@ -131,10 +134,10 @@ impl Worker {
         let access = Access::new(Arc::clone(&session), region.clone(), residencies.collect());
 
         let (events, received) = mpsc::channel(EVENTS_MAX);
-        let feeds = Feeds::open(settings, venues, &log, events)?;
-        let history = feeds.history();
-        let reports =
-            feeds.connected_venues().map(|(id, it)| (id.to_string(), it.feed.report.clone()));
+        let feeds = Feeds::open(settings, &*venues, events)?;
+        let histories = feeds.histories();
+        let history: Arc<dyn TradeHistory> = Arc::new(VenueHistories(histories.clone()));
+        let reports = feeds.connected_venues().map(|(id, it)| (id.to_string(), it.feed.clone()));
         let reporter = Arc::new(ReportSources {
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
@@ -143,6 +146,7 @@ impl Worker {
             event_log: log.clone(),
             scopes: OnceLock::new(),
             feeds: reports.collect(),
+            idle_at: Default::default(),
             is_probing_disk: Arc::default(),
             disk_space,
         });
@@ -155,30 +159,34 @@ impl Worker {
             participant,
         );
         let (comparison_results, comparisons) = mpsc::unbounded_channel();
-        let sources = settings.scopes.iter().map(|(id, it)| (id.clone(), it.sources.clone()));
+        let sources = settings.scopes.iter().map(|(id, scope)| {
+            (id.clone(), ScopeSources::new(settings.source_set(scope, session.cluster_time())))
+        });
+        let sources: BTreeMap<ScopeId, ScopeSources> = sources.collect();
         let hot = HotTierConfig {
             region: region.clone(),
             platform: platform.clone(),
             regions: Arc::clone(&regions),
             session: Arc::clone(&session),
             access: Arc::clone(&access),
-            scopes: sources.collect(),
+            scopes: sources.clone(),
             feeds: feeds.opened.iter().map(|(of, it)| (of.venue, it.feed.clone())).collect(),
-            symbol_map: Arc::clone(&settings.symbol_map),
+            histories,
             history: Arc::clone(&history),
             compare_every: settings.compare_every,
             conflict_policy: settings.replication.conflicts.clone(),
             comparison_results,
         };
         let hot = HotTier::open(hot, &log)?;
+        hot.follow_scopes();
 
         let mut scopes = Scopes::default();
-        for ((id, (sink, store)), own) in opened.iter().zip(settings.scopes.values()) {
+        for ((id, (sink, store)), sources) in opened.iter().zip(sources.values()) {
             let context = TierContext {
-                settings: &tier_settings(settings, own),
+                settings: &tier_settings(settings),
                 platform,
                 id,
-                sources: &own.sources,
+                sources,
                 sink,
                 session: &session,
                 client: &client,
@@ -225,9 +233,15 @@ impl Worker {
             lag_thresholds: (lag.active_active_lag, lag.active_passive_lag),
         };
         jobs.extend(feeds.into_jobs(settings, &shared)?);
+        let follower = AssignmentFollower::new(settings.clone(), shared.clone());
+        let reload_after = follower.watch_reload();
+        jobs.push(job("assignment", |stop| async move {
+            _ = stop.run_until_cancelled(follower.run()).await
+        }));
         crate::app::metrics::export(&shared);
         Ok(Self {
             shared,
+            reload_after,
             #[cfg(test)]
             reporter,
             scope_jobs: runners,
@@ -257,26 +271,25 @@ impl Worker {
     }
 }
 
-/// The opened venue connections, and the channel through which their events reach the event log.
+/// The feed of every venue, and the channel through which their events reach the event log.
 struct Feeds<'a> {
-    venues: Arc<dyn Venues>,
     opened: Vec<(&'a VenueSettings, OpenedVenue)>,
     events: mpsc::Sender<FeedEvent>,
 }
 
 impl<'a> Feeds<'a> {
+    /// Opens the feeds without pairs. The hot tier gives them theirs.
     fn open(
         settings: &'a WorkerSettings,
-        venues: Arc<dyn Venues>,
-        log: &EventLog,
+        venues: &dyn Venues,
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<Self, WorkerError> {
         let mut opened = Vec::new();
-        for venue in &settings.venues {
-            let feed = venues.open(venue, &log.resume_points(venue.venue), events.clone());
+        for venue in &settings.all_venues {
+            let feed = venues.open(venue, &Default::default(), events.clone());
             opened.push((venue, feed.map_err(|error| WorkerError::Venue(error.to_string()))?));
         }
-        Ok(Self { venues, opened, events })
+        Ok(Self { opened, events })
     }
 
     /// Returns the venues that this worker connects to itself.
@@ -284,31 +297,24 @@ impl<'a> Feeds<'a> {
         self.opened.iter().filter(|(of, _)| of.connects).map(|(of, it)| (of.venue, it))
     }
 
-    fn history(&self) -> Arc<dyn TradeHistory> {
-        Arc::new(VenueHistories(
-            self.connected_venues().map(|(id, it)| (id, it.history.clone())).collect(),
-        ))
+    fn histories(&self) -> BTreeMap<VenueId, Arc<dyn TradeHistory>> {
+        self.connected_venues().map(|(id, it)| (id, it.history.clone())).collect()
     }
 
-    /// Returns the jobs that run the venue feeds, publish their trades to message brokers, and subscribe to another
-    /// region's symbols while this region holds that region's hot scope.
+    /// Returns the jobs that run the venue feeds and publish their trades to message brokers.
     fn into_jobs(
         self,
         settings: &WorkerSettings,
         worker: &WorkerState,
     ) -> Result<Jobs, WorkerError> {
-        let Self { venues, opened, events } = self;
         let WorkerState { log, hot, metrics, .. } = worker;
         let mut jobs: Jobs =
-            opened.into_iter().flat_map(|(of, it)| venue_jobs(of, it, worker)).collect();
+            self.opened.into_iter().flat_map(|(of, it)| venue_jobs(of, it, worker)).collect();
         for fanout in settings.fanout.clone() {
             let (log, hot, metrics) =
                 (log.consumer(fanout.broker.name())?, hot.clone(), metrics.clone());
             jobs.push(job("fanout", |stop| fanout.run(log, hot, metrics, stop)));
         }
-        let stand_in =
-            StandIn { hot: hot.clone(), venues, settings: settings.venues.clone(), events };
-        jobs.push(job("stand-in", |stop| stand_in.run(stop)));
         Ok(jobs)
     }
 }
@@ -339,7 +345,10 @@ impl Scopes {
                 cold::assemble(&context, versions, folder, opened)?
             }
         };
-        let TierContext { id, sink, .. } = context;
+        if context.id.tier != Tier::Hot {
+            self.jobs.extend(universe::jobs(&context));
+        }
+        let TierContext { id, sink, sources, .. } = context;
         self.runners.push(scope_job);
         self.jobs.extend(jobs);
         self.coverage_scopes.extend(coverage.map(|coverage| (id.clone(), coverage)));
@@ -366,8 +375,9 @@ impl Scopes {
         context.results.watch(Check::Storage, sink.findings());
         let (sink, status, check_results) =
             (sink.clone(), context.status.subscribe(), context.results);
-        self.handles
-            .insert(id.clone(), ScopeHandle { sink, rows, status, check_results, validator });
+        let handle =
+            ScopeHandle { sink, sources: sources.clone(), rows, status, check_results, validator };
+        self.handles.insert(id.clone(), handle);
         Ok(())
     }
 
@@ -419,18 +429,15 @@ fn restore_session(platform: &Platform, roster: &Arc<RosterGuard>) -> Arc<Sessio
     SessionState::with_check(Arc::clone(&platform.clock), roster.clone(), users)
 }
 
-fn tier_settings(settings: &WorkerSettings, scope: &ScopeSettings) -> TierSettings {
+fn tier_settings(settings: &WorkerSettings) -> TierSettings {
     TierSettings {
         region: settings.region.clone(),
-        symbol_map: Arc::clone(&settings.symbol_map),
-        symbols_come_from_cluster: scope.has_sources_from_cluster,
         seal_every: settings.seal_every,
         commit_every: settings.commit_every,
         sync_every: settings.sync_every,
         replaced_file_retention: settings.replaced_file_retention,
         copy_rate: settings.copy_rate,
         csv: settings.writes_csv,
-        quotes: scope.stores_quotes,
         bucket_region: settings.bucket.as_ref().map(|bucket| bucket.region.clone()),
     }
 }
@@ -462,7 +469,7 @@ fn open_log(
     Ok(log)
 }
 
-/// Returns the jobs that connect to a venue and monitor its progress.
+/// Returns the jobs that connect to a venue once it has pairs, and monitor its progress.
 ///
 /// Older releases cannot open an event log that contains an unknown venue. A new venue therefore connects only after
 /// the cluster's upgrade is finalized, unless the log already has its trades.
@@ -474,7 +481,12 @@ fn venue_jobs(
     let (venue, session, coverage) = (settings.venue, Arc::clone(session), Arc::clone(coverage));
     let is_new = log.resume_points(venue).is_empty();
     let waits = venue.min_cluster_version() > CLUSTER_VERSION_MIN && is_new;
+    let mut pairs = feed.pairs.subscribe();
     let connect = job("venue", move |stop| async move {
+        let has_pairs = async { pairs.wait_for(|pairs| !pairs.is_empty()).await.is_ok() };
+        if stop.run_until_cancelled(has_pairs).await != Some(true) {
+            return;
+        }
         let upgraded = async {
             let upgrade = || session.wait_for_cluster_version(venue.min_cluster_version());
             if tokio::time::timeout(UPGRADE_WARNING_DELAY, upgrade()).await.is_err() {

@@ -1,6 +1,7 @@
 //! Prometheus metrics for a worker's scopes, feeds and event log.
 
 use crate::ingest::feed::SetAsideCause;
+use crate::ingest::model::{Source, VenueId};
 use crate::query::service_levels::missing_trades;
 use crate::query::worker_state::WorkerState;
 use crate::storage::findings::StoredPart;
@@ -155,22 +156,39 @@ fn export_service_levels(worker: &WorkerState, page: &Metrics) {
 
 fn export_feeds(worker: &WorkerState, page: &Metrics) {
     let region = worker.region.as_str();
-    for (venue, report) in worker.hot.feeds() {
+    let (feeds, current) = (BTreeMap::from_iter(worker.hot.feeds()), worker.hot.current_sources());
+    for venue in VenueId::ALL {
         let labels = [region, venue.as_str()];
+        let Some(report) = feeds.get(&venue) else {
+            page.venue_maintenance.remove(labels);
+            page.venue_rest_paused_seconds.remove(labels);
+            for cause in SetAsideCause::ALL {
+                page.pairs_set_aside.remove([region, venue.as_str(), cause.as_str()]);
+            }
+            continue;
+        };
         page.venue_maintenance.set(labels, f64::from(u8::from(report.maintenance.is_some())));
         let paused = report.rest_paused_until - worker.platform.clock.boot();
         page.venue_rest_paused_seconds.set(labels, paused.as_secs_f64());
         let pairs = || report.symbols.values();
-        let lost = pairs().map(|pair| pair.ids_lost).sum::<u64>() + worker.hot.lost(venue);
+        let lost = report.total(|pair| pair.ids_lost) + worker.hot.lost(venue);
         page.trades_lost_total.record(labels, lost);
         // Wait until every pair's status is known: a count that rose from zero at each start would look like newly
         // halted pairs.
         if pairs().next().is_none() || !pairs().all(|pair| pair.is_listing_known) {
             continue;
         }
+        // A pair that a rule selected needs no operator when its venue halts it, because the rule then drops it.
+        let causes = report.symbols.iter().filter_map(|(symbol, pair)| {
+            let (cause, source) =
+                (pair.set_aside.as_ref()?.cause, Source { venue, symbol: symbol.clone() });
+            let counts = current.contains(&source)
+                && (!cause.is_venue_wide() || worker.hot.is_named(&source));
+            counts.then_some(cause)
+        });
+        let causes: Vec<SetAsideCause> = causes.collect();
         for cause in SetAsideCause::ALL {
-            let causes = pairs().filter_map(|pair| pair.set_aside.as_ref());
-            let count = u32::try_from(causes.filter(|it| it.cause == cause).count());
+            let count = u32::try_from(causes.iter().filter(|it| **it == cause).count());
             let labels = [region, venue.as_str(), cause.as_str()];
             page.pairs_set_aside.set(labels, f64::from(count.unwrap_or(u32::MAX)));
         }
@@ -192,7 +210,7 @@ impl WorkerState {
     /// origin is a venue for the hot tier, and the lease holder's region for the other tiers.
     pub(crate) fn lagging_links(&self) -> BTreeMap<(Tier, String), bool> {
         let (mut links, (active_active, active_passive)) = (BTreeMap::new(), self.lag_thresholds);
-        for source in self.hot.sources() {
+        for source in self.hot.current_sources().iter() {
             *links.entry((Tier::Hot, source.venue.to_string())).or_default() |=
                 Millis::from(self.hot.lag(source)) > active_active;
         }

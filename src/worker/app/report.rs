@@ -1,30 +1,33 @@
 //! The status report that a worker sends with each session renewal.
 
-use crate::ingest::feed::FeedReport;
+use crate::ingest::session::Feed;
 use crate::replication::peers::Regions;
 use crate::storage::event_log::EventLog;
 use crate::tiers::handle::ScopeHandle;
 use cryptorun_client::session::client::Reporter;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::decision::Verdict;
-use cryptorun_core::model::report::{DiskState, ScopeReport, WorkerReport};
+use cryptorun_core::model::report::{DiskState, FeedState, ScopeReport, WorkerReport};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::SpaceWatch;
+use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 /// How long a session renewal waits for the test write that checks the disk. The event log keeps timing a slower write,
 /// and reports the disk as unhealthy if the write does not finish.
 const DISK_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long the disk is reported as full after a "no space" error. Writers retry every second.
 const DISK_FULL_WINDOW: Duration = Duration::from_secs(5);
+/// How long a venue that has just got its first pair may take to connect before it is reported as down.
+const CONNECT_ALLOWANCE: Duration = Duration::from_secs(20);
 
 /// The worker components from which status reports are built.
 pub struct ReportSources {
@@ -36,7 +39,9 @@ pub struct ReportSources {
     /// The worker's scopes. They are set after construction, because the scopes need the session client, which needs
     /// this struct.
     pub scopes: OnceLock<Arc<BTreeMap<ScopeId, ScopeHandle>>>,
-    pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
+    pub feeds: BTreeMap<String, Feed>,
+    /// When each feed that has not been live since was last seen without pairs.
+    pub idle_at: Mutex<BTreeMap<String, BootTime>>,
     /// Whether a disk write probe is in progress.
     pub is_probing_disk: Arc<AtomicBool>,
     pub disk_space: SpaceWatch,
@@ -49,8 +54,6 @@ impl Reporter for ReportSources {
         let now = self.clock.boot();
         let queue = self.event_log.status();
         let clock = self.session.clock_offset();
-        let feeds =
-            self.feeds.iter().map(|(name, feed)| (name.clone(), feed.borrow().summary(now)));
         let scopes = || self.scopes.get().into_iter().flat_map(|scopes| scopes.iter());
         let mut reports = BTreeMap::new();
         for (id, handle) in scopes() {
@@ -66,7 +69,7 @@ impl Reporter for ReportSources {
             clock_within_ms: clock.within_ms,
             queue_bytes: queue.waiting_bytes,
             queue_syncs: queue.syncs,
-            feeds: feeds.collect(),
+            feeds: self.feed_states(now),
             arrived_ago: self.regions.time_since_arrival(),
             reach: self.regions.link_statuses(),
             fenced: scopes().map(|(id, it)| (id.clone(), it.sink.view().rejected_writes)).collect(),
@@ -75,6 +78,23 @@ impl Reporter for ReportSources {
 }
 
 impl ReportSources {
+    /// Returns the state of each feed that should be delivering. A venue without pairs is not down.
+    fn feed_states(&self, now: BootTime) -> BTreeMap<String, FeedState> {
+        let (mut states, mut idle_at) = (BTreeMap::new(), lock(&self.idle_at));
+        for (venue, feed) in &self.feeds {
+            let state = feed.report.borrow().summary(now);
+            if feed.is_idle() {
+                idle_at.insert(venue.clone(), now);
+            } else if state.live
+                || idle_at.get(venue).is_none_or(|at| now - *at > CONNECT_ALLOWANCE)
+            {
+                idle_at.remove(venue);
+                states.insert(venue.clone(), state);
+            }
+        }
+        states
+    }
+
     async fn scope_report(&self, handle: &ScopeHandle, now: BootTime) -> ScopeReport {
         let mut report = base_scope_report(handle, now);
         handle.refresh_checks(&self.session, now);

@@ -89,7 +89,7 @@ impl WorkerError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkerStopReason {
     ShutdownRequested,
-    /// The worker's scopes or symbols have changed, and it must be started again.
+    /// A scope was added or removed, and the worker must be started again.
     Reload,
 }
 
@@ -124,6 +124,7 @@ pub async fn run(
 
     let (spawn, ports) = (&platform.spawn, CancellationToken::new());
     let routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
+    routes.keep_factors_ready(ports.clone());
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
     let revocations = ports.clone().run_until_cancelled_owned(revocations);
     spawn.spawn("revocations", Box::pin(async { _ = revocations.await }));
@@ -139,15 +140,15 @@ pub async fn run(
             Box::pin(api::serve(health_port, api::health_routes(routes), ports.clone())),
         ),
     ];
-    let (mut running, worker) = (worker.start(), worker.shared);
+    let (mut running, reload_after, worker) = (worker.start(), worker.reload_after, worker.shared);
     tracing::info!(region = %settings.region, "worker is up");
     systemd::ready();
 
     let can_start = || Ok(TlsStore::load(read_worker(&file)?.tls).map(drop)?);
     let ended = tokio::select! {
         () = shutdown.draining() => Ok(WorkerStopReason::ShutdownRequested),
-        () = wait_for_reload(&settings, known, &worker.session, &platform, &can_start) => {
-            tracing::info!("reloading with new scopes or symbols");
+        () = wait_for_reload(reload_after, &can_start) => {
+            tracing::info!("reloading with new scopes");
             Ok(WorkerStopReason::Reload)
         }
         failure = running.wait_for_failure() => Err(failure),

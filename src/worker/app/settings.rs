@@ -81,10 +81,10 @@ pub struct WorkerSettings {
     /// The mappings between canonical symbols and each venue's own symbols, as given in `worker.yaml`.
     declared_symbol_maps: SymbolMaps,
     /// Every venue's settings from `worker.yaml`, without symbols.
-    all_venues: Vec<VenueSettings>,
+    pub(crate) all_venues: Vec<VenueSettings>,
     /// The scopes to serve; see [`WorkerSettings::assigned`].
     pub scopes: BTreeMap<ScopeId, ScopeSettings>,
-    /// The venues that `scopes` need.
+    /// The venues that `scopes` list, each with its current symbols.
     pub venues: Vec<VenueSettings>,
     pub symbol_map: Arc<SymbolMap>,
     /// Interval between warm tier batches.
@@ -315,12 +315,9 @@ fn venues(r: &Reader) -> Vec<VenueSettings> {
         settings.connects = asked.bool("enabled").example("true").default(true);
         settings.processes_sharing_ip = parse_client_count(&asked);
         match venue {
-            VenueId::Kraken => {
-                settings.depth = parse_book_depth(&asked, "Kraken", &DEPTHS, settings.depth)
-            }
+            VenueId::Kraken => settings.depth = parse_book_depth(&asked, "Kraken", &DEPTHS),
             VenueId::Binance => {
-                settings.depth =
-                    parse_book_depth(&asked, "Binance", &binance::DEPTHS, settings.depth);
+                settings.depth = parse_book_depth(&asked, "Binance", &binance::DEPTHS);
             }
             VenueId::Coinbase | VenueId::Okx => {}
         }
@@ -341,20 +338,15 @@ fn parse_client_count(venue: &Reader) -> u32 {
     clients.default(1)
 }
 
-fn parse_book_depth(
-    venue: &Reader,
-    name: &'static str,
-    offered: &'static [u16],
-    default: u16,
-) -> u16 {
-    let depth = venue.integer("depth").example(&default.to_string()).map(move |asked| {
+fn parse_book_depth(venue: &Reader, name: &'static str, offered: &'static [u16]) -> Option<u16> {
+    let depth = venue.integer("depth").example("100").map(move |asked| {
         let known = offered.iter().copied().find(|depth| u64::from(*depth) == asked);
         known.ok_or_else(|| {
             let depths: Vec<String> = offered.iter().map(ToString::to_string).collect();
             format!("must be a depth that {name} has: {}", depths.join(", "))
         })
     });
-    depth.default(default)
+    depth.optional()
 }
 
 impl WorkerSettings {
@@ -450,8 +442,9 @@ seal_every: 500ms
             let scopes = format!("scopes:\n  warm/global: {{symbols: [BTC/USD]}}\n  {scopes}\n");
             read_worker_text("worker.yaml", &format!("{head}{scopes}"))
         };
-        let kept =
-            |scopes: &str| with(scopes).unwrap().scopes.values().any(|scope| scope.stores_quotes);
+        let kept = |scopes: &str| {
+            with(scopes).unwrap().scopes.values().flat_map(|it| &it.listing).any(|it| it.quotes)
+        };
         assert!(kept("cold/global: {symbols: [BTC/USD], quotes: true}"));
         assert!(!kept("cold/global: {symbols: [BTC/USD]}"));
         let refused = with("warm/eu: {symbols: [BTC/EUR], quotes: true}").unwrap_err().to_string();

@@ -1,8 +1,7 @@
 //! The inputs and outputs of the functions that assemble a tier for a scope.
 
-use super::symbol_map::SymbolMap;
+use super::sources::ScopeSources;
 use crate::ingest::history::TradeHistory;
-use crate::ingest::model::Source;
 use crate::replication::follower::BlobCopier;
 use crate::replication::peers::Regions;
 use crate::scope::job::Job;
@@ -22,7 +21,6 @@ use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -36,16 +34,12 @@ const GRACE_MIN: Duration = Duration::from_secs(5);
 /// The values of `worker.yaml` that apply to one scope's tier.
 pub(crate) struct TierSettings {
     pub region: RegionName,
-    pub symbol_map: Arc<SymbolMap>,
-    /// Whether the scope's symbols come from the cluster.
-    pub symbols_come_from_cluster: bool,
     pub seal_every: Duration,
     pub commit_every: Duration,
     pub sync_every: Duration,
     pub replaced_file_retention: Duration,
     pub copy_rate: Option<u64>,
     pub csv: bool,
-    pub quotes: bool,
     pub bucket_region: Option<String>,
 }
 
@@ -53,13 +47,14 @@ pub(crate) struct TierContext<'a> {
     pub settings: &'a TierSettings,
     pub platform: &'a Platform,
     pub id: &'a ScopeId,
-    pub sources: &'a BTreeSet<Source>,
+    pub sources: &'a ScopeSources,
     pub sink: &'a Sink,
     pub session: &'a Arc<SessionState>,
     pub client: &'a Arc<SessionClient>,
     pub regions: &'a Arc<Regions>,
     pub log: &'a EventLog,
     pub hot: &'a Arc<HotTier>,
+    /// The REST APIs of all enabled venues, also of those that no scope lists.
     pub history: &'a Arc<dyn TradeHistory>,
     pub status: watch::Sender<ScopeWorkerStatus>,
     pub results: Arc<CheckResults>,

@@ -29,6 +29,7 @@ use crate::scope::validation::CheckResults;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::hot::HotTier;
+use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult};
@@ -59,6 +60,9 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Time between saves of the coverage ledger, which records the received trade ids. After a crash, the unsaved part is
 /// restored from the newest event log segments.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// How much longer than the tier's grace period an added source is left out of the `coverage` check. Regions subscribe
+/// at different times, and the holder must first fetch the earlier trades from the others.
+const ADDED_SOURCE_GRACE: Millis = Millis::secs(60);
 /// A source without a trade for this long is reported as quiet.
 const QUIET_AFTER: Millis = Millis::mins(5);
 
@@ -76,7 +80,7 @@ pub trait StoredIds: Send + Sync + 'static {
 
 /// A warm or cold scope whose coverage is tracked.
 pub struct CoveredScope {
-    pub sources: BTreeSet<Source>,
+    pub sources: ScopeSources,
     pub store: Arc<dyn StoredIds>,
     pub sink: Sink,
     pub refills: mpsc::Sender<Refill>,
@@ -127,6 +131,8 @@ struct IdCoverage {
     expected: Option<IdRange>,
     holes: IdSet,
     lost: IdSet,
+    /// The missing ids from times when the source was not followed.
+    not_recorded: IdSet,
 }
 
 impl CoverageTracker {
@@ -173,7 +179,7 @@ impl CoverageTracker {
         let mut rows =
             Vec::from_iter(self.log_coverage().into_iter().map(|it| self.describe(&hot, it)));
         for (id, scope) in &self.config.scopes {
-            let coverages = self.tier_coverage(id, scope).await?;
+            let coverages = self.tier_coverage(id, scope, &scope.sources.current()).await?;
             rows.extend(coverages.into_iter().map(|it| self.describe(id, it)));
         }
         Ok(rows)
@@ -191,7 +197,7 @@ impl CoverageTracker {
         loop {
             // Live replication sends only trades after this region's first one. When that first trade changes, exchange
             // id summaries at once, so that earlier trades reach the lease holder within the grace period.
-            let current = self.ledger.first_received();
+            let current = self.ledger.recording_starts();
             if current != starts {
                 starts = current;
                 self.exchange_now.notify_one();
@@ -229,7 +235,11 @@ impl CoverageTracker {
 
     /// Evaluates a scope's `coverage` check. Ignores holes that the event log also has, which the hot tier reports.
     async fn check(&self, id: &ScopeId, scope: &CoveredScope) -> CheckResult {
-        let coverages = match self.tier_coverage(id, scope).await {
+        let (set, now) = (scope.sources.snapshot(), self.config.session.cluster_time());
+        let grace = Millis(Millis::from(scope.grace).0 + ADDED_SOURCE_GRACE.0);
+        let is_due = |it: &&Source| set.changes.added.get(it).is_none_or(|at| now >= *at + grace);
+        let sources = set.current.iter().filter(is_due).cloned().collect();
+        let coverages = match self.tier_coverage(id, scope, &sources).await {
             Ok(coverages) => coverages,
             Err(error) => return CheckResult::Inconclusive(error.to_string()),
         };
@@ -257,26 +267,31 @@ impl CoverageTracker {
             let last = self.due_ids(&scope, source).map(|due| due.last);
             self.id_coverage(source, first.zip(last), &self.ledger.received(source))
         };
-        self.config.hot.sources().iter().map(coverage_of).collect()
+        self.config.hot.current_sources().iter().map(coverage_of).collect()
     }
 
     async fn tier_coverage(
         &self,
         id: &ScopeId,
         scope: &CoveredScope,
+        sources: &BTreeSet<Source>,
     ) -> Result<Vec<IdCoverage>, StoreError> {
         let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
-        let expired_before = scope.sink.view().proofs.expired_before();
+        let (expired_before, current) =
+            (scope.sink.view().proofs.expired_before(), scope.sources.current());
         let coverage_of = |source: &Source| {
             let stored = stored.get(source).unwrap_or(&none);
             let expected = self.due_ids(id, source).and_then(|due| {
                 let first = self.ledger.first_in_tier(id, source, stored, due.first)?;
                 let expired = self.ledger.last_expired_id(source, stored, expired_before);
-                Some((expired.map_or(first, |last| first.max(last + 1)), due.last))
+                // The event log has trades from after the end of a removed source, which the scope does not record.
+                let last =
+                    if current.contains(source) { due.last } else { due.last.min(stored.last()?) };
+                Some((expired.map_or(first, |last| first.max(last + 1)), last))
             });
             self.id_coverage(source, expected, stored)
         };
-        Ok(scope.sources.iter().map(coverage_of).collect())
+        Ok(sources.iter().map(coverage_of).collect())
     }
 
     fn id_coverage(
@@ -289,13 +304,15 @@ impl CoverageTracker {
         let expected = expected
             .map(|(first, due)| IdRange { first, last: self.contiguous_end(source, due, stored) });
         let missing: IdSet = expected.into_iter().flat_map(|it| stored.missing_in(it)).collect();
-        let (mut holes, mut lost) = (IdSet::new(), IdSet::new());
+        let (mut holes, mut lost, mut not_recorded) = (IdSet::new(), IdSet::new(), IdSet::new());
         if !missing.is_empty() {
             let not_issued = self.ledger.not_issued(source);
             lost = missing.within(&self.ledger.lost(source));
             holes = missing.without(&not_issued).without(&lost);
+            not_recorded = lost.within(&self.ledger.not_recorded(source));
+            lost = lost.without(&not_recorded);
         }
-        IdCoverage { source: source.clone(), expected, holes, lost }
+        IdCoverage { source: source.clone(), expected, holes, lost, not_recorded }
     }
 
     /// Returns the last id of the gap-free run of stored ids that follows the id `due`. Trades therefore count as
@@ -309,7 +326,11 @@ impl CoverageTracker {
     }
 
     fn describe(&self, scope: &ScopeId, ids: IdCoverage) -> (Source, SourceCoverage) {
-        let IdCoverage { source, expected, holes, lost } = ids;
+        let IdCoverage { source, expected, holes, lost, not_recorded } = ids;
+        // A row describes the ids since the source's last absence, so that it never claims those of the absence.
+        let resumed = not_recorded.last().map_or(0, |id| id.saturating_add(1));
+        let expected = expected.map(|it| IdRange { first: it.first.max(resumed), ..it });
+        let expected = expected.filter(|it| it.first <= it.last);
         let now = self.config.session.reader_time();
         let last_trade =
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));

@@ -4,6 +4,7 @@ use crate::scope::ScopeWorkerStatus;
 use crate::scope::validation::{CheckResults, Validator};
 use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::cold::replica::TableReplica;
+use crate::tiers::sources::ScopeSources;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult};
@@ -21,6 +22,7 @@ const READ_ONLY_AFTER: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct ScopeHandle {
     pub sink: Sink,
+    pub sources: ScopeSources,
     pub rows: ScopeData,
     pub status: watch::Receiver<ScopeWorkerStatus>,
     pub check_results: Arc<CheckResults>,

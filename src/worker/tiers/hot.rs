@@ -16,6 +16,7 @@ mod catch_up;
 mod id_deltas;
 mod lag;
 mod link;
+mod liquidity;
 pub(crate) mod message;
 mod partners;
 mod peer;
@@ -23,8 +24,9 @@ mod proof;
 mod quotes;
 mod recent;
 mod reconcile;
+pub mod samples;
 pub mod scope;
-pub mod stand_in;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod venue_ranking;
@@ -39,17 +41,18 @@ pub use venue_ranking::UNCERTAIN_CLOCK_ERROR_US;
 
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
-use crate::ingest::history::{HistoryError, TradeHistory};
+use crate::ingest::history::{HistoryError, TradeHistory, VenueHistories};
 use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
+use crate::ingest::tickers::Turnovers;
 use crate::replication::access::Access;
 use crate::replication::peers::Regions;
 use crate::replication::server::{DataService, StreamHandler};
 use crate::scope::conflict::{Conflict, Decider};
 use crate::storage::event_log::{EventLog, EventLogError};
 use crate::tiers::coverage::Ledger;
-use crate::tiers::symbol_map::SymbolMap;
+use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::Want;
@@ -90,16 +93,13 @@ const STABLE_LINK_DURATION: Duration = Duration::from_secs(10);
 /// This region's live trades and quotes, and their replication to other regions.
 pub struct HotTier {
     config: HotTierConfig,
-    /// The sources of all scopes.
-    sources: BTreeSet<Source>,
+    subscriptions: Mutex<subscriptions::Subscriptions>,
+    pub liquidity: liquidity::MinuteSamples,
     /// Supplies the trades that have been evicted from memory.
     log: Option<EventLog>,
     ledger: Arc<Ledger>,
     /// The number that the event log's oldest segment had when the coverage ledger was last told about deleted trades.
     first_segment: AtomicU64,
-    /// The feeds that this worker opens on behalf of another region, while it holds the lease of that region's hot
-    /// scope.
-    stand_in_feeds: Mutex<stand_in::StandInFeeds>,
     /// By venue, the number of trades that the coverage repair has marked as lost.
     lost: Mutex<BTreeMap<VenueId, u64>>,
     conflict_found: Notify,
@@ -121,10 +121,12 @@ pub struct HotTierConfig {
     pub access: Arc<Access>,
     /// The sources of each scope. A scope's data residency rule, which limits the regions that may have its data,
     /// applies to its sources.
-    pub scopes: BTreeMap<ScopeId, BTreeSet<Source>>,
+    pub scopes: BTreeMap<ScopeId, ScopeSources>,
+    /// The feed of every venue, with or without pairs.
     pub feeds: BTreeMap<VenueId, Feed>,
-    pub symbol_map: Arc<SymbolMap>,
-    /// Client for the venues' trade history and pair lists.
+    /// The REST client of each enabled venue.
+    pub histories: BTreeMap<VenueId, Arc<dyn TradeHistory>>,
+    /// Client for the trade history of all those venues.
     pub history: Arc<dyn TradeHistory>,
     /// Time between anti-entropy comparisons of the regions' event logs.
     pub compare_every: Duration,
@@ -208,12 +210,12 @@ impl HotTier {
     ) -> Arc<Self> {
         let end_offset = watch::Sender::new(recent.end_offset());
         Arc::new(Self {
-            sources: config.scopes.values().flatten().cloned().collect(),
+            subscriptions: Mutex::new(subscriptions::Subscriptions::of(&config.scopes)),
+            liquidity: liquidity::MinuteSamples::default(),
             config,
             log,
             ledger: Arc::new(ledger),
             first_segment: AtomicU64::new(0),
-            stand_in_feeds: Mutex::default(),
             lost: Mutex::default(),
             conflict_found: Notify::new(),
             recent: Mutex::new(recent),
@@ -282,10 +284,6 @@ impl HotTier {
         StreamView { missing: missing.into(), lost: lost.into(), ..recent }
     }
 
-    pub fn sources(&self) -> &BTreeSet<Source> {
-        &self.sources
-    }
-
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
     }
@@ -348,20 +346,33 @@ impl HotTier {
 
     /// Starts timing the lag of the ids that another region has announced.
     fn on_announced(&self, gained: &[(Source, IdRange)]) {
+        let current = self.current_sources();
+        let gained = gained.iter().filter(|(source, _)| current.contains(source));
         let (recent, now) = (self.recent(), self.now());
         let mut lags = self.lags();
-        gained.iter().for_each(|(source, ids)| lags.on_announced(source, *ids, &recent, now));
+        gained.for_each(|(source, ids)| lags.on_announced(source, *ids, &recent, now));
     }
 
-    /// Returns the pairs that each venue currently lists.
+    /// Returns the pairs that each venue of the scopes currently lists.
     pub async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
-        self.config.history.pairs().await
+        let mut used = self.config.histories.clone();
+        used.retain(|venue, _| self.uses_venue(*venue));
+        VenueHistories(used).pairs().await
     }
 
-    /// Returns a view of every source, without its trades.
+    /// Returns the turnovers of each venue of the scopes that reports them.
+    pub async fn turnovers(&self) -> BTreeMap<VenueId, Turnovers> {
+        let used = self.config.histories.iter().filter(|(venue, _)| self.uses_venue(**venue));
+        let requests = used.map(|(venue, history)| async move {
+            Some((*venue, history.market(*venue, true).await.ok()?.turnovers?.ok()?))
+        });
+        futures_util::future::join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    /// Returns a view of every current source, without its trades.
     pub fn streams(&self) -> Vec<StreamView> {
-        let stand_in = self.stand_in_sources();
-        self.sources.iter().chain(&stand_in).map(|source| self.view(source, None, 0)).collect()
+        let (current, stand_in) = (self.current_sources(), self.stand_in_sources());
+        current.iter().chain(&stand_in).map(|source| self.view(source, None, 0)).collect()
     }
 
     /// Maintains a replication link to each partner worker until `stop` is cancelled.
@@ -369,18 +380,21 @@ impl HotTier {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let compared = Arc::clone(&self).run_anti_entropy(stop.clone());
         drop(self.config.platform.spawn.spawn("compare", Box::pin(compared)));
+        let sampler = Arc::clone(&self).sample_liquidity(stop.clone());
+        drop(self.config.platform.spawn.spawn("liquidity", Box::pin(sampler)));
         let mut known = BTreeSet::new();
         loop {
             for (region, peer_id) in self.partner_workers() {
                 // Of each pair of regions, the one whose name sorts first opens the link.
-                if region > self.config.region && known.insert(peer_id) {
-                    for venue in self.config.feeds.keys() {
+                for (venue, _) in self.feeds().filter(|_| region > self.config.region) {
+                    if known.insert((peer_id, venue)) {
                         let hot = Arc::clone(&self);
-                        let link = hot.maintain_link(*venue, region.clone(), peer_id, stop.clone());
+                        let link = hot.maintain_link(venue, region.clone(), peer_id, stop.clone());
                         drop(self.config.platform.spawn.spawn("hot", Box::pin(link)));
                     }
                 }
             }
+            self.follow_uncovered_sources();
             self.track_cut_off_venues();
             let wait = tokio::time::sleep(POLL_INTERVAL);
             if stop.run_until_cancelled(wait).await.is_none() {
@@ -394,8 +408,9 @@ impl HotTier {
         let partners = self.partner_workers();
         let is_cut_off = !partners.is_empty()
             && !partners.iter().any(|(region, _)| self.config.regions.is_up(region));
-        for (venue, report) in self.feeds() {
-            self.lags().set_silent(venue, is_cut_off && !report.live, self.now());
+        for (venue, feed) in &self.config.feeds {
+            let is_down = !feed.is_idle() && !feed.report.borrow().live;
+            self.lags().set_silent(*venue, is_cut_off && is_down, self.now());
         }
     }
 
@@ -429,7 +444,7 @@ impl HotTier {
 
     /// Passes another region's update to the venue's feed, which stores the missing trades like its own.
     async fn send_to_feed(&self, venue: VenueId, region: &RegionName, update: Update) {
-        if let Some(feed) = self.config.feeds.get(&venue) {
+        if let Some(feed) = self.config.feeds.get(&venue).filter(|feed| !feed.is_idle()) {
             drop(feed.updates.send(RegionUpdate { region: region.clone(), update }).await);
         }
     }
@@ -439,12 +454,9 @@ impl HotTier {
     fn link_state_for(&self, venue: VenueId, region: &RegionName) -> (LinkState, u64) {
         let (after, first) = self.push_delay(venue, region);
         let after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
+        let sources = self.sources_for(venue, region).into_iter();
         let recent = self.recent();
-        let sources = self.sources_for(venue, region);
-        let held = |source: &Source| SourceState {
-            source: source.clone(),
-            ids: recent.received_ids(source),
-        };
+        let held = |source: Source| SourceState { ids: recent.received_ids(&source), source };
         (LinkState { after_ms, first, sources: sources.map(held).collect() }, recent.end_offset())
     }
 
@@ -506,21 +518,21 @@ impl HotTier {
     }
 
     /// Returns a venue's sources that residency allows in `region`.
-    fn sources_for(&self, venue: VenueId, region: &RegionName) -> impl Iterator<Item = &Source> {
-        let sources = self.sources.iter();
+    fn sources_for(&self, venue: VenueId, region: &RegionName) -> Vec<Source> {
         let leaves = |source: &Source| self.check_residency(source, region.as_str()).is_ok();
-        sources.filter(move |source| source.venue == venue && leaves(source))
+        self.sources().iter().filter(|it| it.venue == venue && leaves(it)).cloned().collect()
     }
 
     /// Returns the source that serves a symbol at a venue, according to the configured symbol map.
     pub fn resolve(&self, requested: Source) -> Source {
-        let is_followed = self.sources.contains(&requested);
-        if is_followed { requested } else { self.config.symbol_map.resolve(requested) }
+        let is_followed = self.sources().contains(&requested);
+        if is_followed { requested } else { self.symbol_map().resolve(requested) }
     }
 
-    /// Returns the state of each venue's feed.
+    /// Returns the state of each feed that has pairs.
     pub fn feeds(&self) -> impl Iterator<Item = (VenueId, Arc<FeedReport>)> {
-        self.config.feeds.iter().map(|(venue, feed)| (*venue, feed.report.borrow().clone()))
+        let used = self.config.feeds.iter().filter(|(_, feed)| !feed.is_idle());
+        used.map(|(venue, feed)| (*venue, feed.report.borrow().clone()))
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentTrades> {

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 pub trait Venues: Send + Sync + 'static {
-    /// Prepares the connections to one venue. Once they run, the trades after `resume` are sent to `events`.
+    /// Prepares the connections to one venue. Once they run, the trades after `resume` are sent to `events`. The feed
+    /// has no connection while it has no pair.
     ///
     /// # Errors
     /// Fails if the settings are invalid.

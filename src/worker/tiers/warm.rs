@@ -47,8 +47,7 @@ pub(crate) fn assemble(
     let (consumer, history) = (context.log.consumer(&id.to_string())?, Arc::clone(context.history));
     let (prover, stored) = (context.prover(), candles.clone());
     let feeder = Feeder::new(consumer, sources.clone(), prover, stored, history, refilled, clock);
-    let followed = FollowedSymbols::new(sources.clone(), Arc::clone(&settings.symbol_map));
-    let followed = Arc::new(followed.with_symbols_from_cluster(settings.symbols_come_from_cluster));
+    let followed = Arc::new(FollowedSymbols::new(sources.clone()));
     let (store, interval) = (Arc::new(candles.clone()), settings.seal_every);
     Ok(AssembledScope {
         scope_job: context.scope_job(feeder, interval, None),

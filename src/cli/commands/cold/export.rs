@@ -1,6 +1,7 @@
 //! `cold export`: writes trades or candles to a CSV or Parquet file.
 
 use crate::commands::selection::{CopyArgs, SourceArgs, time_params};
+use crate::commands::warm::explain_older_worker;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_archive::intervals::Interval;
@@ -18,7 +19,7 @@ use tempfile::NamedTempFile;
 pub struct Export {
     #[command(flatten)]
     sources: SourceArgs,
-    /// Export candles of this interval instead of trades: 1m, 5m, 15m, 1h, 4h or 1d
+    /// Export candles of this interval instead of trades: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w
     #[arg(long)]
     interval: Option<Interval>,
     /// Start: a time, a date, or a span such as 7d [default: the beginning]
@@ -67,7 +68,8 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     let times = time_params([("since", since), ("until", args.until), ("at", args.at)]);
     let mut chunks = worker
         .download(&format!("/v1/data/{rows}{group}{}{times}&format={format}", args.sources.query()))
-        .await?;
+        .await
+        .map_err(explain_older_worker)?;
     let shows_progress = context.screen.terminal.stderr_terminal
         && (out.is_some() || !context.screen.terminal.stdout_terminal);
     let (bar, mut written) =

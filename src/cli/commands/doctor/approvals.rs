@@ -149,6 +149,7 @@ fn check_worker(
 mod tests {
     use super::super::FindingLevel;
     use super::*;
+    use cryptorun_core::model::config::RegionConfig;
     use cryptorun_core::model::roster::RosterUser;
     use cryptorun_core::model::users::{Grant, Person};
     use cryptorun_core::types::ssh::PrivateKey;
@@ -191,11 +192,16 @@ mod tests {
 
     #[test]
     fn one_user_is_enough_only_for_one_region() {
-        let mut alone = admins(&["ana"]);
-        alone.scopes.values_mut().for_each(|policy| policy.people = 1);
-        assert!(problems(&alone, None).contains("would leave no admin"));
-        alone.regions = alone.regions.into_iter().take(1).collect();
-        assert_eq!(problems(&alone, None), "");
+        let mut config = admins(&["ana"]);
+        let keys = [PrivateKey::from_seed([1; 32]).public_key()].into();
+        let ana = RosterUser { roles: config.people.values().next().unwrap().clone(), keys };
+        let roster = Roster { quorum: 1, users: [("ana".into(), ana)].into(), ..Roster::default() };
+        for (node, region, warnings) in [(1, "home", 0), (2, "us-west-2", 2)] {
+            let (aliases, raft, api) = Default::default();
+            config.regions.insert(region.into(), RegionConfig { aliases, node, raft, api });
+            let found = check_users(&config, Some(&roster));
+            assert_eq!(found.iter().filter(|it| it.fix.is_some()).count(), warnings, "{found:?}");
+        }
     }
 
     #[test]

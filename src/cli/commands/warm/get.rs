@@ -3,26 +3,25 @@
 use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, time_params};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
+use cryptorun_archive::candles::CandleOrigin;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::{DataCandle, DataCandles};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles, Problem};
-use cryptorun_view::client::{CliClient, query};
-use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::format_time;
+use cryptorun_view::client::query;
+use cryptorun_view::render::table::{Cell, Table};
+use cryptorun_view::render::text::{format_time, or_none};
 use cryptorun_view::terminal::TerminalInfo;
-use futures_util::TryStreamExt;
 use std::str::FromStr;
 use std::time::Duration;
 
 /// How long a copy may take to reach `--min-position`. Shorter than the client's request timeout.
 const MIN_POSITION_TIMEOUT: Duration = Duration::from_secs(8);
 const DEFAULT_LIMIT: u32 = 20;
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
-const COLUMN_TITLES: [&str; 10] =
-    ["OPENED", "VENUE", "SYMBOL", "OPEN", "HIGH", "LOW", "CLOSE", "VOLUME", "TRADES", "STATE"];
+const COLUMN_TITLES: [&str; 9] =
+    ["OPENED", "VENUE", "SYMBOL", "OPEN", "HIGH", "LOW", "CLOSE", "VOLUME", "TRADES"];
 
 #[derive(Clone, Debug, Args)]
 pub struct Get {
@@ -32,7 +31,7 @@ pub struct Get {
     /// Venue [default: kraken]
     #[arg(long)]
     venue: Option<String>,
-    /// Candle interval: 1m, 5m, 15m, 1h, 4h or 1d; includes imported history
+    /// Candle interval: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w; includes fetched and imported history
     #[arg(long, conflicts_with = "min_position")]
     interval: Option<Interval>,
     /// Group of the symbol's scope
@@ -71,7 +70,8 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
         let limit = if is_unlimited { String::new() } else { format!("&limit={limit}") };
         let interval = args.interval.unwrap_or(Interval::Minute).as_str();
         let path = format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
-        let candles = fetch_all_candles(&worker, &path).await?;
+        let candles: DataCandles =
+            super::fetch_rows(&worker, &path, "use: cryptorun cold export --interval").await?;
         let age = candles.origin.staleness;
         if let Some(max) = args.max_staleness.map(Millis::from).filter(|max| age > *max) {
             let detail = format!("the data is {age} old, and the request allows at most {max}");
@@ -96,23 +96,8 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
-async fn fetch_all_candles(worker: &CliClient, path: &str) -> Result<DataCandles, Failure> {
-    let (mut parts, mut body) = (worker.download(path).await?, Vec::new());
-    let incomplete = |cause| Failure::check(format!("the response is incomplete: {cause}"));
-    while let Some(part) = parts.try_next().await.map_err(incomplete)? {
-        body.extend(part);
-        if body.len() > RESPONSE_BYTES_MAX {
-            return Err(Failure::usage_hint(
-                "the candles take more than 64 MiB",
-                "use: cryptorun cold export --interval",
-            ));
-        }
-    }
-    serde_json::from_slice(&body).map_err(|error| incomplete(error.to_string()))
-}
-
 /// Returns the label for a candle that may lack trades. `reason` is empty if the worker is older than release 0.4.0.
-pub(super) fn incomplete_label(reason: &str) -> String {
+fn incomplete_label(reason: &str) -> String {
     if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
 }
 
@@ -120,28 +105,39 @@ fn interval_table(candles: &DataCandles, terminal: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return origin_line(&candles.origin) + "no rows\n";
     }
-    let mut table = Table::new(&COLUMN_TITLES);
+    let has_takers = candles.rows.iter().any(|it| it.taker_buy_volume.is_some());
+    let titles = COLUMN_TITLES.into_iter().chain(has_takers.then_some("BOUGHT")).chain(["STATE"]);
+    let mut table = Table::new(&Vec::from_iter(titles));
     for it in &candles.rows {
-        let state = match (it.closed, it.complete) {
-            (false, _) => "open".to_owned(),
-            (true, true) => "closed".to_owned(),
-            (true, false) => format!("closed, {}", incomplete_label(&it.reason)),
-        };
-        let DataCandle { venue, symbol, open, high, low, close, volume, trades, .. } = it;
-        table.row(&[
-            &format_time(it.time),
-            venue,
-            symbol,
-            open,
-            high,
-            low,
-            close,
-            volume,
-            trades,
-            &state,
-        ]);
+        let mut state = match (it.closed, it.origin) {
+            (false, _) => "open",
+            (true, CandleOrigin::Trades) => "closed",
+            (true, CandleOrigin::Venue) => "fetched",
+            (true, CandleOrigin::File) => "imported",
+        }
+        .to_owned();
+        if it.closed && !it.complete {
+            state.push_str(&format!(", {}", incomplete_label(&it.reason)));
+        }
+        let DataCandle { venue, symbol, open, high, low, close, volume, .. } = it;
+        let (opened, trades) = (format_time(it.time), or_none(it.trades));
+        let mut cells = Vec::from(
+            [&opened, venue, symbol, open, high, low, close, volume, &trades].map(Cell::from),
+        );
+        cells.extend(has_takers.then(|| or_none(bought_share(it)).into()));
+        cells.push(state.into());
+        table.push(cells);
     }
     origin_line(&candles.origin) + &table.draw(terminal)
+}
+
+/// Returns the share of a candle's volume that takers bought, such as `54%`.
+fn bought_share(candle: &DataCandle) -> Option<String> {
+    let (bought, volume) = (
+        candle.taker_buy_volume.as_ref()?.parse::<f64>().ok()?,
+        candle.volume.parse::<f64>().ok()?,
+    );
+    (volume > 0.0).then(|| format!("{:.0}%", 100.0 * bought / volume))
 }
 
 fn table(candles: &Candles, terminal: &TerminalInfo) -> String {
@@ -163,7 +159,7 @@ fn table(candles: &Candles, terminal: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return text + "no rows\n";
     }
-    let mut table = Table::new(&COLUMN_TITLES);
+    let mut table = Table::new(&COLUMN_TITLES).column("STATE");
     for row in &candles.rows {
         let mut state = match row.revision {
             0 => row.state.clone(),

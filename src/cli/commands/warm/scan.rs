@@ -1,28 +1,74 @@
-//! `warm scan`: ranks symbols by their returns or another factor.
+//! `warm scan`: filters and ranks symbols by their factors, now or in the past.
 
-use crate::commands::selection::{CopyArgs, SourceArgs, origin_line};
-use crate::{CommandResult, Context, Exit};
+mod columns;
+mod table;
+
+use super::{explain_older_worker, fetch_rows, find_worker, incomplete_response};
+use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, time_params};
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
-use cryptorun_archive::responses::{DataFactors, FactorRow};
-use cryptorun_core::model::scope::Tier;
+use columns::Column;
+use cryptorun_archive::fetch::{FetchKind, FetchState, FetchStatus};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::responses::DataFactors;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::amount::Amount;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_view::args::{Format, parse_span, parse_time_or_age};
 use cryptorun_view::client::query;
-use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{format_change, format_price};
-use cryptorun_view::terminal::TerminalInfo;
+use cryptorun_view::render::text::one_line;
+use futures_util::TryStreamExt;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const DEFAULT_LIMIT: u32 = 20;
+const STATUSES: [&str; 5] = ["trading", "halted", "delisted", "unfollowed", "imported"];
+/// How long a scan waits for the look-back's progress, which only explains missing factors.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Args)]
 pub struct Scan {
     #[command(flatten)]
     sources: SourceArgs,
-    /// Factor to rank by: 1h, 4h, 12h, 24h, 7d, rsi, atr, vwap, relative_volume or price
-    #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = parse_factor_name)]
+    /// Only pairs with this turnover in 24 hours, in the quote currency, such as 250k
+    #[arg(long, value_name = "AMOUNT")]
+    min_turnover: Option<Amount>,
+    /// Only pairs whose mean spread over 60 seconds is at most this, in basis points or such as 0.2%
+    #[arg(long, value_name = "BPS", value_parser = parse_basis_points)]
+    max_spread: Option<f64>,
+    /// Only pairs with this depth on each side within 2 % of the price, in the quote currency
+    #[arg(long, value_name = "AMOUNT")]
+    min_depth: Option<Amount>,
+    /// Only pairs with a trade within this span, such as 15m
+    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
+    traded_within: Option<Duration>,
+    /// Only pairs with one of these statuses
+    #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = STATUSES)]
+    status: Vec<String>,
+    /// Factor to rank by: 1h, 4h, 12h, 24h, 7d, price, rsi, atr, vwap, rvol, turnover, spread, depth, depth_1, depth_0_5, last_trade, or a numeric field of -o json
+    #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = columns::parse_sort)]
     sort: String,
-    /// Highest first, lowest first, or largest absolute value first
-    #[arg(long, default_value = "desc", value_parser = ["desc", "asc", "abs"])]
-    order: String,
-    /// Maximum number of rows
-    #[arg(long, default_value_t = 20)]
-    limit: u32,
+    /// Highest first, lowest first, or largest absolute value first [default: asc for a spread, otherwise desc]
+    #[arg(long, value_parser = ["desc", "asc", "abs"])]
+    order: Option<String>,
+    /// Maximum number of rows for each time [default: 20, or all with --since]
+    #[arg(long)]
+    limit: Option<u32>,
+    /// Factors to show in the table, such as 24h,atr,depth_1, or all [default: as many as fit]
+    #[arg(long, value_name = "FACTORS", value_parser = columns::parse_list)]
+    columns: Option<columns::ColumnList>,
+    /// Show the factors of a past time: a time, a date, or a span such as 3h
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age, conflicts_with = "since")]
+    as_of: Option<WallTime>,
+    /// Show the factors of a series of past times, from this one
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
+    since: Option<WallTime>,
+    /// End of the series [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age, requires = "since")]
+    until: Option<WallTime>,
+    /// Step of the series: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w [default: 1h]
+    #[arg(long, value_name = "INTERVAL", requires = "since")]
+    every: Option<Interval>,
     /// Scope group, such as global in warm/global
     #[arg(long, default_value = "global", value_parser = cryptorun_view::args::parse_warm_group)]
     group: String,
@@ -30,59 +76,129 @@ pub struct Scan {
     copy: CopyArgs,
 }
 
-/// Converts a `--sort` value, such as `24h` or `rvol`, to the name of a factor. The worker validates that name.
-fn parse_factor_name(text: &str) -> Result<String, std::convert::Infallible> {
-    Ok(match text.trim().to_lowercase().replace('-', "_") {
-        name if name == "rvol" => "relative_volume".to_owned(),
-        name if name.starts_with(|c: char| c.is_ascii_digit()) => format!("return_{name}"),
-        name => name,
-    })
-}
-
 pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
     let (worker, group) = args.copy.connect(Tier::Warm, &args.group, context).await?;
-    let (sources, sort, Scan { order, limit, .. }) =
-        (args.sources.query(), query(&args.sort), &args);
-    let path = format!("/v1/data/factors?{group}{sources}&sort={sort}&order={order}&limit={limit}");
-    context.show(&worker.get(&path).await?, |factors, screen| table(factors, &screen.terminal))?;
+    let path = format!("/v1/data/factors?{group}{}", args.query());
+    // A series for a backtest need not fit in memory.
+    if args.since.is_some() && context.format == Format::Csv {
+        let mut parts =
+            worker.download(&format!("{path}&format=csv")).await.map_err(explain_older_worker)?;
+        while let Some(part) = parts.try_next().await.map_err(incomplete_response)? {
+            context.screen.write_bytes(&part)?;
+        }
+        return Ok(Exit::Done);
+    }
+    let factors: DataFactors = fetch_rows(&worker, &path, "use -o csv, which has no limit").await?;
+    let lacks_history =
+        factors.rows.is_empty() || factors.rows.iter().any(|it| it.return_7d.is_none());
+    let progress = match lacks_history && context.format == Format::Table {
+        true => {
+            timeout(PROGRESS_TIMEOUT, lookback_progress(&args.group, context)).await.ok().flatten()
+        }
+        false => None,
+    };
+    context.show(&factors, |factors, screen| {
+        let body = match factors.rows.is_empty() {
+            true => args.explain_no_rows(progress.is_some()).to_owned(),
+            false => table::draw(&factors.rows, &args.layout(), &screen.terminal),
+        };
+        origin_line(&factors.origin) + &body + progress.as_deref().unwrap_or_default()
+    })?;
     Ok(Exit::Done)
 }
 
-/// Returns the INPUT cell: "complete", or the first reason why the row's input is incomplete.
-fn input_cell(row: &FactorRow) -> Cell {
-    let reason = match row.status.as_str() {
-        _ if row.complete => return "complete".into(),
-        "" | "trading" => row.reason.split(':').next().unwrap_or_default(),
-        status => status,
-    };
-    Cell::toned(super::get::incomplete_label(reason), Tone::Warn)
+impl Scan {
+    /// Returns the query parameters, each with a leading `&`. Only given options are sent, because a worker rejects the
+    /// parameters that it does not know.
+    fn query(&self) -> String {
+        let order = self.order.as_deref().unwrap_or(if self.sort.starts_with("spread") {
+            "asc"
+        } else {
+            "desc"
+        });
+        let limit = self.limit.or(self.since.is_none().then_some(DEFAULT_LIMIT));
+        let others = [
+            ("sort", Some(self.sort.clone())),
+            ("order", Some(order.to_owned())),
+            ("limit", limit.map(|it| it.to_string())),
+            ("every", self.every.map(|it| it.to_string())),
+        ];
+        let given = others.into_iter().chain(self.filters().map(|(name, value, _)| (name, value)));
+        let given: String =
+            given.filter_map(|(name, value)| Some(format!("&{name}={}", query(&value?)))).collect();
+        let times =
+            time_params([("as_of", self.as_of), ("since", self.since), ("until", self.until)]);
+        self.sources.query() + &given + &times
+    }
+
+    /// Returns each filter's parameter, its value, and the field that it tests.
+    fn filters(&self) -> [(&'static str, Option<String>, &'static str); 5] {
+        let statuses = (!self.status.is_empty()).then(|| self.status.join(",").to_lowercase());
+        [
+            ("min_turnover", self.min_turnover.map(|it| it.0.to_string()), "turnover_24h"),
+            ("max_spread_bps", self.max_spread.map(|it| it.to_string()), "spread_mean_bps"),
+            ("min_depth", self.min_depth.map(|it| it.0.to_string()), "depth_2"),
+            (
+                "traded_within",
+                self.traded_within.map(|it| format!("{}ms", it.as_millis())),
+                "last_trade",
+            ),
+            ("status", statuses, "status"),
+        ]
+    }
+
+    fn layout(&self) -> table::Layout {
+        let filtered = self
+            .filters()
+            .into_iter()
+            .filter_map(|(_, value, field)| value.and(Column::of_field(field)));
+        table::Layout {
+            required: Column::of_field(&self.sort).into_iter().chain(filtered).collect(),
+            chosen: self.columns.clone().map(|it| it.0),
+            shows_time: self.since.or(self.as_of).is_some(),
+        }
+    }
+
+    fn explain_no_rows(&self, is_fetching: bool) -> &'static str {
+        if self.filters().iter().any(|(_, value, _)| value.is_some()) {
+            "no pair passes the filters; a pair also fails one while that factor is unknown\n"
+        } else if self.since.or(self.as_of).is_some() {
+            "no pair has candles before that time; get more history with: cryptorun cold fetch --since 1y\n"
+        } else if is_fetching {
+            "no pair has a closed candle yet\n"
+        } else {
+            "no pair has a closed candle yet; the first closes within a minute of a trade\n\
+             if none appears, check the venues with: cryptorun hot feeds\n"
+        }
+    }
 }
 
-fn table(factors: &DataFactors, terminal: &TerminalInfo) -> String {
-    if factors.rows.is_empty() {
-        return origin_line(&factors.origin) + "no symbol has a closed candle yet\n";
+/// Returns a line about the look-back if the holder is fetching it.
+async fn lookback_progress(group: &str, context: &Context) -> Option<String> {
+    let (worker, scope) =
+        find_worker(&ScopeId::new(Tier::Cold, group), None, context).await.ok()?;
+    let path = format!("/v1/cold/fetches?scope={}", query(&scope.to_string()));
+    let fetches: Vec<FetchStatus> = context.client.at(&worker).get(&path).await.ok()?;
+    let it = fetches.iter().find(|it| it.kind == FetchKind::Lookback)?;
+    if it.state != FetchState::Running || it.sources_ready == it.sources {
+        return None;
     }
-    let titles = [
-        "VENUE", "SYMBOL", "PRICE", "1H", "4H", "12H", "24H", "7D", "RSI", "ATR", "VWAP", "RVOL",
-        "INPUT",
-    ];
-    let mut table = Table::new(&titles);
-    let shown = |value: Option<f64>, text: fn(f64) -> String| {
-        Cell::from(value.map_or("–".to_owned(), text))
+    let problem = it.problem.as_ref().map(|it| format!(" ({})", one_line(it))).unwrap_or_default();
+    Some(format!(
+        "history is being fetched, and {} of {} pairs have theirs{problem}; watch it with: cryptorun cold fetch --lookback\n",
+        it.sources_ready, it.sources
+    ))
+}
+
+/// Parses a spread: `20`, `20bps` or `0.2%`.
+fn parse_basis_points(text: &str) -> Result<f64, Failure> {
+    let text = text.trim().to_lowercase();
+    let (number, exponent) = match text.strip_suffix('%') {
+        Some(percent) => (percent, "e2"),
+        None => (text.trim_end_matches("bps").trim_end_matches("bp"), ""),
     };
-    for it in &factors.rows {
-        let mut cells =
-            vec![(&it.venue).into(), (&it.symbol).into(), format_price(it.price).into()];
-        let returns = [it.return_1h, it.return_4h, it.return_12h, it.return_24h, it.return_7d];
-        cells.extend(returns.map(|value| shown(value, format_change)));
-        cells.extend([
-            shown(it.rsi, |it| format!("{it:.0}")),
-            shown(it.atr, format_price),
-            shown(it.vwap, format_price),
-            shown(it.relative_volume, |it| format!("{it:.2}")),
-            input_cell(it),
-        ]);
-        table.push(cells);
-    }
-    origin_line(&factors.origin) + &table.draw(terminal)
+    let value = format!("{}{exponent}", number.trim()).parse::<f64>().ok();
+    value.filter(|it| it.is_finite() && *it >= 0.0).ok_or_else(|| {
+        Failure::usage("write basis points, such as 20, or a percentage, such as 0.2%")
+    })
 }

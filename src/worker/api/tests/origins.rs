@@ -2,7 +2,7 @@
 
 use super::quality::{get, run_import_job};
 use super::*;
-use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
+use crate::app::assembly::testkit::{START_MS, WEST, source, warm};
 use crate::ingest::model::Trade;
 use crate::tiers::cold::import::{CandleBatch, ImportJob};
 use crate::tiers::cold::tests::external::candle_batch;
@@ -19,7 +19,7 @@ pub(super) const HOUR_US: u64 = 60 * MINUTE_US;
 /// Recording begins in the minute that starts at this time.
 pub(super) const LIVE_US: u64 = START_MS * 1000 + 57 * MINUTE_US;
 
-/// A market with twenty days of trades, of which three workers have recorded the last minutes.
+/// A market with twenty days of trades, of which two workers have recorded the last minutes.
 pub(super) struct Market {
     pub lab: TestWorkers,
     earlier: Vec<Trade>,
@@ -31,7 +31,7 @@ impl Market {
         let lab = TestWorkers::new();
         lab.state().scrub_every = Some("1h");
         tokio::time::sleep(Duration::from_secs(57 * 60 + 25)).await;
-        REGIONS.into_iter().for_each(|region| lab.start(region, BTC));
+        [EAST, WEST].into_iter().for_each(|region| lab.start(region, BTC));
         [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
         lab.run(5, &[]).await;
         lab.run(270, &[BTC]).await;

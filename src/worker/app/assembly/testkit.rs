@@ -1,11 +1,13 @@
 //! Test harness that runs three workers in one process on paused time, with a fake control plane and a fake venue.
 
 use super::{Environment, RunningWorker, Worker};
+use crate::app::assignment::KnownAssignment;
 use crate::app::run::WorkerError;
 use crate::app::settings::read_worker_text;
 use crate::ingest::feed::{Fact, FeedEvent, FeedReport, Latest, Via};
 use crate::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use crate::ingest::ids::IdSet;
+use crate::ingest::model::VenueId;
 use crate::ingest::model::{IdRange, Side, Source, Trade};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::sequence::ResumePoints;
@@ -31,6 +33,7 @@ use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::command::{Extended, Outcome, Renewed};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId, Limits};
+use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::roster::moves::MoveProof;
@@ -75,7 +78,7 @@ pub fn cold() -> ScopeId {
 }
 
 pub fn source(symbol: &str) -> Source {
-    Source { venue: crate::ingest::model::VenueId::Kraken, symbol: symbol.parse().unwrap() }
+    Source { venue: VenueId::Kraken, symbol: symbol.parse().unwrap() }
 }
 
 /// Returns a log writer whose syncs take no time.
@@ -94,6 +97,10 @@ pub struct TestWorkersState {
     /// Every trade that the fake venue has issued.
     pub venue_trades: Vec<Trade>,
     pub is_history_down: bool,
+    /// Replaces the fake venue's history in workers that start later.
+    pub history: Option<Arc<dyn TradeHistory>>,
+    /// The audit entries that workers have requested.
+    pub audited: Vec<DataAct>,
     /// If set, the venue's streams stay connected but deliver no trades.
     pub is_stream_silent: bool,
     /// If set, no region can reach the venue.
@@ -133,8 +140,8 @@ pub struct TestWorkersState {
     /// Each scope's epochs. The region of the last epoch is the holder.
     epochs: BTreeMap<ScopeId, Vec<Epoch>>,
     services: BTreeMap<&'static str, Arc<DataService>>,
-    /// Open venue connections, each with its region and subscribed sources.
-    feeds: Vec<(&'static str, Vec<Source>, mpsc::Sender<FeedEvent>)>,
+    /// The opened feeds, each with its region and venue.
+    feeds: Vec<(&'static str, VenueId, Feed, mpsc::Sender<FeedEvent>)>,
     directive_rev: u64,
 }
 
@@ -233,6 +240,7 @@ impl TestWorkers {
             self.state().yaml
         );
         let settings = read_worker_text("worker.yaml", &yaml).unwrap();
+        let settings = settings.assigned(KnownAssignment::load(&disk).as_ref());
         let clock_offset_ms = Arc::<AtomicI64>::default();
         let platform = Platform {
             clock: Arc::new(PausedClock(self.started_at, Arc::clone(&clock_offset_ms))),
@@ -404,10 +412,13 @@ impl TestWorkersState {
     fn issue_and_send_trades(&mut self, symbols: &[&str], at_us: u64) {
         let new: Vec<Trade> =
             symbols.iter().map(|it| self.issue_trade(source(it), at_us)).collect();
-        for (region, sources, events) in &self.feeds {
+        for (region, venue, feed, events) in &self.feeds {
             if self.cut_off_regions.contains(region) || self.is_venue_down {
                 continue;
             }
+            let symbols: Vec<_> = feed.pairs.borrow().keys().cloned().collect();
+            let sources =
+                Vec::from_iter(symbols.into_iter().map(|symbol| Source { venue: *venue, symbol }));
             let send = |event| drop(events.try_send(event));
             for trade in
                 new.iter().filter(|it| sources.contains(&it.source) && !self.is_stream_silent)
@@ -439,10 +450,13 @@ impl TestWorkersState {
 
     /// Delivers trades to one region only.
     pub fn deliver(&self, region: &str, trades: &[Trade]) {
-        let (_, _, events) = self.feeds.iter().find(|(own, ..)| *own == region).unwrap();
-        for trade in trades {
-            events.try_send(FeedEvent::Trade(trade.clone(), Via::History)).unwrap();
-        }
+        trades.iter().for_each(|it| self.send(region, FeedEvent::Trade(it.clone(), Via::History)));
+    }
+
+    /// Sends an event as if from one region's feed.
+    pub fn send(&self, region: &str, event: FeedEvent) {
+        let (.., events) = self.feeds.iter().find(|(own, ..)| *own == region).unwrap();
+        events.try_send(event).unwrap();
     }
 }
 
@@ -521,6 +535,11 @@ impl Control for FakeConnections {
     }
 
     async fn send(&self, _: usize, call: Call, _: Duration) -> Result<(u16, Bytes), CallFailed> {
+        let accepted = serde_json::to_vec(&Accepted { index: 1, outcome: Outcome::Done }).unwrap();
+        if call.path.ends_with("/acts") {
+            self.workers.state().audited.push(serde_json::from_slice(&call.body).unwrap());
+            return Ok((200, accepted.into()));
+        }
         if call.path != "/v1/roster/entries" {
             return std::future::pending().await;
         }
@@ -528,7 +547,6 @@ impl Control for FakeConnections {
         state
             .offers
             .push(serde_json::from_slice::<OfferRosterRequest>(&call.body).unwrap().entries);
-        let accepted = serde_json::to_vec(&Accepted { index: 1, outcome: Outcome::Done }).unwrap();
         Ok((state.offer_failures.pop_front().unwrap_or(200), accepted.into()))
     }
 
@@ -544,9 +562,15 @@ impl Venues for FakeConnections {
         _: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<OpenedVenue, UrlError> {
-        let sources = settings.symbols.iter().map(|symbol| source(symbol.as_str())).collect();
-        self.workers.state().feeds.push((self.region, sources, events.clone()));
         let (updates, mut pending_updates) = mpsc::channel(4);
+        let report = watch::channel(Arc::new(FeedReport::default())).1;
+        let feed = Feed { report, updates, pairs: watch::Sender::default() };
+        self.workers.state().feeds.push((
+            self.region,
+            settings.venue,
+            feed.clone(),
+            events.clone(),
+        ));
         let repairs = async move {
             while let Some(RegionUpdate { region, update }) = pending_updates.recv().await {
                 let Update::Repaired(trades) = update else { continue };
@@ -555,8 +579,8 @@ impl Venues for FakeConnections {
                 }
             }
         };
-        let feed = Feed { report: watch::channel(Arc::new(FeedReport::default())).1, updates };
-        let history = Arc::new(self.workers.clone());
+        let history = self.workers.state().history.clone();
+        let history = history.unwrap_or_else(|| Arc::new(self.workers.clone()));
         Ok(OpenedVenue { feed, history, run: Box::new(|_| Box::pin(repairs)) })
     }
 }

@@ -4,11 +4,14 @@ use super::WorkerSettings;
 use crate::app::assignment::KnownAssignment;
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::settings::VenueSettings;
+use crate::tiers::sources::{SourceChanges, SourceSet};
 use crate::tiers::symbol_map::SymbolMap;
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::universe::UniverseSpan;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::settings::{Reader, read_listing};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::settings::{Reader, read_named_listing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -23,17 +26,30 @@ pub struct DeclaredScope {
 /// A scope that the worker serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScopeSettings {
-    /// The venue and symbol pairs in the scope.
+    /// The pairs that the listing names, and those that its rule currently selects.
     pub sources: BTreeSet<Source>,
     /// Whether `sources` come from the cluster, and so are the same in every region.
     pub has_sources_from_cluster: bool,
     /// The region that the scope's data may not leave, according to `worker.yaml`.
     pub residency: Option<RegionName>,
-    /// Whether the scope's tables also store the best bid and ask of each second.
-    pub stores_quotes: bool,
+    /// `None` for a hot scope.
+    pub listing: Option<Listing>,
+    pub spans: Arc<Vec<UniverseSpan>>,
+    pub changes: SourceChanges,
 }
 
 impl WorkerSettings {
+    /// Returns the sources that a scope has at `now`.
+    pub(crate) fn source_set(&self, scope: &ScopeSettings, now: WallTime) -> SourceSet {
+        SourceSet {
+            listing: scope.listing.clone(),
+            is_from_cluster: scope.has_sources_from_cluster,
+            spans: Arc::clone(&scope.spans),
+            symbol_map: Arc::clone(&self.symbol_map),
+            ..SourceSet::new(scope.sources.clone(), scope.changes.clone(), now)
+        }
+    }
+
     /// Returns these settings with `scopes`, `venues` and `symbol_map` derived from an assignment.
     pub fn assigned(&self, known: Option<&KnownAssignment>) -> Self {
         let assignment = known.map(|known| &known.assignment);
@@ -61,13 +77,21 @@ impl WorkerSettings {
                 continue;
             }
             let listed = listing.into_iter().flat_map(sources);
+            let spans = assignment.and_then(|it| it.universe.get(&id)).cloned().unwrap_or_default();
+            let selected = spans.iter().filter(|span| span.is_open()).filter_map(|span| {
+                Some(Source { venue: span.venue.parse().ok()?, symbol: span.symbol.clone() })
+            });
             let settings = ScopeSettings {
-                sources: listed.map(|it| symbol_map.resolve_and_remember(it)).collect(),
-                // A scope that is being retired uses its last known symbol list. That list still counts as coming from
-                // the cluster, so that the scope's settings do not change and trigger a reload.
+                sources: listed
+                    .map(|it| symbol_map.resolve_and_remember(it))
+                    .chain(selected)
+                    .collect(),
+                // A scope that is being retired uses its last known list, which also came from the cluster.
                 has_sources_from_cluster: replicated.is_some() || own.is_none(),
                 residency,
-                stores_quotes: listing.is_some_and(|listing| listing.quotes),
+                listing: listing.cloned(),
+                spans: Arc::new(spans),
+                changes: known.and_then(|it| it.changes.get(&id)).cloned().unwrap_or_default(),
             };
             scopes.insert(id, settings);
         }
@@ -77,8 +101,11 @@ impl WorkerSettings {
             let symbols = own.map(|source| source.symbol.clone()).collect();
             VenueSettings { symbols, ..venue.clone() }
         };
-        let venues =
-            self.all_venues.iter().map(with_symbols).filter(|it| !it.symbols.is_empty()).collect();
+        let is_listed = |it: &&VenueSettings| {
+            let mut listings = scopes.values().flat_map(|scope| &scope.listing);
+            listings.any(|listing| listing.venues.contains(it.venue.as_str()))
+        };
+        let venues = self.all_venues.iter().filter(is_listed).map(with_symbols).collect();
         Self { scopes, venues, symbol_map: Arc::new(symbol_map), ..self.clone() }
     }
 }
@@ -87,7 +114,7 @@ pub(super) fn read(r: &Reader) -> Option<BTreeMap<ScopeId, DeclaredScope>> {
     let mut scopes = BTreeMap::new();
     for (name, scope) in r.entries("scopes") {
         let id = name.parse::<ScopeId>();
-        let listing = read_listing(&scope, id.as_ref().ok().map(|id| id.tier));
+        let listing = read_named_listing(&scope, id.as_ref().ok().map(|id| id.tier));
         scope.reject_empty("residency", "its data could leave its region");
         let residency =
             scope.string("residency").example("eu-west-1").optional().map(RegionName::from);
@@ -137,7 +164,7 @@ mod tests {
         let listing = Listing {
             symbols: ["SOL/USD".parse().unwrap()].into(),
             venues: ["okx".to_owned()].into(),
-            quotes: false,
+            ..Listing::default()
         };
         let scopes = ids(listed).into_iter().map(|id| (id, listing.clone())).collect();
         let maps = [("okx".to_owned(), [("USD".to_owned(), "USDC".to_owned())].into())].into();
@@ -149,6 +176,7 @@ mod tests {
             resident: BTreeSet::new(),
             retired: ids(retired),
             market: Market { scopes, maps },
+            ..Assignment::default()
         }
     }
 

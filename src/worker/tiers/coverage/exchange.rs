@@ -140,9 +140,9 @@ impl CoverageTracker {
     }
 
     fn summary_for(&self, region: &RegionName) -> CoverageSummary {
-        let hot = &self.config.hot;
+        let (hot, sources) = (&self.config.hot, self.config.hot.sources());
         let (shared, kept): (Vec<&Source>, Vec<&Source>) =
-            hot.sources().iter().partition(|source| hot.may_share(source, region));
+            sources.iter().partition(|source| hot.may_share(source, region));
         let resident = |source: &Source| {
             Some((Hash::of(source.to_string().as_bytes()), hot.home_region_of(source)?))
         };

@@ -31,6 +31,9 @@ const FULL_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct SourceVenueFacts {
     pub not_issued: IdSet,
+    /// The ids from times when the source was not followed, which are not fetched.
+    #[serde(default, skip_serializing_if = "IdSet::is_empty")]
+    pub not_recorded: IdSet,
     /// The first trade after the venue last restarted its trade numbering, or `None` if it never did.
     pub series: Option<TradeIdAndTime>,
     #[serde(skip)]
@@ -61,6 +64,11 @@ impl SourceVenueFacts {
             Fact::NotIssued(ids) if ids.first <= ids.last && !self.not_issued.contains_all(ids) => {
                 self.not_issued.insert_range(ids);
             }
+            Fact::NotRecorded(ids)
+                if ids.first <= ids.last && !self.not_recorded.contains_all(ids) =>
+            {
+                self.not_recorded.insert_range(ids);
+            }
             // If two first trades are reported for the same restart of the numbering, the earlier trade is correct.
             Fact::SeriesBegan(first)
                 if self.series.is_none_or(|known| series_rank(first) > series_rank(known)) =>
@@ -78,6 +86,7 @@ impl SourceVenueFacts {
     pub fn changed_since(&self, change: u64) -> impl Iterator<Item = Fact> {
         let numbering =
             self.not_issued.ranges().map(Fact::NotIssued).chain(self.series.map(Fact::SeriesBegan));
+        let numbering = numbering.chain(self.not_recorded.ranges().map(Fact::NotRecorded));
         let latest = self.latest.filter(|_| self.latest_change > change).map(Fact::Latest);
         numbering.filter(move |_| change == 0 || self.numbering_change > change).chain(latest)
     }
@@ -184,7 +193,10 @@ impl CoverageTracker {
             let gaps: IdSet = resume.iter().flat_map(|it| &it.missing).map(|it| it.ids).collect();
             let series = facts.series.filter(|first| resume.is_none_or(|it| it.last.id < first.id));
             let skipped = gaps.within(&facts.not_issued);
-            for fact in skipped.ranges().map(Fact::NotIssued).chain(series.map(Fact::SeriesBegan)) {
+            let absent = gaps.within(&facts.not_recorded);
+            let settled =
+                skipped.ranges().map(Fact::NotIssued).chain(absent.ranges().map(Fact::NotRecorded));
+            for fact in settled.chain(series.map(Fact::SeriesBegan)) {
                 self.config.hot.send_venue_fact_to_feed(source.clone(), fact).await;
             }
         }

@@ -66,7 +66,7 @@ struct SavedLedger {
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct SourceRecord {
     received: IdSet,
-    /// Ids that neither another region nor the venue could supply.
+    /// Ids that neither another region nor the venue could supply, and those that are not fetched after an absence.
     lost: IdSet,
     /// Trade times by id, for the first trade that any region received and for both ends of each id range.
     times_us: BTreeMap<u64, u64>,
@@ -185,7 +185,8 @@ impl Ledger {
         let state = lock(&self.0);
         let Some(record) = state.sources.get(source) else { return IdEvidence::default() };
         let (venue_latest, times_us) = (record.facts.latest, record.times_us.clone());
-        IdEvidence { not_issued, lost, venue_latest, times_us }
+        let not_recorded = lost.within(&record.facts.not_recorded);
+        IdEvidence { not_issued, lost, not_recorded, venue_latest, times_us }
     }
 
     /// Returns the ids that the venue skipped. Excludes ids that any event log holds, even if the venue omits them.
@@ -229,7 +230,9 @@ impl Ledger {
     pub(super) fn numbering_facts(&self) -> Vec<(Source, SourceVenueFacts)> {
         let state = lock(&self.0);
         let facts = state.sources.iter().map(|(source, record)| (source, &record.facts));
-        let facts = facts.filter(|(_, it)| !it.not_issued.is_empty() || it.series.is_some());
+        let facts = facts.filter(|(_, it)| {
+            !it.not_issued.is_empty() || !it.not_recorded.is_empty() || it.series.is_some()
+        });
         facts.map(|(source, facts)| (source.clone(), facts.clone())).collect()
     }
 
@@ -259,14 +262,13 @@ impl Ledger {
         lock(&self.0).sources.get(source).map(|it| it.received.clone()).unwrap_or_default()
     }
 
-    /// Returns the lowest id that the log has ever received of each source.
-    pub fn first_received(&self) -> BTreeMap<Source, u64> {
-        let state = lock(&self.0);
-        state
-            .sources
-            .iter()
-            .filter_map(|(source, it)| Some((source.clone(), it.received.first()?)))
-            .collect()
+    /// Returns, for each source, the lowest id that the log has ever received and the last id of its absences. Other
+    /// regions may have begun or resumed recording earlier than these.
+    pub fn recording_starts(&self) -> BTreeMap<Source, (u64, Option<u64>)> {
+        let start = |(source, it): (&Source, &SourceRecord)| {
+            Some((source.clone(), (it.received.first()?, it.facts.not_recorded.last())))
+        };
+        lock(&self.0).sources.iter().filter_map(start).collect()
     }
 
     /// Returns the ids that the log still holds.
@@ -298,6 +300,20 @@ impl Ledger {
         record
             .map(|it| it.lost.without(&it.facts.not_issued).without(&state.available(source)))
             .unwrap_or_default()
+    }
+
+    /// Returns the part of [`Self::lost`] that is from times when the source was not followed.
+    pub fn not_recorded(&self, source: &Source) -> IdSet {
+        let marked = lock(&self.0).sources.get(source).map(|it| it.facts.not_recorded.clone());
+        marked
+            .filter(|it| !it.is_empty())
+            .map(|it| it.within(&self.lost(source)))
+            .unwrap_or_default()
+    }
+
+    /// Returns the ids that this or another event log holds.
+    pub fn available(&self, source: &Source) -> IdSet {
+        lock(&self.0).available(source)
     }
 
     /// Returns the ids that a region's event logs hold, as last reported.
@@ -504,8 +520,10 @@ impl State {
         if !record.facts.apply(fact, change) {
             return false;
         }
-        if matches!(fact, Fact::SeriesBegan(_)) {
-            record.forget_misnumbered();
+        match fact {
+            Fact::SeriesBegan(_) => record.forget_misnumbered(),
+            Fact::NotRecorded(ids) => record.lost.insert_range(ids),
+            Fact::Latest(_) | Fact::NotIssued(_) => {}
         }
         self.venue_fact_changes = change;
         true

@@ -83,7 +83,7 @@ impl EventLogScrubber {
 
     /// Returns the ids that the ledger lists as retained but the event log does not contain.
     async fn absent_trades(&self) -> Result<SourceIds, EventLogError> {
-        let sources = self.ledger.first_received().into_keys();
+        let sources = self.ledger.recording_starts().into_keys();
         let mut absent: SourceIds =
             sources.map(|it| (it.clone(), self.ledger.retained(&it))).collect();
         let (mut at, end) = (LogOffset::default(), self.log.status().end);

@@ -8,12 +8,14 @@ use super::{CoverageTracker, CoveredScope, IdCoverage};
 use crate::ingest::feed::{Fact, FeedEvent, Via};
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{Source, Trade};
+use crate::ingest::sequence::ABSENT_TRADES_REPAIRED_MAX;
 use crate::replication::protocol::TRADES;
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
 use crate::storage::codec::encode;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
@@ -31,6 +33,8 @@ const READ_PAUSE: Duration = Duration::from_millis(25);
 const VENUE_PAGES_MAX: usize = 20;
 /// Number of consecutive passes in which the venue must omit a trade before the trade counts as lost.
 const PASSES_BEFORE_LOST: u32 = 3;
+/// For this long after a source was added to a scope, a large hole in the scope is taken to be the source's absence.
+const ABSENCE_FOUND_WITHIN: Millis = Millis::days(1);
 
 enum Destination<'a> {
     EventLog,
@@ -89,16 +93,37 @@ impl CoverageTracker {
             if self.now() < progress.next_pass {
                 continue;
             }
-            let Ok(coverages) = self.tier_coverage(id, scope).await else { continue };
+            let set = scope.sources.snapshot();
+            let sources = &*set.current | &set.unsettled;
+            let Ok(coverages) = self.tier_coverage(id, scope, &sources).await else { continue };
             let mut holes = holes_by_source(coverages);
             // Skip ids that the event log also lacks: they reach the tier once the log is repaired.
             holes
                 .iter_mut()
                 .for_each(|(source, ids)| *ids = ids.without(&self.ledger.missing(source)));
+            for (source, ids) in &mut holes {
+                let now = self.config.session.cluster_time();
+                if set.changes.added.get(source).is_some_and(|at| now < *at + ABSENCE_FOUND_WITHIN)
+                {
+                    self.skip_absence(source, ids);
+                }
+            }
             if self.repair_pass(id, holes, Destination::Tier(scope), &mut progress).await {
                 progress.next_pass = self.now() + scope.grace;
             }
             self.send_corrections(scope, &mut progress.sent_corrections.1).await;
+        }
+    }
+
+    /// Marks as not recorded the large parts of `holes` that no event log holds any more. The feed does this for its own
+    /// gaps, but it has no gap if another scope kept following the source.
+    fn skip_absence(&self, source: &Source, holes: &mut IdSet) {
+        for ids in holes.without(&self.ledger.available(source)).ranges() {
+            if ids.count() > ABSENT_TRADES_REPAIRED_MAX {
+                tracing::info!(%source, %ids, "the trades of the pair's absence are not fetched");
+                self.ledger.record_venue_fact(source, Fact::NotRecorded(ids));
+                holes.remove_range(ids);
+            }
         }
     }
 
@@ -295,7 +320,9 @@ impl CoverageTracker {
         let mut conflicts = self.ledger.conflicts();
         done.retain(|conflict| conflicts.contains(conflict));
         conflicts.retain(|it| {
-            it.is_decided() && scope.sources.contains(&it.kept.source) && !done.contains(it)
+            it.is_decided()
+                && scope.sources.snapshot().records(&it.kept.source, it.kept.at_us)
+                && !done.contains(it)
         });
         for conflict in conflicts {
             let Trade { source, id, .. } = &conflict.kept;

@@ -3,7 +3,7 @@
 use crate::ingest::model::{IdRange, Source, VenueId};
 use crate::tiers::hot::recent::RecentTrades;
 use cryptorun_platform::clock::BootTime;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The reported lag is the maximum over this window.
@@ -43,6 +43,12 @@ impl LagTracker {
                 self.awaited_ranges.push_back((now, source.clone(), missing));
             }
         }
+    }
+
+    /// Stops waiting for the trades of removed sources.
+    pub fn forget(&mut self, removed: &BTreeSet<Source>) {
+        self.awaited_ranges.retain(|(_, source, _)| !removed.contains(source));
+        self.arrivals.retain(|source, _| !removed.contains(source));
     }
 
     /// Records the delay of each awaited range that has arrived.

@@ -3,23 +3,22 @@
 use super::HotTier;
 use crate::ingest::model::Source;
 use crate::replication::access::Denied;
-use cryptorun_core::model::scope::ScopeId;
+use crate::tiers::sources::ScopeSources;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use std::collections::BTreeSet;
 
 impl HotTier {
     /// Returns whether a scope ingests a source.
     pub fn is_source_in_scope(&self, source: &Source, scope: &ScopeId) -> bool {
-        self.config.scopes.get(scope).is_some_and(|sources| sources.contains(source))
+        self.config.scopes.get(scope).is_some_and(|it| it.snapshot().streamed.contains(source))
     }
 
     /// Checks that residency allows a source's trades in region `to`. One scope that has the source and allows it is
     /// enough.
     pub fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
         let mut result = Ok(());
-        for scope in
-            self.config.scopes.keys().filter(|scope| self.is_source_in_scope(source, scope))
-        {
+        for scope in self.scopes_deciding_residency(source) {
             match self.config.access.check_residency(scope, to) {
                 Ok(()) => return Ok(()),
                 // Keep an earlier "no directive yet" error: the residency rule of that scope is still unknown, and may
@@ -33,14 +32,12 @@ impl HotTier {
 
     /// Returns whether a source is in one of this worker's scopes and residency allows it in region `to`.
     pub(crate) fn may_share(&self, source: &Source, to: &RegionName) -> bool {
-        self.sources.contains(source) && self.check_residency(source, to.as_str()).is_ok()
+        self.sources().contains(source) && self.check_residency(source, to.as_str()).is_ok()
     }
 
-    /// Returns the workers in other regions that serve one of this worker's scopes. Scopes without sources do not
-    /// count.
+    /// Returns the workers in other regions that serve one of this worker's scopes. Hot scopes do not count.
     pub(crate) fn partner_workers(&self) -> BTreeSet<(RegionName, u64)> {
-        let follows =
-            |scope: &ScopeId| self.config.scopes.get(scope).is_some_and(|it| !it.is_empty());
+        let follows = |scope: &ScopeId| self.data_scopes().any(|it| it == scope);
         let mut partners = self.config.regions.workers(follows);
         partners.retain(|(region, _)| *region != self.config.region);
         partners
@@ -49,13 +46,12 @@ impl HotTier {
     /// Returns the region that a source's data must stay in, if every scope that has the source is restricted to one
     /// region.
     pub fn home_region_of(&self, source: &Source) -> Option<RegionName> {
-        let scopes =
-            self.config.scopes.keys().filter(|scope| self.is_source_in_scope(source, scope));
+        let scopes = self.scopes_deciding_residency(source);
         let homes: Option<Vec<_>> = scopes.map(|it| self.config.access.residency(it)).collect();
         homes?.pop()
     }
 
-    /// Returns whether the data residency rule of any scope with sources is known. The rule arrives with the cluster's
+    /// Returns whether the data residency rule of any scope with data is known. The rule arrives with the cluster's
     /// directive for the scope.
     pub(crate) fn knows_residencies(&self) -> bool {
         self.data_scopes().any(|scope| self.config.session.directive(scope).is_some())
@@ -73,6 +69,20 @@ impl HotTier {
     }
 
     fn data_scopes(&self) -> impl Iterator<Item = &ScopeId> {
-        self.config.scopes.iter().filter(|(_, sources)| !sources.is_empty()).map(|(scope, _)| scope)
+        let has_data = |(scope, sources): &(&ScopeId, &ScopeSources)| {
+            scope.tier != Tier::Hot || !sources.current().is_empty()
+        };
+        self.config.scopes.iter().filter(has_data).map(|(scope, _)| scope)
+    }
+
+    /// Returns the scopes that follow a source, or else those that removed it recently.
+    fn scopes_deciding_residency(&self, source: &Source) -> impl Iterator<Item = &ScopeId> {
+        let scopes = self.config.scopes.iter();
+        let is_current = scopes.clone().any(|(_, it)| it.current().contains(source));
+        let decides = move |sources: &ScopeSources| match is_current {
+            true => sources.current().contains(source),
+            false => sources.snapshot().knows(source),
+        };
+        scopes.filter(move |(_, sources)| decides(sources)).map(|(scope, _)| scope)
     }
 }

@@ -38,7 +38,7 @@ impl HotTier {
             Fact::Latest(latest) => {
                 quality::is_plausible_time(latest.to_us, self.config.session.cluster_time())
             }
-            Fact::NotIssued(_) | Fact::SeriesBegan(_) => true,
+            Fact::NotIssued(_) | Fact::NotRecorded(_) | Fact::SeriesBegan(_) => true,
         };
         is_plausible && self.ledger.record_venue_fact(source, fact)
     }

@@ -112,12 +112,13 @@ impl HotTier {
         let Some(feed) = self.config.feeds.get(&venue) else { return Vec::new() };
         let (report, sources) = (feed.report.borrow().clone(), self.sources_for(venue, region));
         sources
+            .iter()
             .filter_map(|source| Some((source.clone(), verified_quote(&report, source)?)))
             .collect()
     }
 
     pub(super) fn record_peer_quotes(&self, region: &RegionName, quotes: Vec<(Source, Quote)>) {
-        let (now, sources) = (self.now(), &self.sources);
+        let (now, sources) = (self.now(), self.sources());
         let followed = quotes.into_iter().filter(|(source, _)| sources.contains(source));
         let reported = followed.map(|(source, quote)| (source, (now, region.clone(), quote)));
         lock(&self.peer_quotes).extend(reported);

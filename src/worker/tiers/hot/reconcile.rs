@@ -193,14 +193,15 @@ impl HotTier {
     ) -> Option<Vec<(Source, IdRange)>> {
         let deleted = self.with_log(|log| log.retained_after_ids()).await?;
         let then = BootTime(self.now().0.saturating_sub(settled.as_nanos() as u64));
+        let sources = self.current_sources();
         let recent = self.recent();
         let span = |source: &Source| {
             let first = deleted.get(source).map_or(0, |last| last.saturating_add(1));
             let last = recent.last_before(source, then)?;
             (first <= last).then(|| (source.clone(), IdRange { first, last }))
         };
-        let sources = self.sources.iter();
-        let known = sources.filter(|source| self.check_residency(source, region.as_str()).is_ok());
+        let known =
+            sources.iter().filter(|source| self.check_residency(source, region.as_str()).is_ok());
         Some(known.filter_map(span).collect())
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Its records have no rows, because every region has the trades anyway. Each record carries its writer's watermark.
 
+use super::HotTier;
 use crate::ingest::feed::FeedReport;
 use crate::scope::tier::{PendingWrite, TierError, TierWriter};
 use crate::storage::fenced_log::record::{RecordError, decode_header};
@@ -14,7 +15,6 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use rusqlite::{Connection, Transaction};
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// The table of a hot scope, which stores no rows.
 pub struct NoRows;
@@ -68,14 +68,16 @@ impl TierTables for NoRows {
 }
 
 /// The writer of a hot scope. While this worker holds the scope, it records the watermark of the local feeds.
-pub struct ServedFeed(pub Vec<watch::Receiver<Arc<FeedReport>>>);
+struct ServedFeed(Arc<HotTier>);
 
 impl ServedFeed {
     fn watermark(&self) -> WallTime {
-        let newest = |feed: &watch::Receiver<Arc<FeedReport>>| {
-            feed.borrow().symbols.values().map(|symbol| symbol.watermark_us).max()
+        let newest = |(_, feed): (_, Arc<FeedReport>)| {
+            feed.symbols.values().map(|symbol| symbol.watermark_us).max().unwrap_or(0)
         };
-        WallTime(self.0.iter().filter_map(newest).max().unwrap_or(0) / 1000)
+        // Without pairs there is nothing to be behind on.
+        let newest_us = self.0.feeds().map(newest).max();
+        newest_us.map_or_else(|| self.0.config.session.cluster_time(), |us| WallTime(us / 1000))
     }
 }
 
@@ -89,9 +91,8 @@ impl TierWriter for ServedFeed {
 }
 
 pub(crate) fn assemble(context: &TierContext<'_>) -> AssembledScope {
-    let reports = context.hot.config.feeds.values().map(|feed| feed.report.clone());
     let scope_job =
-        context.scope_job(ServedFeed(reports.collect()), context.settings.seal_every, None);
+        context.scope_job(ServedFeed(Arc::clone(context.hot)), context.settings.seal_every, None);
     AssembledScope {
         scope_job,
         rows: ScopeData::None,

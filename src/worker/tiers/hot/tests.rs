@@ -49,6 +49,14 @@ struct Site {
     complete_us: Arc<Mutex<u64>>,
 }
 
+pub(super) fn feed_of_source(
+    report: watch::Receiver<Arc<FeedReport>>,
+    updates: mpsc::Sender<RegionUpdate>,
+) -> Feed {
+    let pairs = watch::Sender::new(Arc::new([(source().symbol, Default::default())].into()));
+    Feed { report, updates, pairs }
+}
+
 /// Returns a region's hot tier configuration. `home` is the region that the scope's data must stay in, if any.
 pub(super) fn hot_config(
     clock: &Arc<TokioClock>,
@@ -69,13 +77,13 @@ pub(super) fn hot_config(
     let regions = Regions::new(no_peers, clock.clone(), BTreeMap::new(), locate);
     HotTierConfig {
         conflict_policy: ConflictPolicy::default(),
-        symbol_map: Arc::default(),
+        histories: BTreeMap::new(),
         region: region.into(),
         platform,
         access: Access::new(session.clone(), region.into(), BTreeMap::new()),
         session,
         regions,
-        scopes: BTreeMap::from([(scope(), [source()].into())]),
+        scopes: BTreeMap::from([(scope(), ScopeSources::fixed([source()].into()))]),
         feeds,
         history: Arc::new(VenueHistories(BTreeMap::new())),
         compare_every: COMPARE_EVERY,
@@ -88,7 +96,7 @@ pub(super) fn hot_config(
 fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>, log: Option<&EventLog>) -> Site {
     let feed = watch::Sender::new(Arc::new(FeedReport::default()));
     let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
-    let own = Feed { report: feed.subscribe(), updates };
+    let own = feed_of_source(feed.subscribe(), updates);
     let config = hot_config(clock, region, home, BTreeMap::from([(VenueId::Kraken, own)]));
     let session = config.session.clone();
     let hot = match log {
@@ -263,7 +271,7 @@ async fn venues_rank_by_freshness_reliability_delay_and_priority() {
     let sources = VenueId::ALL.map(|venue| Source { venue, ..source() });
     let senders = VenueId::ALL.map(|_| watch::Sender::new(Arc::new(FeedReport::default())));
     let feed = |(venue, sender): (VenueId, &watch::Sender<_>)| {
-        (venue, Feed { report: sender.subscribe(), updates: mpsc::channel(1).0 })
+        (venue, feed_of_source(sender.subscribe(), mpsc::channel(1).0))
     };
     let feeds = VenueId::ALL.into_iter().zip(&senders).map(feed).collect();
     let hot = HotTier::empty(hot_config(&clock, REGIONS[0], None, feeds));

@@ -30,11 +30,12 @@ impl HotTier {
     pub fn ranked_quotes(&self, sources: Vec<Source>) -> Vec<(Source, Option<SourcedQuote>)> {
         let mut all: Vec<_> =
             sources.into_iter().map(|source| (self.quote_with_status(&source), source)).collect();
+        let map = self.symbol_map();
         let mut preferred = lock(&self.preferred_venues);
         all.sort_by_cached_key(|(quote, source)| {
             let unverified = quote.as_ref().map_or(Duration::MAX, |quote| quote.unverified_for);
             let delay = quote.as_ref().and_then(|quote| quote.delay).unwrap_or_default();
-            let symbol = self.config.symbol_map.configured(source);
+            let symbol = map.configured(source);
             let was_preferred = preferred.get(symbol) == Some(&source.venue);
             let delay = if was_preferred { delay.saturating_sub(DELAY_STEP / 2) } else { delay };
             (
@@ -48,7 +49,6 @@ impl HotTier {
                 VENUE_PRIORITY.iter().position(|venue| *venue == source.venue),
             )
         });
-        let map = &self.config.symbol_map;
         for of_symbol in all.chunk_by(|(_, a), (_, b)| map.configured(a) == map.configured(b)) {
             // Remember the first venue as preferred only if several venues were ranked. A client may have requested a
             // single venue by name.

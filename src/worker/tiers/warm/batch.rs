@@ -15,6 +15,8 @@ use cryptorun_client::session::state::ClockState;
 
 /// Maximum ranges of missing ids encoded per candle. A working feed never comes close.
 const HOLES_MAX: usize = 65_535;
+/// The flag of a row that ends with its taker buy volume. Releases before cluster version 5 reject such a row.
+const HAS_TAKER_BUY_VOLUME: u8 = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CandleBatch {
@@ -53,14 +55,14 @@ pub fn validate_record(record: &[u8]) -> Result<(), RecordError> {
 
 /// Encodes rows as they follow a record's header.
 pub fn encode_rows(rows: &[Candle]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(rows.len() * 120);
+    let mut out = Vec::with_capacity(rows.len() * 140);
     rows.iter().for_each(|row| write_row(&mut out, row));
     out
 }
 
 /// Encodes one row. The store's undo log and digest use the same encoding.
 pub fn encode_row(row: &Candle) -> Vec<u8> {
-    let mut out = Vec::with_capacity(128);
+    let mut out = Vec::with_capacity(160);
     write_row(&mut out, row);
     out
 }
@@ -100,9 +102,11 @@ fn write_row(out: &mut Vec<u8>, row: &Candle) {
         ClockState::Drift => 2,
         ClockState::Quarantined => 4,
     };
-    out.push(u8::from(row.complete) | clock);
+    let bought = row.taker_buy_volume.map_or(0, |_| HAS_TAKER_BUY_VOLUME);
+    out.push(u8::from(row.complete) | clock | bought);
     out.push(state_code(row.state));
     out.extend(row.revision.to_le_bytes());
+    out.extend(row.taker_buy_volume.into_iter().flat_map(i128::to_le_bytes));
 }
 
 pub(crate) fn state_code(state: CandleState) -> u8 {
@@ -145,7 +149,7 @@ fn read_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
     }
     let flags = reader.u8("completeness")?;
     let complete = flags & 1 == 1;
-    let clock = match flags >> 1 {
+    let clock = match (flags & !HAS_TAKER_BUY_VOLUME) >> 1 {
         0 => ClockState::Ok,
         1 => ClockState::Drift,
         2 => ClockState::Quarantined,
@@ -157,6 +161,10 @@ fn read_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
         .find(|state| state_code(*state) == code)
         .ok_or(RecordError::Unknown { field: "candle state", value: code })?;
     let revision = reader.u32("revision")?;
+    let taker_buy_volume = match flags & HAS_TAKER_BUY_VOLUME {
+        0 => None,
+        _ => Some(i128::from_le_bytes(reader.array("taker buy volume")?)),
+    };
     Ok(Candle {
         source: Source { venue, symbol },
         interval_us,
@@ -169,6 +177,7 @@ fn read_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
         close,
         volume,
         quote_volume,
+        taker_buy_volume,
         trades,
         first_trade_id,
         last_trade_id,
@@ -202,6 +211,7 @@ pub(crate) mod tests {
             close,
             volume: 1_000,
             quote_volume: 10_000,
+            taker_buy_volume: None,
             trades: 2,
             first_trade_id: minute * 10,
             last_trade_id: minute * 10 + 2,
@@ -233,7 +243,10 @@ pub(crate) mod tests {
 
     #[test]
     fn batch_round_trips_and_truncation_is_rejected() {
-        let rows = vec![row("BTC/USD", 3, 7), row("ETH/USD", 3, -4)];
+        let rows = vec![
+            Candle { taker_buy_volume: Some(400), ..row("BTC/USD", 3, 7) },
+            row("ETH/USD", 3, -4),
+        ];
         let made =
             batch(Token { incarnation: 1, epoch: 9 }, Position::START, BatchKind::Data, rows);
         let bytes = made.encode();

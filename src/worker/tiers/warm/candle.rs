@@ -15,7 +15,7 @@
 
 use crate::ingest::decimal::rescale;
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{IdRange, Source, Trade};
+use crate::ingest::model::{IdRange, Side, Source, Trade};
 use crate::tiers::quality;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::time::WallTime;
@@ -54,6 +54,9 @@ pub struct Candle {
     pub volume: i128,
     /// Price times quantity, at `price_scale + qty_scale`.
     pub quote_volume: i128,
+    /// The part of `volume` that takers bought. `None` if any of the candle's trades was stored without it, as before
+    /// cluster version 5.
+    pub taker_buy_volume: Option<i128>,
     pub trades: u64,
     pub first_trade_id: u64,
     pub last_trade_id: u64,
@@ -306,6 +309,15 @@ impl Aggregator {
         }
     }
 
+    /// Closes the open candles of the sources that get no further watermark.
+    pub fn close_unless(&mut self, is_streamed: impl Fn(&Source) -> bool) {
+        for (_, series) in self.series.iter_mut().filter(|(source, _)| !is_streamed(source)) {
+            let open =
+                series.buckets.values_mut().filter(|it| it.candle.state == CandleState::Open);
+            open.for_each(|it| (it.candle.state, it.dirty) = (CandleState::Closed, true));
+        }
+    }
+
     /// Returns the candles changed since the last call, by source and time, including open ones if `with_open` is set.
     /// Evicts closed candles beyond `keep`.
     pub fn drain(&mut self, with_open: bool) -> Vec<Candle> {
@@ -434,12 +446,15 @@ impl Candle {
         quality::is_complete(self.id_span(), self.end_us(), held, not_issued, proven_to)
     }
 
-    /// Returns whether both candles have the same trade ids, prices and volumes, ignoring scale.
+    /// Returns whether both candles have the same trade ids, prices and volumes, ignoring scale. A taker buy volume
+    /// that only one of them has is no difference.
     pub fn has_same_numbers(&self, other: &Self) -> bool {
         let scales = (self.price_scale.max(other.price_scale), self.qty_scale.max(other.qty_scale));
         let numbers = |candle: &Self| {
             let it = candle.at_scales(scales.0, scales.1)?;
-            Some((it.ids(), [it.open, it.high, it.low, it.close], it.volume, it.quote_volume))
+            let bought = it.taker_buy_volume.filter(|_| self.both_have_taker_buy_volume(other));
+            let prices = [it.open, it.high, it.low, it.close];
+            Some((it.ids(), prices, it.volume, it.quote_volume, bought))
         };
         numbers(self) == numbers(other)
     }
@@ -468,7 +483,15 @@ impl Candle {
                 what: "a negative volume",
             });
         }
+        if self.taker_buy_volume.is_some_and(|bought| !(0..=self.volume).contains(&bought)) {
+            let what = "a taker buy volume outside its volume";
+            return Err(SeedError::Malformed { name: describe_candle(self), what });
+        }
         self.checked_ids(self.interval_us).map(drop)
+    }
+
+    fn both_have_taker_buy_volume(&self, other: &Self) -> bool {
+        self.taker_buy_volume.is_some() && other.taker_buy_volume.is_some()
     }
 
     fn id_span(&self) -> IdRange {
@@ -488,6 +511,7 @@ impl Candle {
             close: trade.price,
             volume: 0,
             quote_volume: 0,
+            taker_buy_volume: Some(0),
             trades: 0,
             first_trade_id: trade.id,
             last_trade_id: trade.id,
@@ -553,6 +577,9 @@ impl Candle {
         }
         next.volume = next.volume.checked_add(qty)?;
         next.quote_volume = next.quote_volume.checked_add(i128::from(price).checked_mul(qty)?)?;
+        if let (Some(bought), Side::Buy) = (&mut next.taker_buy_volume, trade.taker) {
+            *bought = bought.checked_add(qty)?;
+        }
         next.trades += 1;
         *self = next;
         Some(())
@@ -567,6 +594,9 @@ impl Candle {
             *price = to_i64(rescale((*price).into(), self.price_scale, price_scale)?)?;
         }
         next.volume = rescale(self.volume, self.qty_scale, qty_scale)?;
+        if let Some(bought) = &mut next.taker_buy_volume {
+            *bought = rescale(*bought, self.qty_scale, qty_scale)?;
+        }
         next.quote_volume =
             rescale(self.quote_volume, self.price_scale + self.qty_scale, price_scale + qty_scale)?;
         (next.price_scale, next.qty_scale) = (price_scale, qty_scale);

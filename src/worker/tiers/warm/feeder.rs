@@ -22,6 +22,7 @@ use crate::storage::fenced_log::record::ROWS_MAX;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::coverage::StoredIds;
 use crate::tiers::quality::Prover;
+use crate::tiers::sources::ScopeSources;
 use crate::tiers::warm::batch::encode_rows;
 use crate::tiers::warm::candle::{
     Aggregator, ApplyError, ApplyOutcome, Candle, CandleSettings, CandleState, SeedError,
@@ -31,13 +32,14 @@ use crate::tiers::warm::isolated_writer;
 use crate::tiers::warm::reconcile::{self, CandleMergeInput, MinuteMerge};
 use async_trait::async_trait;
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::feature::TAKER_VOLUME_SINCE;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::segments::LogOffset;
 use futures_util::future::BoxFuture;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -70,7 +72,7 @@ impl From<FeederError> for TierError {
 
 pub struct Feeder {
     consumer: Consumer,
-    sources: BTreeSet<Source>,
+    sources: ScopeSources,
     settings: CandleSettings,
     stored: CandleStoreHandle,
     /// The venues' trade history, used to resolve minutes in which forks conflict.
@@ -99,7 +101,7 @@ pub struct DrainedCandles {
 impl Feeder {
     pub fn new(
         consumer: Consumer,
-        sources: BTreeSet<Source>,
+        sources: ScopeSources,
         prover: Prover,
         stored: CandleStoreHandle,
         history: Arc<dyn TradeHistory>,
@@ -126,18 +128,19 @@ impl Feeder {
     }
 
     async fn apply_events(&mut self, mut events: Vec<LoggedEvent>) -> Result<(), FeederError> {
-        self.prover.observe(&mut events);
+        self.prover.observe(&mut events, &self.sources);
+        self.sources.retain_events(&mut events);
         if self.candles.is_none() {
-            self.consumer.track_unconfirmed(trades_of(&events, &self.sources));
+            self.consumer.track_unconfirmed(trades_of(&events));
             return Ok(());
         }
         let mut old = Vec::new();
         for LoggedEvent { event, .. } in events {
             match event {
-                FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
+                FeedEvent::Trade(trade, _) => {
                     old.extend(self.add_trade(trade, Aggregator::apply)?);
                 }
-                FeedEvent::Watermark { source, at_us } if self.sources.contains(&source) => {
+                FeedEvent::Watermark { source, at_us } => {
                     self.candles
                         .iter_mut()
                         .for_each(|candles| candles.advance_watermark(&source, at_us));
@@ -194,7 +197,7 @@ impl Feeder {
         }
         let (before, mut held) = (self.prover.proofs(), self.stored.stored_ids().await?);
         let Some(candles) = &mut self.candles else { return Ok(before) };
-        for source in &self.sources {
+        for source in &self.sources.snapshot().streamed {
             held.entry(source.clone()).or_default().insert_all(&candles.ids(source));
         }
         for candle in self.old_revisions.values() {
@@ -236,16 +239,21 @@ impl Feeder {
         let Some(candles) = &mut self.candles else {
             return DrainedCandles { rows: Vec::new(), watermark: before, acknowledge_up_to };
         };
+        let sources = self.sources.snapshot();
+        // If the list comes from `worker.yaml`, the next holder may continue a source that this one does not know.
+        let may_continue = |source: &Source| !sources.is_from_cluster && !sources.knows(source);
+        candles.close_unless(|source| sources.streamed.contains(source) || may_continue(source));
         let mut rows = candles.drain(true);
         let room = ROWS_MAX.saturating_sub(rows.len());
         let old = std::iter::from_fn(|| self.old_revisions.pop_first());
         rows.extend(old.take(room).map(|(_, row)| row));
         let clock = (self.clock)();
         rows.iter_mut().for_each(|row| row.clock = clock);
-        let marks: Option<Vec<u64>> =
-            self.sources.iter().map(|source| candles.watermark(source)).collect();
-        let watermark = marks.and_then(|marks| marks.into_iter().min()).unwrap_or(0) / 1000;
-        DrainedCandles { rows, watermark: before.max(WallTime(watermark)), acknowledge_up_to }
+        if !self.prover.has_cluster_version(TAKER_VOLUME_SINCE) {
+            rows.iter_mut().for_each(|row| row.taker_buy_volume = None); // Older releases cannot decode it.
+        }
+        let watermark = before.max(self.prover.watermark(&self.sources));
+        DrainedCandles { rows, watermark, acknowledge_up_to }
     }
 }
 

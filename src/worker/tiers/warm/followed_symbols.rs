@@ -1,13 +1,14 @@
 //! Checks whether this worker can ingest every symbol of a scope. A planned move to this region requires that.
 //!
-//! A scope's symbols are those in this worker's `worker.yaml`, plus those written to the scope within the last day. A
-//! symbol is not covered if the venue rejects it, this worker is not configured for it, or it has been silent for
+//! A scope's symbols are its current ones. If they come from `worker.yaml`, those written within the last day count too.
+//! A symbol is not covered if the venue rejects it, this worker is not configured for it, or it has been silent for
 //! longer than [`SILENT_MAX`]. Venues list different pairs, so a pair that one venue does not trade counts only if no
-//! other venue has its symbol, or if that venue trades none of the scope's symbols.
+//! other venue has its symbol, or if that venue trades none of the scope's symbols. It never counts if a rule
+//! selected it.
 
 use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
-use crate::tiers::symbol_map::SymbolMap;
+use crate::tiers::sources::{ScopeSources, SourceSet};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::report::COVERS_PREFIX;
@@ -29,10 +30,7 @@ const LISTED_SYMBOLS_MAX: usize = 8;
 
 /// Tracks which of one scope's symbols this worker receives.
 pub struct FollowedSymbols {
-    configured: BTreeSet<Source>,
-    symbol_map: Arc<SymbolMap>,
-    /// Whether the symbol list comes from the cluster. If so, a symbol that is not on it was removed on purpose.
-    symbols_come_from_cluster: bool,
+    sources: ScopeSources,
     activity: Mutex<SymbolActivity>,
 }
 
@@ -46,24 +44,15 @@ struct SymbolActivity {
 }
 
 impl FollowedSymbols {
-    pub fn new(configured: BTreeSet<Source>, symbol_map: Arc<SymbolMap>) -> Self {
-        Self {
-            configured,
-            symbol_map,
-            symbols_come_from_cluster: false,
-            activity: Mutex::default(),
-        }
-    }
-
-    pub fn with_symbols_from_cluster(self, symbols_come_from_cluster: bool) -> Self {
-        Self { symbols_come_from_cluster, ..self }
+    pub fn new(sources: ScopeSources) -> Self {
+        Self { sources, activity: Mutex::default() }
     }
 
     /// Rereads the store's sources if that is due. Runs in the background, so that lease renewals never wait for the
     /// disk.
     pub fn refresh(self: &Arc<Self>, store: &CandleStoreHandle, spawn: &dyn Spawn, now: BootTime) {
         let mut activity = lock(&self.activity);
-        if self.symbols_come_from_cluster
+        if self.sources.snapshot().is_from_cluster
             || activity.refreshed_at.is_some_and(|at| now - at < POLL_INTERVAL)
         {
             return;
@@ -103,26 +92,31 @@ impl FollowedSymbols {
 
     fn missing(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<Source> {
         let mut activity = lock(&self.activity);
-        let all: BTreeSet<Source> =
-            self.configured.union(&activity.recently_written).cloned().collect();
+        let set = self.sources.snapshot();
+        let SourceSet { current, symbol_map, is_from_cluster, .. } = &*set;
+        // A symbol that is not on the cluster's list was removed on purpose.
+        let written = activity.recently_written.iter().filter(|_| !is_from_cluster);
+        let all: BTreeSet<Source> = current.iter().chain(written).cloned().collect();
         let SymbolActivity { silent_since, .. } = &mut *activity;
         silent_since.retain(|source, _| all.contains(source));
         let is_traded = |source: &&Source| {
             let aside = find_symbol_report(source, feeds).and_then(|it| it.set_aside.as_ref());
             !aside.is_some_and(|aside| aside.cause.is_venue_wide())
         };
-        let traded = || self.configured.iter().filter(is_traded);
-        let symbols: BTreeSet<_> = traded().map(|it| self.symbol_map.configured(it)).collect();
+        let traded = || current.iter().filter(is_traded);
+        let symbols: BTreeSet<_> = traded().map(|it| symbol_map.configured(it)).collect();
         let venues: BTreeSet<VenueId> = traded().map(|source| source.venue).collect();
-        let is_served_elsewhere = |source: &Source| {
+        let is_excused = |source: &Source| {
+            let has_other_venue =
+                symbols.contains(symbol_map.configured(source)) && venues.contains(&source.venue);
             !is_traded(&source)
-                && symbols.contains(self.symbol_map.configured(source))
-                && venues.contains(&source.venue)
+                && (has_other_venue || current.contains(source) && !set.is_named(source))
         };
         let is_missing = |source: &Source| {
-            let report =
-                find_symbol_report(source, feeds).filter(|_| self.configured.contains(source));
-            match report.map(|report| report.state) {
+            let report = find_symbol_report(source, feeds).filter(|_| current.contains(source));
+            // A source that was just added is not in the feed's report yet.
+            let added = set.changes.added.contains_key(source).then_some(SymbolState::Waiting);
+            match report.map(|report| report.state).or(added) {
                 None | Some(SymbolState::Refused) => true,
                 Some(SymbolState::Live | SymbolState::Gap { .. }) => {
                     silent_since.remove(source);
@@ -133,7 +127,7 @@ impl FollowedSymbols {
                 }
             }
         };
-        all.into_iter().filter(|source| !is_served_elsewhere(source)).filter(is_missing).collect()
+        all.into_iter().filter(|source| !is_excused(source)).filter(is_missing).collect()
     }
 }
 
@@ -176,8 +170,9 @@ mod tests {
 
     #[test]
     fn rejected_or_unconfigured_symbol_is_not_covered() {
-        let followed =
-            FollowedSymbols::new([source("BTC/USD"), source("XYZ/USD")].into(), Arc::default());
+        let followed = FollowedSymbols::new(ScopeSources::fixed(
+            [source("BTC/USD"), source("XYZ/USD")].into(),
+        ));
         lock(&followed.activity).recently_written = [source("BTC/USD"), source("ETH/USD")].into();
         let feeds = feed(&[("BTC/USD", SymbolState::Live), ("XYZ/USD", SymbolState::Refused)]);
         let now = BootTime(1);
@@ -203,7 +198,7 @@ mod tests {
             let both = |name| [source(name), Source { venue: VenueId::Okx, ..source(name) }];
             let configured = ["BTC/USD", "ODD/USD"].into_iter().flat_map(both).collect();
             let feeds = [feed(VenueId::Kraken, kraken), feed(VenueId::Okx, okx)];
-            uncovered(&FollowedSymbols::new(configured, Arc::default()), &feeds, BootTime(1))
+            uncovered(&FollowedSymbols::new(ScopeSources::fixed(configured)), &feeds, BootTime(1))
         };
         assert!(missing([true, true], [true, false]).is_empty());
         assert_eq!(missing([true, false], [true, false]), ["covers ODD/USD", "covers okx:ODD/USD"]);
@@ -213,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_symbol_may_be_silent_for_ninety_seconds() {
-        let followed = FollowedSymbols::new([source("BTC/USD")].into(), Arc::default());
+        let followed = FollowedSymbols::new(ScopeSources::fixed([source("BTC/USD")].into()));
         let (waiting, live) =
             (feed(&[("BTC/USD", SymbolState::Waiting)]), feed(&[("BTC/USD", SymbolState::Live)]));
         let at = |secs: u32| BootTime(1) + SECOND * secs;
@@ -227,8 +222,9 @@ mod tests {
     #[test]
     fn report_names_a_few_symbols_and_counts_the_rest() {
         let all: Vec<String> = (10..40).map(|n| format!("A{n}/USD")).collect();
-        let followed =
-            FollowedSymbols::new(all.iter().map(|name| source(name)).collect(), Arc::default());
+        let followed = FollowedSymbols::new(ScopeSources::fixed(
+            all.iter().map(|name| source(name)).collect(),
+        ));
         let reported = uncovered(&followed, &[], BootTime(1));
         assert_eq!(reported.len(), LISTED_SYMBOLS_MAX + 1);
         assert_eq!(reported[0], "covers 22 more");

@@ -5,6 +5,7 @@
 
 mod expiry;
 mod ids;
+pub mod late_changes;
 mod recovery;
 pub mod scan;
 
@@ -571,6 +572,47 @@ mod tests {
         drop(writing);
         assert_eq!((before.position, before.rows), (store.position(), 2));
         assert_eq!(CandleStore::in_memory().unwrap().file(), None);
+    }
+
+    /// A row of BTC/USD in minute 1 as releases before cluster version 5 wrote it, field by field.
+    fn released_row() -> Vec<u8> {
+        let mut bytes = b"\x01\x07BTC/USD".to_vec();
+        bytes.extend([60_000_000_u64; 2].map(u64::to_le_bytes).as_flattened());
+        bytes.extend([1, 8]);
+        bytes.extend([10_i64; 4].map(i64::to_le_bytes).as_flattened());
+        bytes.extend([1_000_i128, 10_000].map(i128::to_le_bytes).as_flattened());
+        bytes.extend([1_u64, 9, 9].map(u64::to_le_bytes).as_flattened());
+        bytes.extend([0, 0, 1, 1, 0, 0, 0, 0]);
+        bytes
+    }
+
+    #[test]
+    fn a_released_store_keeps_its_rows_and_digest_beside_rows_with_taker_buy_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, bytes) = (dir.path().join("candles.sqlite"), released_row());
+        let released = Connection::open(&path).unwrap();
+        released.execute_batch(table!("candle")).unwrap();
+        let stored =
+            params![1, "BTC/USD", 60_000_000, 0, 1, 0, bytes, checksum(&bytes), None::<i64>];
+        released.execute(PUT, stored).unwrap();
+        drop(released);
+
+        let mut store = CandleStore::open(&path).unwrap();
+        let before = store.digest().unwrap();
+        assert_eq!(before.hash, Hash::of(&Hash::of(&bytes).0));
+        let old = store.newest(1).unwrap().remove(0);
+        assert_eq!((old.taker_buy_volume, batch::encode_row(&old)), (None, bytes));
+
+        let revised = Candle { taker_buy_volume: Some(0), revision: 1, ..old };
+        let rows = vec![revised, Candle { taker_buy_volume: Some(400), ..row("BTC/USD", 2, 6) }];
+        let record = batch(token(), Position::START, BatchKind::Data, rows.clone()).encode();
+        store.apply(&record, position_after(Position::START, &record).hash).unwrap();
+        drop(store);
+        let mut store = CandleStore::open(&path).unwrap();
+        assert_eq!(store.newest(2).unwrap(), [rows[1].clone(), rows[0].clone()]);
+        assert!(store.scan(0..u64::MAX).unwrap().faults.is_empty());
+        store.roll_back(0).unwrap();
+        assert_eq!(store.digest().unwrap(), before);
     }
 
     #[test]

@@ -34,7 +34,7 @@ async fn count_trades(lab: &TestWorkers, region: &str) -> (u64, u64) {
             Scanner::open(copier.folder.open_file("candles", &kept.file).unwrap()).unwrap();
         file.candles(Interval::Minute, &Selection::everything()).unwrap()
     });
-    (files("trades").map(|kept| kept.file.rows).sum(), candles.map(|it| it.trades).sum())
+    (files("trades").map(|kept| kept.file.rows).sum(), candles.filter_map(|it| it.trades).sum())
 }
 
 fn has_enhanced_alerting(lab: &TestWorkers, region: &str) -> bool {

@@ -5,12 +5,12 @@ use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use crate::ingest::model::{Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
-use crate::ingest::session::Feed;
 use crate::ingest::test_util::source;
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::storage::event_log::{EventLog, EventLogSettings, MakeWriterMode};
 use crate::tiers::hot::HotTierConfig;
+use crate::tiers::hot::tests::feed_of_source;
 use crate::tiers::hot::tests::{hot_config, scope, trade};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -101,7 +101,7 @@ async fn three_regions(
         log.append(&events).await.unwrap();
         log.append(&events[..10]).await.unwrap();
         let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
-        let feed = Feed { report: watch::Sender::default().subscribe(), updates };
+        let feed = feed_of_source(watch::Sender::default().subscribe(), updates);
         let peers = Arc::new(InMemoryPeers { own_index, all: all.clone() });
         let regions = Regions::new(peers, clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
         for region in REGIONS {

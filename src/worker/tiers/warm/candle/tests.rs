@@ -65,6 +65,29 @@ fn candle_closes_once_the_watermark_exceeds_the_lateness() {
 }
 
 #[test]
+fn taker_buy_volume_sums_the_buys_once_across_a_change_of_precision() {
+    let of = |id, taker, qty, qty_scale| Trade { taker, qty, qty_scale, ..trade(id) };
+    let trades = [of(1, Side::Buy, 15, 1), of(2, Side::Sell, 7, 1), of(3, Side::Buy, 25, 2)];
+    let candle = close_all(aggregator_with(trades.iter().chain(&trades).cloned())).remove(0);
+    assert_eq!((candle.volume, candle.taker_buy_volume, candle.qty_scale), (245, Some(175), 2));
+    assert!(candle.check_structure().is_ok());
+    assert!(Candle { taker_buy_volume: Some(246), ..candle }.check_structure().is_err());
+}
+
+#[test]
+fn a_candle_stored_without_taker_buy_volume_never_gets_a_partial_one() {
+    let whole = build_candle(&[trade(1), trade(2)]).unwrap();
+    let stored = Candle { taker_buy_volume: None, ..build_candle(&[trade(1)]).unwrap() };
+    let mut aggregator = aggregator();
+    aggregator.seed(vec![stored]).unwrap();
+    aggregator.apply(&trade(2)).unwrap();
+    let continued = close_all(aggregator).remove(0);
+    assert_eq!((continued.trades, continued.taker_buy_volume), (2, None));
+    assert!(continued.has_same_numbers(&whole));
+    assert!(!Candle { taker_buy_volume: Some(0), ..continued }.has_same_numbers(&whole));
+}
+
+#[test]
 fn late_trade_produces_a_new_revision() {
     let mut aggregator = aggregator_with((0..60).filter(|id| *id != 30).map(trade));
     aggregator.advance_watermark(&source(), 2 * MINUTE);

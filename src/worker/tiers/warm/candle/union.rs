@@ -88,7 +88,7 @@ impl Candle {
     fn includes(&self, other: &Self) -> bool {
         let Some((own, theirs, here, there)) = self.align_with(other) else { return false };
         match (count_missing(&theirs, &own), count_missing(&own, &theirs)) {
-            (0, 0) => here.has_same_values(&there),
+            (0, 0) => here.has_same_numbers(&there),
             (0, 1..) => here.can_contain(&there),
             _ => false,
         }
@@ -103,13 +103,6 @@ impl Candle {
         Some((own, theirs, self.at_scales(price, qty)?, other.at_scales(price, qty)?))
     }
 
-    /// Returns whether two candles at the same scale have equal prices, volumes and trade counts.
-    fn has_same_values(&self, other: &Self) -> bool {
-        let numbers =
-            |c: &Self| (c.open, c.high, c.low, c.close, c.volume, c.quote_volume, c.trades);
-        numbers(self) == numbers(other)
-    }
-
     /// Returns whether `part`'s prices and volume are possible for a subset of this candle's trades.
     fn can_contain(&self, part: &Self) -> bool {
         part.high <= self.high && part.low >= self.low && part.volume <= self.volume
@@ -121,6 +114,7 @@ impl Candle {
         let (first, last) = (ids.first()?, ids.last()?);
         let opens = if self.first_trade_id == first { self } else { other };
         let closes = if self.last_trade_id == last { self } else { other };
+        let bought = self.taker_buy_volume.zip(other.taker_buy_volume);
         Some(Self {
             open: opens.open,
             close: closes.close,
@@ -128,6 +122,7 @@ impl Candle {
             low: self.low.min(other.low),
             volume: self.volume.checked_add(other.volume)?,
             quote_volume: self.quote_volume.checked_add(other.quote_volume)?,
+            taker_buy_volume: bought.and_then(|(own, theirs)| own.checked_add(theirs)),
             trades: ids.count(),
             first_trade_id: first,
             last_trade_id: last,
@@ -160,7 +155,7 @@ mod tests {
             price_scale: 1,
             qty: 1 + i64::try_from(id % 5).unwrap(),
             qty_scale: 2,
-            taker: Side::Buy,
+            taker: if id.is_multiple_of(3) { Side::Sell } else { Side::Buy },
         }
     }
 
@@ -194,7 +189,7 @@ mod tests {
                 let all: BTreeSet<u64> = forks.iter().flatten().chain(&current_ids).copied().collect();
                 let whole = candle_with_ids(&all);
                 let numbers = |c: &Candle| (
-                    (c.open, c.high, c.low, c.close), (c.volume, c.quote_volume), c.trades, c.holes.clone(),
+                    (c.open, c.high, c.low, c.close), (c.volume, c.quote_volume, c.taker_buy_volume), c.trades, c.holes.clone(),
                 );
                 prop_assert_eq!(now.as_ref().map(numbers), whole.as_ref().map(numbers));
                 let before = current.as_ref().map_or(0, |candle| candle.trades);
@@ -205,6 +200,21 @@ mod tests {
             let with_history = merge_candles(current.as_ref(), candle_with_ids(&all), forked);
             prop_assert_eq!((with_history.outcome_counts.quarantined, with_history.merged.map(|c| c.trades)), (0, Some(40)));
         }
+    }
+
+    #[test]
+    fn a_row_without_taker_buy_volume_merges_and_leaves_it_unknown() {
+        let new = |ids: &[u64]| candle_with_ids(&ids.iter().copied().collect()).unwrap();
+        let old = |ids: &[u64]| Candle { taker_buy_volume: None, ..new(ids) };
+        let merge = |current: Candle, row| merge_candles(Some(&current), None, vec![row]);
+        let bought = |result: UnionResult| result.merged.unwrap().taker_buy_volume;
+        // Takers bought trades 1, 2 and 4, with the quantities 2, 3 and 5.
+        assert_eq!(bought(merge(new(&[1, 2]), new(&[3, 4]))), Some(10));
+        assert_eq!(bought(merge(new(&[1, 2]), old(&[3, 4]))), None);
+        assert_eq!(bought(merge(old(&[1, 2]), new(&[1, 2, 3, 4]))), Some(10));
+        assert_eq!(merge(new(&[1, 2]), old(&[1, 2])).outcome_counts.duplicate, 1);
+        let other_side = Candle { taker_buy_volume: Some(2), ..new(&[1, 2]) };
+        assert_eq!(merge(new(&[1, 2]), other_side).outcome_counts.quarantined, 1);
     }
 
     #[test]

@@ -1,0 +1,94 @@
+//! The factors that the table of `warm scan` can show, with their names on the command line.
+
+use crate::Failure;
+use cryptorun_archive::responses::FactorRow;
+use cryptorun_core::types::time::Millis;
+use cryptorun_view::render::text::{format_amount, format_change, format_price};
+
+/// Precedes a depth that is a lower bound, because the book did not reach the edge of its band.
+pub const LOWER_BOUND: char = '≥';
+
+#[derive(Debug)]
+pub struct Column {
+    /// The name in options. In capitals, it is the column's title.
+    pub name: &'static str,
+    /// The name in the API.
+    pub field: &'static str,
+    /// In a narrow terminal, the columns with the lowest priority are hidden first. With 0, a column is shown only on
+    /// request.
+    pub priority: u8,
+    pub text: fn(&FactorRow) -> Option<String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct ColumnList(pub Vec<&'static Column>);
+
+const fn column(
+    name: &'static str,
+    field: &'static str,
+    priority: u8,
+    text: fn(&FactorRow) -> Option<String>,
+) -> Column {
+    Column { name, field, priority, text }
+}
+
+pub static COLUMNS: [Column; 17] = [
+    column("price", "price", 13, |it| Some(format_price(it.price))),
+    column("1h", "return_1h", 10, |it| it.return_1h.map(format_change)),
+    column("4h", "return_4h", 5, |it| it.return_4h.map(format_change)),
+    column("12h", "return_12h", 3, |it| it.return_12h.map(format_change)),
+    column("24h", "return_24h", 12, |it| it.return_24h.map(format_change)),
+    column("7d", "return_7d", 7, |it| it.return_7d.map(format_change)),
+    column("rsi", "rsi", 6, |it| it.rsi.map(|rsi| format!("{rsi:.0}"))),
+    column("atr", "atr", 2, |it| it.atr.map(format_price)),
+    column("vwap", "vwap", 1, |it| it.vwap.map(format_price)),
+    column("rvol", "relative_volume", 4, |it| it.relative_volume.map(|it| format!("{it:.2}"))),
+    column("turnover", "turnover_24h", 11, |it| it.turnover_24h.map(format_amount)),
+    column("spread", "spread_mean_bps", 9, |it| it.spread_mean_bps.map(format_amount)),
+    column("spread_now", "spread_bps", 0, |it| it.spread_bps.map(format_amount)),
+    column("depth_0_5", "depth_0_5", 0, |it| {
+        depth(it.bid_depth_0_5, it.ask_depth_0_5, it.depth_complete_0_5)
+    }),
+    column("depth_1", "depth_1", 0, |it| {
+        depth(it.bid_depth_1, it.ask_depth_1, it.depth_complete_1)
+    }),
+    column("depth", "depth_2", 8, |it| depth(it.bid_depth_2, it.ask_depth_2, it.depth_complete_2)),
+    column("last_trade", "last_trade", 0, |it| {
+        it.last_trade.map(|at| format!("{} ago", Millis(it.as_of.0.saturating_sub(at.0))))
+    }),
+];
+
+impl Column {
+    /// Returns the column of a field. One side's depth is represented by the column of its band.
+    pub fn of_field(field: &str) -> Option<&'static Self> {
+        let field = field.trim_start_matches("bid_").trim_start_matches("ask_");
+        COLUMNS.iter().find(|it| it.field == field)
+    }
+}
+
+/// Converts a `--sort` value, such as `24h` or `rvol`, to the name of a field.
+pub fn parse_sort(text: &str) -> Result<String, Failure> {
+    let name = text.trim().to_lowercase().replace(['-', '.'], "_");
+    match COLUMNS.iter().find(|it| it.name == name) {
+        Some(column) => Ok(column.field.to_owned()),
+        None if Column::of_field(&name).is_some() => Ok(name),
+        None => Err(Failure::usage(format!(
+            "the factors are {}",
+            Vec::from_iter(COLUMNS.iter().map(|it| it.name)).join(", ")
+        ))),
+    }
+}
+
+pub fn parse_list(text: &str) -> Result<ColumnList, Failure> {
+    if text.trim().eq_ignore_ascii_case("all") {
+        return Ok(ColumnList(COLUMNS.iter().collect()));
+    }
+    let fields = text.split(',').map(parse_sort).collect::<Result<Vec<_>, _>>()?;
+    Ok(ColumnList(fields.iter().filter_map(|it| Column::of_field(it)).collect()))
+}
+
+/// Formats the depth of the thinner side.
+fn depth(bid: Option<f64>, ask: Option<f64>, is_complete: Option<bool>) -> Option<String> {
+    let amount = format_amount(bid?.min(ask?));
+    Some(if is_complete == Some(true) { amount } else { format!("{LOWER_BOUND}{amount}") })
+}

@@ -1,0 +1,134 @@
+//! The table of `warm scan`, which hides its least important columns until it fits the terminal.
+
+use super::columns::{COLUMNS, Column, LOWER_BOUND};
+use cryptorun_archive::responses::FactorRow;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::{NONE, format_time};
+use cryptorun_view::terminal::TerminalInfo;
+
+const COLUMN_GAP: usize = 2;
+/// Begins the part of a row's reason that lists the returns whose earlier price comes from a longer candle.
+const ESTIMATED: &str = "estimated";
+
+pub struct Layout {
+    /// The columns of the sort order and the filters, which are never hidden.
+    pub required: Vec<&'static Column>,
+    /// The columns of `--columns`.
+    pub chosen: Option<Vec<&'static Column>>,
+    pub shows_time: bool,
+}
+
+/// A title with its cells.
+struct Cells {
+    title: String,
+    cells: Vec<Cell>,
+    /// The factor, if the column may be hidden.
+    optional: Option<&'static Column>,
+}
+
+impl Cells {
+    fn new(title: &str, rows: &[FactorRow], cell: impl Fn(&FactorRow) -> Cell) -> Self {
+        Self { title: title.to_uppercase(), cells: rows.iter().map(cell).collect(), optional: None }
+    }
+
+    fn width(&self) -> usize {
+        self.cells.iter().map(|it| it.text.chars().count()).fold(self.title.len(), usize::max)
+    }
+}
+
+pub fn draw(rows: &[FactorRow], layout: &Layout, terminal: &TerminalInfo) -> String {
+    let mut columns = Vec::new();
+    columns.extend(
+        layout.shows_time.then(|| Cells::new("as of", rows, |it| format_time(it.as_of).into())),
+    );
+    columns.push(Cells::new("venue", rows, |it| (&it.venue).into()));
+    columns.push(Cells::new("symbol", rows, |it| (&it.symbol).into()));
+    let is_required = |column: &Column| layout.required.iter().any(|it| it.name == column.name);
+    let usual = || COLUMNS.iter().filter(|it| it.priority > 0 || is_required(it)).collect();
+    for column in layout.chosen.clone().unwrap_or_else(usual) {
+        let cells = Cells::new(column.name, rows, |it| factor_cell(column, it));
+        let is_optional = layout.chosen.is_none() && !is_required(column);
+        columns.push(Cells { optional: is_optional.then_some(column), ..cells });
+    }
+    columns.push(Cells::new("input", rows, input_cell));
+    let hidden = hide_until_it_fits(&mut columns, terminal.width.unwrap_or(usize::MAX));
+
+    let mut table = Table::new(&Vec::from_iter(columns.iter().map(|it| it.title.as_str())));
+    (0..rows.len())
+        .for_each(|row| table.push(columns.iter().map(|it| it.cells[row].clone()).collect()));
+    // Chosen columns stay side by side even if the terminal wraps them.
+    let width = terminal.width.filter(|_| layout.chosen.is_none());
+    table.draw(&TerminalInfo { width, ..*terminal }) + &legend(&columns, &hidden)
+}
+
+/// Removes columns, and returns their names. Columns without any value go first.
+fn hide_until_it_fits(columns: &mut Vec<Cells>, room: usize) -> Vec<&'static str> {
+    let mut hidden = Vec::new();
+    while columns.iter().map(|it| it.width() + COLUMN_GAP).sum::<usize>() - COLUMN_GAP > room {
+        let optional =
+            columns.iter().enumerate().filter_map(|(index, it)| Some((index, it.optional?)));
+        let has_values = |index: usize| columns[index].cells.iter().any(|it| it.text != NONE);
+        let Some((index, column)) =
+            optional.min_by_key(|(index, it)| (has_values(*index), it.priority))
+        else {
+            break;
+        };
+        hidden.push(column.name);
+        columns.remove(index);
+    }
+    hidden
+}
+
+fn factor_cell(column: &Column, row: &FactorRow) -> Cell {
+    let Some(text) = (column.text)(row) else { return NONE.into() };
+    let estimated = row.reason.split("; ").find_map(|part| part.strip_prefix(ESTIMATED));
+    let is_estimated =
+        estimated.is_some_and(|names| names.split([' ', ',']).any(|it| it == column.field));
+    if is_estimated { format!("~{text}").into() } else { text.into() }
+}
+
+/// Returns "complete", or else the pair's status or the first reason why the row's input is incomplete.
+fn input_cell(row: &FactorRow) -> Cell {
+    let mut reasons = row
+        .reason
+        .split("; ")
+        .filter_map(|part| part.split(':').next())
+        .filter(|it| !it.is_empty());
+    let (state, tone) = match (row.status.as_str(), reasons.clone().find(|it| *it != ESTIMATED)) {
+        _ if row.complete => ("complete", Tone::Plain),
+        ("" | "trading", Some(reason)) => (reason, Tone::Warn),
+        // Estimates are normal in a cluster's first week.
+        ("" | "trading", None) => {
+            reasons.next().map_or(("incomplete", Tone::Warn), |it| (it, Tone::Plain))
+        }
+        (status, _) => (status, Tone::Warn),
+    };
+    Cell::toned(format_args!("{state}{}", if row.revised { "*" } else { "" }), tone)
+}
+
+fn legend(columns: &[Cells], hidden: &[&str]) -> String {
+    let shows = |title: &str, fits: &dyn Fn(&str) -> bool| {
+        let titled = columns.iter().filter(|it| it.title.starts_with(title));
+        titled.flat_map(|it| &it.cells).any(|it| fits(&it.text))
+    };
+    let has_value = |text: &str| text != NONE;
+    let units = [
+        (shows("SPREAD", &has_value), "SPREAD is in basis points"),
+        (shows("DEPTH", &has_value), "DEPTH is the thinner side (±2 %, or as its title says)"),
+        (shows("DEPTH", &|it| it.starts_with(LOWER_BOUND)), "≥: the book ends sooner"),
+    ];
+    let units: Vec<&str> = units.into_iter().filter(|it| it.0).map(|it| it.1).collect();
+    let lines = [
+        (!units.is_empty()).then(|| units.join(" · ")),
+        shows("", &|it| it.starts_with('~')).then(|| {
+            "~: estimated, since the earlier price comes from a candle longer than a minute"
+                .to_owned()
+        }),
+        shows("INPUT", &|it| it.ends_with('*'))
+            .then(|| "*: revised, since an input was stored or changed after that time".to_owned()),
+        (!hidden.is_empty()).then(|| {
+            format!("hidden: {}; see --columns, or -o csv for all factors", hidden.join(", "))
+        }),
+    ];
+    lines.into_iter().flatten().map(|line| line + "\n").collect()
+}
