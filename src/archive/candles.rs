@@ -142,7 +142,11 @@ pub(crate) fn put_value_columns<'a>(
     put_decimals(group, rows.clone().map(|it| it.quote_volume.unwrap_or(0)))?;
     put_longs(group, rows.clone().map(|it| it.trades.unwrap_or(0)))?;
     file::put_values::<BoolType>(group, rows.clone().map(|it| it.complete).collect(), None)?;
-    file::put_values::<Int32Type>(group, rows.clone().map(|it| it.revision.cast_signed()).collect(), None)?;
+    file::put_values::<Int32Type>(
+        group,
+        rows.clone().map(|it| it.revision.cast_signed()).collect(),
+        None,
+    )?;
     file::put_optional_decimals(group, rows.map(|it| it.taker_buy_volume))
 }
 

@@ -20,7 +20,9 @@ impl Writer {
             ExportCell::Boolean(_) => ColumnType::Boolean.parquet_field(name),
             ExportCell::OptionalDecimal(_) => ColumnType::OptionalDecimal.parquet_field(name),
             ExportCell::Integer(_) => ColumnType::OptionalLong.parquet_field(name),
-            ExportCell::OptionalTime(_) => format!("OPTIONAL INT64 {name} (TIMESTAMP(MICROS,true));"),
+            ExportCell::OptionalTime(_) => {
+                format!("OPTIONAL INT64 {name} (TIMESTAMP(MICROS,true));")
+            }
             ExportCell::OptionalBoolean(_) => format!("OPTIONAL BOOLEAN {name};"),
             ExportCell::Float(_) => format!("OPTIONAL DOUBLE {name};"),
         });
@@ -55,9 +57,16 @@ impl Writer {
                     group,
                     values!(Integer).map(|it| it.map(u64::cast_signed)),
                 ),
-                ExportCell::OptionalTime(_) => put_optional::<Int64Type>(group, values!(OptionalTime).map(|it| it.map(u64::cast_signed))),
-                ExportCell::OptionalDecimal(_) => file::put_optional_decimals(group, values!(OptionalDecimal)),
-                ExportCell::OptionalBoolean(_) => put_optional::<BoolType>(group, values!(OptionalBoolean)),
+                ExportCell::OptionalTime(_) => put_optional::<Int64Type>(
+                    group,
+                    values!(OptionalTime).map(|it| it.map(u64::cast_signed)),
+                ),
+                ExportCell::OptionalDecimal(_) => {
+                    file::put_optional_decimals(group, values!(OptionalDecimal))
+                }
+                ExportCell::OptionalBoolean(_) => {
+                    put_optional::<BoolType>(group, values!(OptionalBoolean))
+                }
                 ExportCell::Float(_) => put_optional::<DoubleType>(group, values!(Float)),
             }?;
         }

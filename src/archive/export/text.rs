@@ -52,7 +52,10 @@ pub fn write_json_row<R: ExportRow>(out: &mut Vec<u8>, row: &R, times: &mut Time
             | ExportCell::OptionalTime(None)
             | ExportCell::OptionalDecimal(None)
             | ExportCell::OptionalBoolean(None) => out.extend(b"null"),
-            quoted @ (ExportCell::Time(_) | ExportCell::Decimal(_) | ExportCell::OptionalTime(_) | ExportCell::OptionalDecimal(_)) => {
+            quoted @ (ExportCell::Time(_)
+            | ExportCell::Decimal(_)
+            | ExportCell::OptionalTime(_)
+            | ExportCell::OptionalDecimal(_)) => {
                 out.push(b'"');
                 write_csv_cell(out, quoted, times);
                 out.push(b'"');
@@ -67,13 +70,21 @@ pub(super) fn write_csv_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mu
     match cell {
         ExportCell::Text(text) => write_csv_text(out, text),
         ExportCell::Time(at_us) | ExportCell::OptionalTime(Some(at_us)) => times.write(out, at_us),
-        ExportCell::Decimal(value) | ExportCell::OptionalDecimal(Some(value)) => write_decimal(out, value),
+        ExportCell::Decimal(value) | ExportCell::OptionalDecimal(Some(value)) => {
+            write_decimal(out, value)
+        }
         ExportCell::Integer(Some(value)) => {
             out.extend(itoa::Buffer::new().format(value).as_bytes())
         }
         ExportCell::Float(Some(value)) => drop(serde_json::to_writer(out, &value)),
-        ExportCell::Boolean(value) | ExportCell::OptionalBoolean(Some(value)) => out.extend(if value { &b"true"[..] } else { b"false" }),
-        ExportCell::Integer(None) | ExportCell::Float(None) | ExportCell::OptionalTime(None) | ExportCell::OptionalDecimal(None) | ExportCell::OptionalBoolean(None) => {}
+        ExportCell::Boolean(value) | ExportCell::OptionalBoolean(Some(value)) => {
+            out.extend(if value { &b"true"[..] } else { b"false" })
+        }
+        ExportCell::Integer(None)
+        | ExportCell::Float(None)
+        | ExportCell::OptionalTime(None)
+        | ExportCell::OptionalDecimal(None)
+        | ExportCell::OptionalBoolean(None) => {}
     }
 }
 
