@@ -14,12 +14,7 @@ users:
   ben: approver
 signed_approvals: true # users create their own keys: cryptorun user invite NAME
 
-symbols: [BTC/USD, ETH/USD]
-# Or follow the most traded pairs, with new listings (docs/universe.md):
-# symbols: ["*/USD"]
-# exclude: [USDT/USD, USDC/USD]
-# min_turnover: 100k
-# top: 200
+symbols: [BTC/USD, ETH/USD] # or a rule, such as ["*/USD"] with `top: 200` (docs/universe.md)
 lookback: 30d # the history that is fetched from the venues for each pair
 venues: [kraken] # also: binance, coinbase, okx
 mode: approve # auto: fail over without approval

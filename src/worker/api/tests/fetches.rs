@@ -113,6 +113,7 @@ impl Lab {
             Some(Arc::new(VenueHistory::new(adapter, Arc::new(rest.unwrap()))));
         workers.state().members = Some(regions.to_vec());
         workers.state().scrub_every = Some("1h");
+        workers.state().opens_sessions = true;
         regions.iter().for_each(|region| workers.start(region, BTC));
         [warm(), cold()].iter().for_each(|scope| workers.grant(scope, EAST));
         workers.run(8, &[BTC]).await;
@@ -260,13 +261,13 @@ async fn look_back_fills_every_pair_breadth_first_within_the_limits_and_then_res
         (FetchKind::Lookback, 3, 3, 100)
     );
     for symbol in [BTC, "ETH/USD", "SOL/USD"] {
-        lab.assert_stored(EAST, symbol, Interval::Minute, START - 700..START);
-        lab.assert_stored(EAST, symbol, Interval::FiveMinutes, START - 3_590..START - 700);
+        lab.assert_stored(EAST, symbol, Interval::Minute, START - 715..START);
+        lab.assert_stored(EAST, symbol, Interval::FiveMinutes, START - 3_585..START - 715);
         lab.assert_stored(
             EAST,
             symbol,
             Interval::QuarterHour,
-            START - 7 * DAY - 120..START - 3_590,
+            START - 7 * DAY - 120..START - 3_585,
         );
         lab.assert_stored(EAST, symbol, Interval::Hour, START - 719 * 60..START);
         lab.assert_stored(EAST, symbol, Interval::FourHours, START - 40 * DAY..START - 719 * 60);
@@ -385,7 +386,7 @@ async fn requested_candles_are_planned_fetched_once_and_reported() {
     )
     .await;
     let omissions = lab.until_done().await.omissions;
-    lab.assert_stored(EAST, BTC, Interval::Minute, START - 700..START);
+    lab.assert_stored(EAST, BTC, Interval::Minute, START - 715..START);
     assert!(
         omissions[0]
             .reason

@@ -43,7 +43,7 @@ use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_core::types::token::Token;
-use cryptorun_core::wire::{Accepted, OfferRosterRequest};
+use cryptorun_core::wire::{Accepted, OfferRosterRequest, OpenSessionRequest};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
@@ -99,6 +99,8 @@ pub struct TestWorkersState {
     pub is_history_down: bool,
     /// Replaces the fake venue's history in workers that start later.
     pub history: Option<Arc<dyn TradeHistory>>,
+    /// Whether the control plane opens sessions, which audit entries need. It answers no renewal.
+    pub opens_sessions: bool,
     /// The audit entries that workers have requested.
     pub audited: Vec<DataAct>,
     /// If set, the venue's streams stay connected but deliver no trades.
@@ -391,7 +393,9 @@ impl TestWorkers {
                     ..Directive::new(scope.clone(), state.directive_rev, want)
                 });
             }
-            session.answered(&renewed(session.attempt(), extended));
+            let mut answer = renewed(session.attempt(), extended);
+            answer.session = site.shared.client.session().unwrap_or(answer.session);
+            session.answered(&answer);
             session.set_clock_offset(self.now(), Duration::ZERO);
             session.direct(directives);
         }
@@ -536,6 +540,16 @@ impl Control for FakeConnections {
 
     async fn send(&self, _: usize, call: Call, _: Duration) -> Result<(u16, Bytes), CallFailed> {
         let accepted = serde_json::to_vec(&Accepted { index: 1, outcome: Outcome::Done }).unwrap();
+        if call.path == "/v1/sessions" && self.workers.state().opens_sessions {
+            let request: OpenSessionRequest = serde_json::from_slice(&call.body).unwrap();
+            let mut renewed = renewed(0, Vec::new());
+            renewed.session.boot = u64::from_str_radix(&request.boot, 16).unwrap();
+            let (timing, limits) = (Timing::of(Profile::Wan), Limits::default());
+            let opened = serde_json::json!({
+                "renewed": renewed, "timing": timing, "limits": limits, "directives": [],
+            });
+            return Ok((200, opened.to_string().into()));
+        }
         if call.path.ends_with("/acts") {
             self.workers.state().audited.push(serde_json::from_slice(&call.body).unwrap());
             return Ok((200, accepted.into()));
