@@ -146,7 +146,7 @@ pub enum LabVerb {
         target: String,
     },
     /// Inject a fault into the simulated venues, or run the venue simulator
-    Venue(VenueArgs),
+    Venue(Box<VenueArgs>),
 }
 
 /// The options of `lab venue`.
@@ -295,7 +295,9 @@ impl LabArgs {
         {
             return run_venue_command(venue, websocket, rest, control).await;
         }
-        if let LabVerb::Venue(venue @ VenueArgs { control: Some(control), .. }) = &self.verb {
+        if let LabVerb::Venue(venue) = &self.verb
+            && let Some(control) = &venue.control
+        {
             return exit_code(
                 control_venue(*control, venue.fault(), self.output).await,
                 "venue",

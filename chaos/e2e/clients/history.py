@@ -125,10 +125,10 @@ def compare_past_with_live(world: Demo, worker: Worker) -> None:
 
 
 def run(program: Path) -> None:
-    with demo(program, "--fast", "--no-history") as world:
+    with demo(program, "--fast", "--no-history", "--whole-market", "--pairs=12") as world:
         truth, worker = Venue(world), Worker(world, REGIONS[1])
-        settings = {"lookback": f"{FETCHED_DAYS}d", "liquidity": True}
-        world.configure(lambda config: config["scopes"]["cold/global"].update(settings))
+        settings = {"lookback": FETCHED_DAYS * DAY_S * 1000, "liquidity": True}
+        world.configure(lambda config: config["market"]["scopes"]["cold/global"].update(settings))
         wait_for("look-back", lambda: "lookback" in world.attempt("cold", "fetches", "-o", "json").stdout)
         world.run("cold", "fetch", "--lookback")
         rows = json.loads(world.run("data", "coverage", "-o", "json", codes=(0, 1)))

@@ -79,7 +79,7 @@ async fn table_fits_the_terminal_and_marks_lower_bounds_and_revisions() {
     kraken  NEW/USD   2.00000       +1.23%  -10.20%  ~+105.00%  ~-25.00%  61   1.50  –         –       –       estimated
     kraken  OLD/USD   2.00000       +1.23%  -10.20%  +105.00%   -25.00%   61   1.50  –         –       –       delisted
     SPREAD is in basis points · DEPTH is the thinner side (±2 %, or as its title says) · ≥: the book ends sooner
-    ~: estimated, since the earlier price comes from a candle longer than a minute
+    ~: estimated from fetched or imported candles that lack minutes or the quote volume
     *: revised, since an input was stored or changed after that time
     hidden: vwap, atr, 12h; see --columns, or -o csv for all factors
     ");

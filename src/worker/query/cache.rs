@@ -28,8 +28,11 @@ pub type ExternalCovers = BTreeMap<String, Arc<ExternalCover>>;
 pub struct FileCache {
     /// Least recently used first.
     parts: Mutex<VecDeque<CachedPart>>,
-    covers: Mutex<BTreeMap<ScopeId, (Arc<ExternalSpans>, Arc<ExternalCovers>)>>,
+    covers: Mutex<BTreeMap<ScopeId, CachedCovers>>,
 }
+
+/// A scope's spans, and the covers that were derived from them.
+type CachedCovers = (Arc<ExternalSpans>, Arc<ExternalCovers>);
 
 /// The candles of all sources that one file has for an interval and a time range.
 struct CachedPart {

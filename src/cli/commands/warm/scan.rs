@@ -102,7 +102,12 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
             true => args.explain_no_rows(progress.is_some()).to_owned(),
             false => table::draw(&factors.rows, &args.layout(), &screen.terminal),
         };
-        origin_line(&factors.origin) + &body + progress.as_deref().unwrap_or_default()
+        let is_cut = args.limit.is_none()
+            && args.since.is_none()
+            && factors.rows.len() == DEFAULT_LIMIT as usize;
+        let more =
+            if is_cut { "these are the first 20 pairs; for more, raise --limit\n" } else { "" };
+        origin_line(&factors.origin) + &body + more + progress.as_deref().unwrap_or_default()
     })?;
     Ok(Exit::Done)
 }

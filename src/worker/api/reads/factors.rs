@@ -164,7 +164,7 @@ impl WorkerApi {
         let mut past = self
             .run_on_read_pool(move || PastFactors::new(reader, hot, spans, &selection, every))
             .await?;
-        let mut next = move || {
+        let next = move || {
             let rows_at =
                 |(time, rows): (WallTime, Vec<FactorRow>)| filter.apply(rows.into_iter(), time);
             Ok(past
@@ -175,7 +175,7 @@ impl WorkerApi {
             return respond_with_rows(
                 format,
                 origin,
-                &self.run_on_read_pool(move || next()).await?.unwrap_or_default(),
+                &self.run_on_read_pool(next).await?.unwrap_or_default(),
             );
         }
         // The rows are computed after the header is sent, so each has its own quality.

@@ -66,6 +66,26 @@ async fn fetched_history_gives_every_factor() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn price_before_the_oldest_minutes_comes_from_longer_candles() {
+    let market = Market::start().await;
+    let (end, as_of) = (LIVE_US + 2 * MINUTE_US, LIVE_US - 22 * MINUTE_US);
+    // The minutes begin two before the start of the four-hour return, and neither has a trade.
+    let at_us = as_of - 4 * HOUR_US;
+    assert!(market.trades(&(at_us - 2 * MINUTE_US..at_us)).is_empty());
+    let starts = [
+        (Interval::Minute, at_us - 2 * MINUTE_US),
+        (Interval::FiveMinutes, end - 10 * HOUR_US),
+        (Interval::Hour, end - 50 * HOUR_US),
+    ];
+    let groups = starts.map(|(interval, start)| market.group(interval, start..end));
+    market.store(1, CandleOrigin::Venue, groups.into()).await;
+    let row = row_as_of(&market.lab, WallTime(as_of / 1000)).await;
+    let earlier = market.trades(&(0..at_us)).last().unwrap().0 as f64 / 10.0;
+    assert_close(row.return_4h, row.price / earlier - 1.0);
+    assert!(!row.reason.contains("return_4h"), "{row:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn past_rows_equal_the_live_ones_unless_they_are_revised() {
     let market = Market::start().await;
     market.fetch(9).await;

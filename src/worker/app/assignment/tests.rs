@@ -94,7 +94,7 @@ async fn served(lab: &TestWorkers, region: &str) -> ServedMinutes {
 
 /// Returns the bytes of a region's event log that its slowest scope has not acknowledged.
 fn backlog(lab: &TestWorkers, region: &str) -> u64 {
-    lab.site(region).shared.log.backlog_bytes().into_iter().map(|(_, bytes)| bytes).max().unwrap()
+    lab.site(region).shared.log.backlog_bytes().into_values().max().unwrap()
 }
 
 async fn start(symbols: &str) -> TestWorkers {

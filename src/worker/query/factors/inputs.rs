@@ -26,9 +26,11 @@ pub struct FactorRequest<'a> {
 /// The finest candles around one time, or where to find them.
 enum Lookup {
     /// The last minute before that time in its hour, from the warm tier.
-    Warm(Option<IntervalCandle>),
+    Warm(Box<Option<IntervalCandle>>),
     /// The candles of this interval in the window that contains this time.
     Read(Interval, u64),
+    /// For an hour in which short candles begin: these if they have a price before the time, and else longer ones.
+    Either { short: Interval, long: Interval, hour_us: u64, at_us: u64 },
 }
 
 /// The windows of fine candles that a batch needs, and then their content.
@@ -86,7 +88,8 @@ pub fn compute(
         let references = references.collect::<Result<Vec<_>, _>>()?;
         let (window, earlier) = hours_of(*request);
         let last_hour = window.last().or(earlier).map(|it| it.candle.open_us);
-        let last_hour = last_hour.filter(|_| !matches!(references[0], Lookup::Warm(Some(_))));
+        let last_hour =
+            last_hour.filter(|_| !matches!(&references[0], Lookup::Warm(it) if it.is_some()));
         let last_hour = last_hour
             .map(|it| fine.request(reader, request.source, it..it + HOUR_US))
             .transpose()?;
@@ -144,22 +147,39 @@ impl<'a> FineCandles<'a> {
         times: Range<u64>,
     ) -> Result<Lookup, QueryError> {
         let interval = resolution(reader, source, times.end);
-        let window = if interval > Interval::Hour {
+        if interval > Interval::Hour {
             let start = interval.floor(times.end.saturating_sub(PRICE_LOOKBACK_US));
-            start..interval.ceil(times.end)
-        } else if interval == Interval::Hour {
-            return Ok(Lookup::Read(interval, times.start));
-        } else if times.is_empty() {
+            self.want(source, interval, start..interval.ceil(times.end));
+            return Ok(Lookup::Read(interval, start));
+        }
+        if interval == Interval::Hour || times.is_empty() {
             return Ok(Lookup::Read(Interval::Hour, times.start));
-        } else if interval == Interval::Minute
+        }
+        if interval == Interval::Minute
             && let Some(last) = reader.last_warm_minute(source, times.clone())?
         {
-            return Ok(Lookup::Warm(last));
-        } else {
-            times.start..times.start + HOUR_US
+            return Ok(Lookup::Warm(Box::new(last)));
+        }
+        let hour = times.start..times.start + HOUR_US;
+        self.want(source, interval, hour.clone());
+        let reaches_hour = |it: &Interval| {
+            let before = times.start..it.floor(times.end);
+            let doubt = source.timeline.unproven_reason_at(*it, before.clone(), false);
+            before.is_empty() || !doubt.is_some_and(UnprovenReason::voids_values)
         };
+        let mut longer = Interval::ALL.into_iter().filter(|it| *it >= interval);
+        let long = source.timeline.external().and_then(|_| longer.find(reaches_hour));
+        let Some(long) = long.filter(|it| *it > interval) else {
+            return Ok(Lookup::Read(interval, hour.start));
+        };
+        if long < Interval::Hour {
+            self.want(source, long, hour);
+        }
+        Ok(Lookup::Either { short: interval, long, hour_us: times.start, at_us: times.end })
+    }
+
+    fn want(&mut self, source: SourceView<'a>, interval: Interval, window: Range<u64>) {
         self.wanted.entry((interval, window.start, window.end)).or_default().push(source);
-        Ok(Lookup::Read(interval, window.start))
     }
 
     fn read(&mut self, reader: &CandleReader) -> Result<(), QueryError> {
@@ -184,12 +204,26 @@ impl<'a> FineCandles<'a> {
             Lookup::Warm(last) => {
                 NearbyCandles { interval: Interval::Minute, candles: last.as_slice() }
             }
-            &Lookup::Read(interval, at_us) => {
-                let run = self.found.range((interval, 0)..=(interval, at_us)).next_back();
-                let candles =
-                    run.map_or(&[][..], |(_, rows)| source.rows_in(rows, |it| &it.candle));
-                NearbyCandles { interval, candles }
+            &Lookup::Read(interval, at_us) => self.found_at(source, interval, at_us),
+            &Lookup::Either { short, long, hour_us, at_us } => {
+                let nearby = self.found_at(source, short, hour_us);
+                let before = hour_us..short.floor(at_us);
+                match nearby.candles.iter().any(|it| before.contains(&it.candle.open_us)) {
+                    true => nearby,
+                    false => self.found_at(source, long, hour_us),
+                }
             }
         }
+    }
+
+    fn found_at(
+        &self,
+        source: SourceView<'_>,
+        interval: Interval,
+        at_us: u64,
+    ) -> NearbyCandles<'_> {
+        let run = self.found.range((interval, 0)..=(interval, at_us)).next_back();
+        let candles = run.map_or(&[][..], |(_, rows)| source.rows_in(rows, |it| &it.candle));
+        NearbyCandles { interval, candles }
     }
 }

@@ -24,6 +24,9 @@ const CHUNK_MINUTES: u64 = 200_000;
 /// The longest time between a chunk's first and last row, which bounds its hourly candles.
 const CHUNK_SPAN_US: u64 = 7 * 24 * 3_600_000_000;
 
+/// A time and its rows.
+pub type RowsAt = (WallTime, Vec<FactorRow>);
+
 /// Yields the rows of the selected sources for the multiples of an interval, oldest first.
 pub struct PastFactors {
     reader: CandleReader,
@@ -75,7 +78,7 @@ impl PastFactors {
     }
 
     /// Returns the rows of the next times. Each time has its rows in the order of venue and symbol.
-    pub fn next_chunk(&mut self) -> Result<Option<Vec<(WallTime, Vec<FactorRow>)>>, QueryError> {
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<RowsAt>>, QueryError> {
         let times = self.next_times();
         let Some((first, last)) = times.first().zip(times.last()) else { return Ok(None) };
         let mut sources: Vec<_> = self.reader.sources(&self.selection).collect();

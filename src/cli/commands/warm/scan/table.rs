@@ -7,7 +7,7 @@ use cryptorun_view::render::text::{NONE, format_time};
 use cryptorun_view::terminal::TerminalInfo;
 
 const COLUMN_GAP: usize = 2;
-/// Begins the part of a row's reason that lists the returns whose earlier price comes from a longer candle.
+/// Begins the part of a row's reason that lists the factors that are estimated.
 const ESTIMATED: &str = "estimated";
 
 pub struct Layout {
@@ -121,7 +121,7 @@ fn legend(columns: &[Cells], hidden: &[&str]) -> String {
     let lines = [
         (!units.is_empty()).then(|| units.join(" · ")),
         shows("", &|it| it.starts_with('~')).then(|| {
-            "~: estimated, since the earlier price comes from a candle longer than a minute"
+            "~: estimated from fetched or imported candles that lack minutes or the quote volume"
                 .to_owned()
         }),
         shows("INPUT", &|it| it.ends_with('*'))
