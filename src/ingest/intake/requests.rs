@@ -33,15 +33,17 @@ pub(super) struct Requests {
     rate_limit_rejections: u32,
     /// The venue's last error that named no pair: the likely reason for an unanswered request.
     unattributed_error: Option<String>,
-    /// The removed pairs whose subscriptions are still to be ended.
-    removed: BTreeMap<Channel, BTreeSet<Symbol>>,
+    /// The removed pairs whose subscriptions are still to be ended, by channel and by whether they still trade. The two
+    /// kinds never share a request, because a venue may refuse all of a request that names a delisted pair.
+    removed: BTreeMap<(Channel, bool), BTreeSet<Symbol>>,
 }
 
 impl Requests {
     /// Schedules the requests that unsubscribe a removed pair.
     pub(super) fn end_subscriptions(&mut self, stream: &Stream) {
         for channel in Channel::ALL.iter().filter(|it| stream.may_be_subscribed(**it)) {
-            self.removed.entry(*channel).or_default().insert(stream.source.symbol.clone());
+            let symbols = self.removed.entry((*channel, stream.is_traded())).or_default();
+            symbols.insert(stream.source.symbol.clone());
         }
     }
 
@@ -61,7 +63,7 @@ impl Intake {
         }
         let before = out.len();
         // Unsubscribe removed pairs first: until then they count towards the connection's limit on pairs.
-        for (channel, symbols) in &mut self.requests.removed {
+        for ((channel, _), symbols) in &mut self.requests.removed {
             while !symbols.is_empty() && out.len() - before < MESSAGES_PER_BATCH {
                 let next = std::iter::from_fn(|| symbols.pop_first());
                 let next: Vec<Symbol> = next.take(self.capabilities.pairs_per_request).collect();

@@ -1,7 +1,6 @@
 //! A pair's subscription to one channel. It is requested, acknowledged, or set aside after a failure and retried later.
 
 use super::Stream;
-use crate::model::PairStatus;
 use crate::venue::Channel;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
@@ -169,12 +168,9 @@ impl Stream {
         matches!(state, Some(State::Active | State::Renewing))
     }
 
-    /// Returns whether the venue may hold a subscription to the channel. It holds none for a pair that it has delisted,
-    /// and may refuse a whole request that names such a pair.
+    /// Returns whether the venue may hold a subscription to the channel, even if it has since delisted the pair.
     pub fn may_be_subscribed(&self, channel: Channel) -> bool {
-        let is_listed = !self.is_unlisted
-            && self.instrument.as_ref().is_some_and(|it| it.status != PairStatus::Delisted);
-        self.subscription(channel).filter(|_| is_listed).is_some_and(|it| match it.state {
+        self.subscription(channel).is_some_and(|it| match it.state {
             State::Due | State::SetAside { subscribed: false, .. } => it.is_unanswered,
             _ => true,
         })

@@ -191,6 +191,18 @@ fn full_connection_swaps_pairs_within_the_limits_and_leaves_the_others_alone() {
 }
 
 #[test]
+fn delisted_pair_frees_its_place_on_the_connection() {
+    let (all, mut streams) = (pairs(4), BTreeSet::new());
+    let mut harness = open_binance(&all);
+    serve_as_binance(&mut harness, &mut streams, &all, 2);
+    serve_as_binance(&mut harness, &mut streams, &all[..3], 70);
+    assert!(harness.symbol_report("P003/USD").set_aside.is_some());
+    harness.follow(&all[..2]);
+    serve_as_binance(&mut harness, &mut streams, &all[..3], 3);
+    assert_eq!(streams, binance_streams(&all[..2]));
+}
+
+#[test]
 fn new_listing_is_subscribed_within_seconds_although_the_first_list_lacks_it() {
     let (all, mut streams) = (pairs(3), BTreeSet::new());
     let mut harness = open_binance(&all[..2]);

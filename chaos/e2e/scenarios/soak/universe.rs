@@ -58,11 +58,16 @@ pub async fn run(arguments: &Arguments) -> Result {
 
         begin_part("universe, stored trades");
         let end = SystemClock.wall();
-        let mut spans =
-            Vec::from_iter(world.options.symbols().into_iter().map(|it| (it, begun..end)));
+        let is_delisted = |symbol: &str| {
+            observer.changes.iter().any(|it| it.kind == Change::Delisted && it.symbol == symbol)
+        };
+        let steady = world.options.symbols().into_iter().filter(|it| !is_delisted(it));
+        let mut spans = Vec::from_iter(steady.map(|it| (it, begun..end)));
         spans
             .extend(observer.added_pairs().map(|(symbol, followed_at)| (symbol, followed_at..end)));
-        stored::check_event_logs_of(world, &spans).await
+        stored::check_event_logs_of(world, &spans).await?;
+        // The hot routes no longer serve the delisted pairs, but the tables must have their last trades.
+        stored::check_tables(world, &(begun..end)).await
     })
     .await
 }
@@ -165,7 +170,12 @@ async fn switch_over(
 }
 
 async fn read_spans(world: &World) -> Result<Vec<UniverseRow>> {
-    Ok(world.cli_json::<UniverseStatus>(&["universe", "--history"]).await?.rows)
+    let mut rows = Vec::new();
+    for tier in ["warm", "cold"] {
+        let command = ["universe", "--history", "--tier", tier];
+        rows.extend(world.cli_json::<UniverseStatus>(&command).await?.rows);
+    }
+    Ok(rows)
 }
 
 /// Checks that each listed or delisted pair has one span for each scope and venue, which begins or ends in time.
