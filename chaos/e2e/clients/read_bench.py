@@ -42,6 +42,8 @@ SPARSE_KINDS = {
 }
 SPARSE_STORED = "SELECT count(*), count(DISTINCT filename) FROM read_parquet($1, filename = true) WHERE venue = 'bench'"
 SPARSE_IMPORT_MAX_S = 120
+# The time in which the regions copy and compact the files of an import.
+SETTLE_S = 45
 HOURS = """SELECT * FROM read_parquet($1) WHERE interval = '1h' AND venue = 'bench' AND time >= now() - INTERVAL 200 HOUR
     QUALIFY revision = max(revision) OVER (PARTITION BY venue, symbol, time) ORDER BY venue, symbol, time"""
 
@@ -89,7 +91,7 @@ def first_request_after_a_start(world: Demo, region: str) -> float:
 
 
 def factors(program: Path) -> None:
-    with demo(program, "--no-history", "--pairs=365") as world:
+    with demo(program, "--no-history", "--pairs=252") as world:
         worker = Worker(world, REGIONS[0])
         rows = json.loads(world.run("data", "coverage", "-o", "json", codes=(0, 1)))
         live = {
@@ -98,8 +100,10 @@ def factors(program: Path) -> None:
         import_history(world, [list(it) for it in sorted(live)])
         wait_for("factors", lambda: sum(it["rsi"] is not None for it in worker.rows("factors")) > len(live) / 2, 300)
         count = len(worker.rows("factors"))
+        time.sleep(SETTLE_S)
         times = []
-        for _ in range(1_000):
+        # The requests span more than a minute, and so include the closing of every pair's candle.
+        for _ in range(3_000):
             times.append(seconds(lambda: worker.open("factors", sort="return_24h").read()) * 1000)
             time.sleep(0.02)
         p50, p99 = statistics.median(times), statistics.quantiles(times, n=100)[98]

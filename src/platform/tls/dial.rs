@@ -22,6 +22,9 @@ use super::{ClientTls, Reason, ServerTls, TlsError, error_chain, spiffe_of};
 
 /// How long a rejected client has to read the TLS alert. A transoceanic round trip takes 0.3 s.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The most that a server encrypts for one write to its socket. With rustls' 64 KiB, each write ends in a tiny segment,
+/// so that a large response fills the congestion window and waits for a delayed acknowledgement.
+const WRITE_BYTES_MAX: usize = 512 << 10;
 
 /// The client side of a TLS connection.
 pub type TlsIo = tokio_rustls::client::TlsStream<TcpStream>;
@@ -194,7 +197,7 @@ impl ServerTls {
         let built = self.config().map_err(|error| reject(error_chain(&error))).ok()?;
         let acceptor = TlsAcceptor::from(Arc::clone(&built.config));
         stream.set_nodelay(true).map_err(|error| reject(error.to_string())).ok()?;
-        let handshake = acceptor.accept(stream).into_fallible();
+        let handshake = acceptor.accept_with(stream, |it| it.set_buffer_limit(Some(WRITE_BYTES_MAX))).into_fallible();
         let stream = match timeout_at(deadline, handshake).await {
             Ok(Ok(stream)) => stream,
             Ok(Err((error, stream))) => {
