@@ -104,7 +104,9 @@ impl<R: ExportRow> Encoder<R> {
                 }
             }
             Target::Json => {
-                out.reserve(rows.len() * R::COLUMNS.iter().map(|it| it.0.len() + 16).sum::<usize>());
+                out.reserve(
+                    rows.len() * R::COLUMNS.iter().map(|it| it.0.len() + 16).sum::<usize>(),
+                );
                 for row in rows {
                     if std::mem::replace(&mut self.has_rows, true) {
                         out.extend(b",\n");

@@ -34,6 +34,8 @@ pub struct RequiredApprovals {
     approvals: BTreeMap<PromotionId, BTreeMap<OperatorId, ObservedApproval>>,
     requests: BTreeMap<PromotionId, (Actor, LogTime)>,
     granted_tokens: BTreeMap<PromotionId, Token>,
+    /// The promotions that a user has started alone by break-glass.
+    broken_glass: BTreeSet<PromotionId>,
     /// The approvers of each rule change.
     rule_approvers: BTreeMap<RuleId, BTreeSet<OperatorId>>,
     /// When the first notification of each promotion request was delivered.
@@ -152,7 +154,9 @@ impl RequiredApprovals {
                 && name.key.as_ref().is_none_or(is_enrolled)
         };
         let count = names.map_or(0, |names| names.iter().filter(is_current).count());
-        let alone = machine.unreviewed_break_glass().contains_key(&id);
+        // The review of a break-glass move may come before its grant.
+        let alone = machine.unreviewed_break_glass().contains_key(&id)
+            || self.broken_glass.contains(&id) && count > 0;
         let enough = count >= scope.policy.people as usize || alone;
         if !enough && !self.is_allowed_on_silence(scope, id, machine, count) {
             let all: Vec<_> =
@@ -193,6 +197,7 @@ impl Invariant for RequiredApprovals {
         let (machine, mut wrong) = (seen.machine, Ok(()));
         let Some(entry) = entry_of(seen) else { return Ok(()) };
         let is_signed = machine.roster().is_some();
+        self.broken_glass.extend(machine.unreviewed_break_glass().keys());
         match (&entry.command, &entry.actor) {
             (Command::RequestPromotion(_), actor) => {
                 let newest = machine.promotions().last_key_value();

@@ -197,7 +197,9 @@ impl ServerTls {
         let built = self.config().map_err(|error| reject(error_chain(&error))).ok()?;
         let acceptor = TlsAcceptor::from(Arc::clone(&built.config));
         stream.set_nodelay(true).map_err(|error| reject(error.to_string())).ok()?;
-        let handshake = acceptor.accept_with(stream, |it| it.set_buffer_limit(Some(WRITE_BYTES_MAX))).into_fallible();
+        let handshake = acceptor
+            .accept_with(stream, |it| it.set_buffer_limit(Some(WRITE_BYTES_MAX)))
+            .into_fallible();
         let stream = match timeout_at(deadline, handshake).await {
             Ok(Ok(stream)) => stream,
             Ok(Err((error, stream))) => {
