@@ -1,11 +1,12 @@
 //! Tests that the completeness and age reported by the routes agree with the venue's own trade list.
 
 use super::*;
-use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, warm};
+use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Trade;
 use crate::tiers::cold::import::{ImportBatch, ImportJob};
 use crate::tiers::cold::writer;
+use crate::tiers::sources::SourceSet;
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades, FactorRow};
 use cryptorun_archive::version::ImportNote;
@@ -420,6 +421,21 @@ async fn stream_resumes_in_any_region_and_resends_revised_candles() {
     assert_eq!(of(&moved, "candle", "trades"), [300]);
     let unknown_cursor = collect_events(&lab, EAST, "1-0-0-7-7", 2).await;
     assert_eq!(unknown_cursor.iter().filter(|it| it.0 == "reset").count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_stream_includes_a_pair_that_is_added() {
+    let (lab, added) = (start_workers(10, &[BTC]).await, "SOL/USD");
+    let (api, _folder) = api_of(lab.site(WEST).shared);
+    let body = send(&api, user("ana"), Method::GET, "/v1/data/stream").await.into_body();
+    let both = SourceSet::new([BTC, added].map(source).into(), Default::default(), lab.now());
+    api.handles.get(&warm()).unwrap().sources.set(both);
+    api.hot.follow_scopes();
+    let symbols = [BTC, added];
+    let frames = body.into_data_stream().take_until(Box::pin(lab.run(5, &symbols)));
+    let text: String =
+        frames.map(|it| String::from_utf8_lossy(&it.unwrap()).into_owned()).collect().await;
+    assert_eq!(symbols.map(|it| text.matches(it).count()), [5, 5], "{text}");
 }
 
 #[tokio::test(start_paused = true)]

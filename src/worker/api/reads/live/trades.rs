@@ -14,7 +14,8 @@ use cryptorun_archive::scan::Selection;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// When a stream resumes in another region, it starts this long before the client's last trade, because regions receive
 /// trades in different orders.
@@ -23,6 +24,9 @@ const OVERLAP_US: u64 = 60_000_000;
 pub struct TradeWatch {
     api: WorkerApi,
     peer: Peer,
+    selection: Selection,
+    /// The worker's sources when `sent_ids` was last extended.
+    sources: Arc<BTreeSet<Source>>,
     tail: TradeTail,
     /// The trade ids already sent, for each selected source. They are used to skip duplicates, because the event log
     /// may hold a trade twice.
@@ -41,10 +45,6 @@ impl TradeWatch {
         selection: &Selection,
         after: Option<TradeStreamCursor>,
     ) -> Self {
-        let is_served = |it: &&Source| is_source_selected(selection, it) && api.may_send(it, peer);
-        let sources = api.hot.sources();
-        let served = sources.iter().filter(is_served);
-        let sent_ids = served.map(|it| (it.clone(), IdSet::new())).collect();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
         if let Some(TradeStreamCursor { at, at_us }) = after {
             match api.log.tail_after(at, at_us) {
@@ -57,7 +57,25 @@ impl TradeWatch {
                 }
             }
         }
-        Self { api: api.clone(), peer: peer.clone(), tail, sent_ids, replay, needs_reset }
+        let (api, peer, selection) = (api.clone(), peer.clone(), selection.clone());
+        let (sources, sent_ids) = Default::default();
+        let mut watch = Self { api, peer, selection, sources, tail, sent_ids, replay, needs_reset };
+        watch.add_new_sources();
+        watch
+    }
+
+    /// Adds the selected sources that the worker has begun to follow.
+    fn add_new_sources(&mut self) {
+        let sources = self.api.hot.sources();
+        if Arc::ptr_eq(&sources, &self.sources) {
+            return;
+        }
+        for source in sources.iter().filter(|it| is_source_selected(&self.selection, it)) {
+            if self.api.may_send(source, &self.peer) {
+                self.sent_ids.entry(source.clone()).or_default();
+            }
+        }
+        self.sources = sources;
     }
 
     /// Waits for new trades and returns their events. Returns `None` once the caller may no longer read them.
@@ -67,6 +85,7 @@ impl TradeWatch {
         }
         let trades = self.tail.next().await.ok()?;
         self.api.check_tier(&self.peer, Tier::Hot).ok()?;
+        self.add_new_sources();
         let (mut steps, mut times) = (Vec::new(), TimeWriter::default());
         for LoggedTrade { trade, at } in trades {
             if self.replay.is_some_and(|(from_us, end)| at < end && trade.at_us < from_us) {
