@@ -1,4 +1,5 @@
 # A cryptorun deployment. After each edit, run: cryptorun deploy render
+# Other keys: docs/configuration.md
 cluster: prod
 
 # One host per region, by DNS name or IP address. The first region starts as the primary.
@@ -21,5 +22,3 @@ mode: approve # auto: fail over without approval
 
 # Where Prometheus sends its alerts.
 # alertmanager: alerts.internal:9093
-
-# Other keys: docs/configuration.md
