@@ -325,6 +325,17 @@ mod tests {
         [NearbyCandles { interval, candles }; 6]
     }
 
+    /// Computes the factors of a source whose spans without candles are proven empty.
+    fn with_proven_gaps<'a>(
+        as_of_us: u64,
+        hours: &'a [IntervalCandle],
+        nearby: [NearbyCandles<'a>; 6],
+    ) -> FactorRow {
+        let gap_unproven_reason = &|_, _, _| None;
+        compute(&FactorInput { as_of_us, hours, earlier_candle: None, nearby, gap_unproven_reason })
+            .unwrap()
+    }
+
     #[test]
     fn returns_from_longer_candles_are_estimated_or_null() {
         let hours: Vec<_> =
@@ -333,16 +344,7 @@ mod tests {
         let at = |minutes: u64| {
             let mut nearby = nearby(Interval::Hour, &[]);
             nearby[0] = NearbyCandles { interval: Interval::Minute, candles: &latest };
-            let (as_of_us, hours) = (200 * HOUR + minutes * 60_000_000, &hours);
-            let gap_unproven_reason = &|_, _, _| None;
-            compute(&FactorInput {
-                as_of_us,
-                hours,
-                earlier_candle: None,
-                nearby,
-                gap_unproven_reason,
-            })
-            .unwrap()
+            with_proven_gaps(200 * HOUR + minutes * 60_000_000, &hours, nearby)
         };
         let row = at(10);
         assert_eq!((row.return_1h, row.return_4h), (None, None));
@@ -360,16 +362,7 @@ mod tests {
     fn turnover_is_estimated_from_the_typical_price_without_a_quote_volume() {
         let mut hours: Vec<_> = (0..25).map(|n| hour(n, 10, 2)).collect();
         let of = |hours: &[IntervalCandle]| {
-            let (as_of_us, nearby) = (25 * HOUR, nearby(Interval::Minute, &[]));
-            let gap_unproven_reason = &|_, _, _| None;
-            compute(&FactorInput {
-                as_of_us,
-                hours,
-                earlier_candle: None,
-                nearby,
-                gap_unproven_reason,
-            })
-            .unwrap()
+            with_proven_gaps(25 * HOUR, hours, nearby(Interval::Minute, &[]))
         };
         assert_eq!((of(&hours).turnover_24h, of(&hours).complete), (Some(480.0), true));
         (hours[7].candle.quote_volume, hours[7].candle.high) = (None, 13 * ONE);
@@ -429,14 +422,7 @@ mod tests {
             candle(30 * HOUR + 600_000_000, 1, 1),
         ];
         let of = |hours: &[IntervalCandle]| {
-            compute(&FactorInput {
-                as_of_us: 30 * HOUR + 600_000_000,
-                hours,
-                nearby: nearby(Interval::Minute, &minutes),
-                earlier_candle: None,
-                gap_unproven_reason: &|_, _, _| None,
-            })
-            .unwrap()
+            with_proven_gaps(30 * HOUR + 600_000_000, hours, nearby(Interval::Minute, &minutes))
         };
         let row = of(&hours);
         assert_eq!((row.price, row.return_1h), (258.0, Some(1.0)));

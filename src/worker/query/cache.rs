@@ -1,4 +1,4 @@
-//! What reads of the cold tables keep in memory between requests. Files and table versions are immutable.
+//! An in-memory cache for reads of the cold tables. Files and table versions are immutable.
 
 use crate::tiers::quality::ExternalCover;
 use cryptorun_archive::candles::TableCandle;

@@ -21,7 +21,7 @@ use cryptorun_core::types::quality::UnprovenReason;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// What replaces the candle that trades give for one interval.
+/// The replacement for a candle that was computed from trades.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replacement {
     /// The stored candles of this origin and interval.

@@ -23,7 +23,7 @@ const PAGE_VERSIONS: usize = 64;
 /// The writer asks for the spans of the latest version, and readers for those of the latest replicated one.
 const CACHED_SPANS_MAX: usize = 2;
 
-/// What the tables' versions state about one import.
+/// The state of one import, as recorded in the table versions.
 #[derive(Clone, Debug, Default)]
 pub struct ImportRecord {
     pub status: ImportStatus,
