@@ -6,7 +6,9 @@ use crate::file::{
     self, ColumnType, Columns, FileError, Layout, RowGroupWriter, put_decimals, put_longs,
     put_texts,
 };
-use crate::merge::{self, Column};
+use crate::merge::SortedRows;
+use crate::row_batch::RowBatch;
+use arrow_array::types::{Decimal128Type, Int32Type as ArrowInt32Type, Int64Type};
 use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::{BoolType, Int32Type};
 use parquet::file::reader::ChunkReader;
@@ -154,36 +156,54 @@ pub(crate) fn put_value_columns<'a>(
 ///
 /// Only a small batch of each file is in memory. Files must be verified first: the Parquet reader panics on damaged
 /// bytes. Fails if a file is unreadable or has another table's schema.
-pub fn scan<R: ChunkReader + 'static>(
+pub fn scan<R: ChunkReader + Clone + 'static>(
     files: Vec<R>,
     mut visit: impl FnMut(TableCandle),
 ) -> Result<(), FileError> {
-    let files = merge::open(files)?;
-    merge::visit_sorted(&LAYOUT, &merge::schema(&LAYOUT, &files)?, &files, |columns, rows| {
-        for row in rows.clone() {
-            visit(read_candle(columns, row).ok_or(FileError::Malformed { row, column: "value" })?);
-        }
-        Ok(rows.len())
-    })
+    let mut sorted = SortedRows::open(&LAYOUT, files)?;
+    while let Some(rows) = sorted.next_rows()? {
+        read_rows(&RowBatch(rows))?.into_iter().for_each(&mut visit);
+    }
+    Ok(())
 }
 
-fn read_candle(columns: &[Column], row: usize) -> Option<TableCandle> {
-    Some(TableCandle {
-        venue: columns[0].text(row)?.to_owned().into(),
-        symbol: Symbol::parse_exact(columns[1].text(row)?).ok()?,
-        open_us: columns[2].long(row)?.cast_unsigned(),
-        open: columns[3].decimal(row)?,
-        high: columns[4].decimal(row)?,
-        low: columns[5].decimal(row)?,
-        close: columns[6].decimal(row)?,
-        volume: columns[7].decimal(row)?,
-        quote_volume: Some(columns[8].decimal(row)?),
-        trades: Some(columns[9].long(row)?.cast_unsigned()),
-        taker_buy_volume: columns[12].decimal(row),
+/// Converts rows of `candles` or `candles_by_interval`.
+pub(crate) fn read_rows(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError> {
+    let (complete, revisions) =
+        (rows.flags("complete")?, rows.values::<ArrowInt32Type>("revision")?);
+    let mut candles = read_values(rows)?;
+    for ((candle, complete), revision) in candles.iter_mut().zip(complete).zip(revisions) {
+        (candle.complete, candle.revision) = (complete, revision.cast_unsigned());
+    }
+    Ok(candles)
+}
+
+/// Converts the columns that all tables of candles have.
+pub(crate) fn read_values(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError> {
+    let (venues, symbols, times_us) = (rows.venues()?, rows.symbols()?, rows.times()?);
+    let [open, high, low, close, volume] =
+        ["open", "high", "low", "close", "volume"].map(|name| rows.decimals(name));
+    let (open, high, low, close, volume) = (open?, high?, low?, close?, volume?);
+    let quote_volumes = rows.optional::<Decimal128Type>("quote_volume")?;
+    let taker_buy_volumes = rows.optional::<Decimal128Type>("taker_buy_volume")?;
+    let trades = rows.optional::<Int64Type>("trades")?;
+    let candle = |row: usize| TableCandle {
+        venue: venues[row].clone(),
+        symbol: symbols[row].clone(),
+        open_us: times_us[row].cast_unsigned(),
+        open: open[row],
+        high: high[row],
+        low: low[row],
+        close: close[row],
+        volume: volume[row],
+        quote_volume: quote_volumes[row],
+        trades: trades[row].map(i64::cast_unsigned),
+        taker_buy_volume: taker_buy_volumes[row],
         origin: CandleOrigin::Trades,
-        complete: columns[10].boolean(row)?,
-        revision: columns[11].int(row)?.cast_unsigned(),
-    })
+        complete: true,
+        revision: 0,
+    };
+    Ok((0..rows.len()).map(candle).collect())
 }
 
 #[cfg(test)]

@@ -162,11 +162,11 @@ pub fn parse_data_files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
         };
         column.read_records(usize::MAX, Some(&mut Vec::new()), None, &mut paths)?;
     }
-    let named = |(row, path): (usize, &ByteArray)| {
+    let named = |path: &ByteArray| {
         let file = std::str::from_utf8(path.data()).ok().and_then(DataFile::from_path);
-        file.ok_or(FileError::Malformed { row, column: "path" })
+        file.ok_or(FileError::Malformed { column: "path" })
     };
-    paths.iter().enumerate().map(named).collect()
+    paths.iter().map(named).collect()
 }
 
 /// The version of the checkpoint format. A checkpoint with another version is rebuilt, because older versions stored

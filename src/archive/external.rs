@@ -17,13 +17,14 @@ pub use batch::{
 };
 pub use spans::{ExternalSpan, ExternalSpans, SpanHistory, SpanKey, uncovered};
 
-use crate::candles::{CandleOrigin, TableCandle};
+use crate::candles::{self, CandleOrigin, TableCandle};
 use crate::file::{
     self, ColumnType, FileError, Layout, put_decimals, put_longs, put_optional_decimals, put_texts,
 };
 use crate::intervals::Interval;
-use crate::scan::{Scanner, SelectedRows, Selection};
-use parquet::data_type::{ByteArrayType, Int64Type};
+use crate::row_batch::RowBatch;
+use crate::scan::{Scanner, Selection};
+use parquet::data_type::Int64Type;
 use parquet::file::reader::ChunkReader;
 use parquet::file::writer::SerializedFileWriter;
 use std::sync::Arc;
@@ -57,10 +58,7 @@ pub(crate) const LAYOUT: Layout = Layout {
 
 const INTERVAL: usize = 2;
 const TIME: usize = 3;
-const OPEN: usize = 4;
-const VOLUME: usize = 8;
 const ORIGIN: usize = 12;
-const IMPORT: usize = 13;
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,41 +102,44 @@ pub fn write(rows: &[ExternalCandle]) -> Result<Vec<u8>, FileError> {
 }
 
 /// Returns the selected candles of one interval from a verified file, by source and time.
-pub fn read<R: ChunkReader + 'static>(
+pub fn read<R: ChunkReader + Clone + 'static>(
     file: R,
     interval: Interval,
     selection: &Selection,
 ) -> Result<Vec<TableCandle>, FileError> {
     let (mut scanner, mut all) = (Scanner::open(file)?, Vec::new());
-    while let Some(picked) = scanner.next_selected_rows(selection, TIME, Some(interval))? {
+    while let Some(picked) = scanner.next_rows(selection, Some(interval))? {
         all.extend(read_candles(&picked)?);
     }
     Ok(all)
 }
 
 /// Passes all rows of a verified file to `each`, one row group at a time.
-pub fn read_row_groups<R: ChunkReader + 'static>(
+pub fn read_row_groups<R: ChunkReader + Clone + 'static>(
     file: R,
     mut each: impl FnMut(Vec<ExternalCandle>) -> Result<(), FileError>,
 ) -> Result<(), FileError> {
     let (mut scanner, everything) = (Scanner::open(file)?, Selection::everything());
-    while let Some(picked) = scanner.next_selected_rows(&everything, TIME, None)? {
-        let intervals = parse_texts(&picked, INTERVAL, "interval", |it| it.parse().ok())?;
-        let imports = parse_texts(&picked, IMPORT, "import", |it| Some(Arc::from(it)))?;
-        let rows = read_candles(&picked)?.into_iter().zip(intervals).zip(imports);
-        each(
-            rows.map(|((candle, interval), import)| ExternalCandle { interval, candle, import })
-                .collect(),
-        )?;
+    while let Some(picked) = scanner.next_rows(&everything, None)? {
+        let intervals = picked.labels("interval", |it| it.parse::<Interval>().ok())?;
+        let imports = picked.labels("import", |it| Some(Arc::<str>::from(it)))?;
+        let rows = read_candles(&picked)?.into_iter().enumerate().map(|(row, candle)| {
+            ExternalCandle { interval: intervals[row], candle, import: Arc::clone(&imports[row]) }
+        });
+        each(rows.collect())?;
     }
     Ok(())
 }
 
 /// Returns whether a verified file has a row of an import.
-pub fn has_rows_of<R: ChunkReader + 'static>(file: R, import: &str) -> Result<bool, FileError> {
+pub fn has_rows_of<R: ChunkReader + Clone + 'static>(
+    file: R,
+    import: &str,
+) -> Result<bool, FileError> {
     let (mut scanner, everything) = (Scanner::open(file)?, Selection::everything());
-    while let Some(picked) = scanner.next_selected_rows(&everything, TIME, None)? {
-        if picked.column::<ByteArrayType>(IMPORT)?.iter().any(|it| it.data() == import.as_bytes()) {
+    while let Some(picked) = scanner.next_rows(&everything, None)? {
+        let is_of_import = picked.labels("import", |it| Some(it == import))?;
+        if (0..picked.len()).any(|row| is_of_import[row]) {
             return Ok(true);
         }
     }
@@ -197,47 +198,8 @@ fn put_row_group(
     Ok(())
 }
 
-fn read_candles(picked: &SelectedRows<'_>) -> Result<Vec<TableCandle>, FileError> {
-    let numbers: Vec<Vec<i128>> =
-        (OPEN..=VOLUME).map(|column| picked.decimals(column)).collect::<Result<_, _>>()?;
-    let quote_volumes = picked.optional_decimals("quote_volume")?;
-    let trades = picked.optional_column::<Int64Type>("trades")?;
-    let taker_buy_volumes = picked.optional_decimals("taker_buy_volume")?;
-    let origins = parse_texts(picked, ORIGIN, "origin", parse_origin)?;
-    let candles = picked.rows.iter().zip(origins).map(|(&(row, source, open_us), origin)| {
-        let (venue, symbol) = picked.sources[source].clone();
-        TableCandle {
-            venue,
-            symbol,
-            open_us,
-            open: numbers[0][row],
-            high: numbers[1][row],
-            low: numbers[2][row],
-            close: numbers[3][row],
-            volume: numbers[4][row],
-            quote_volume: quote_volumes[row],
-            trades: trades[row].map(i64::cast_unsigned),
-            taker_buy_volume: taker_buy_volumes[row],
-            origin,
-            complete: true,
-            revision: 0,
-        }
-    });
-    Ok(candles.collect())
-}
-
-/// Returns one parsed value per selected row. A run of equal texts is parsed once.
-fn parse_texts<T: Clone>(
-    picked: &SelectedRows<'_>,
-    index: usize,
-    column: &'static str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<Vec<T>, FileError> {
-    let (texts, mut values) = (picked.column::<ByteArrayType>(index)?, Vec::new());
-    for run in picked.rows.chunk_by(|a, b| texts[a.0].data() == texts[b.0].data()) {
-        let row = run[0].0;
-        let value = texts[row].as_utf8().ok().and_then(&parse);
-        values.resize(values.len() + run.len(), value.ok_or(FileError::Malformed { row, column })?);
-    }
-    Ok(values)
+fn read_candles(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError> {
+    let (origins, mut all) = (rows.labels("origin", parse_origin)?, candles::read_values(rows)?);
+    all.iter_mut().enumerate().for_each(|(row, candle)| candle.origin = origins[row]);
+    Ok(all)
 }

@@ -313,7 +313,7 @@ mod tests {
 
     fn candle(at_us: u64, price: i128, quantity: i128) -> IntervalCandle {
         let trade = TableTrade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
-        let candle = MinuteSum::new(&trade).finish(|_| true);
+        let candle = MinuteSum::of(&trade).finish(|_| true);
         IntervalCandle { interval: Interval::Minute, candle, closed: true, unproven_reason: None }
     }
 

@@ -3,23 +3,32 @@
 //! Prices and quantities are `DECIMAL(38,18)` regardless of the pair's scale, which is exact and gives all pairs one
 //! type. They use plain encoding, because polars and DuckDB read no other encoding for decimals of that width.
 
+use arrow_schema::{ArrowError, DataType as ArrowType, FieldRef, Schema, SchemaRef, TimeUnit};
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
+use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
+use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use parquet::arrow::{ArrowWriter, parquet_to_arrow_schema};
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
 use parquet::data_type::{
     ByteArray, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int64Type,
 };
 use parquet::errors::ParquetError;
-use parquet::file::properties::WriterProperties;
+use parquet::file::metadata::ParquetMetaDataReader;
+use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
+use parquet::file::reader::ChunkReader;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
-use parquet::schema::types::{ColumnPath, TypePtr};
+use parquet::schema::types::{ColumnPath, SchemaDescriptor, TypePtr};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
 /// The number of decimal places of prices and quantities.
 pub const SCALE: u8 = 18;
+const PRECISION: u8 = 38;
+/// The most rows per row group, which is DuckDB's row group size.
+pub(crate) const GROUP_ROWS: usize = 122_880;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
@@ -27,8 +36,10 @@ pub enum FileError {
     Parquet(#[from] ParquetError),
     #[error(transparent)]
     Disk(#[from] std::io::Error),
-    #[error("row {row} has an invalid {column}")]
-    Malformed { row: usize, column: &'static str },
+    #[error(transparent)]
+    Arrow(#[from] ArrowError),
+    #[error("a row has an invalid {column}")]
+    Malformed { column: &'static str },
     #[error("its content does not match the hash {hash}")]
     Damaged { hash: Hash },
     #[error("its columns have different numbers of rows")]
@@ -74,7 +85,7 @@ impl ColumnType {
     }
 
     /// Returns the definition of a column in Parquet's schema language.
-    pub fn parquet_field(self, name: &str) -> String {
+    fn parquet_field(self, name: &str) -> String {
         let (stored, annotation) = self.parquet_type();
         let is_optional =
             matches!(self, Self::OptionalDecimal | Self::OptionalLong | Self::OptionalDouble);
@@ -132,12 +143,67 @@ impl Layout {
     }
 }
 
-/// Creates a Parquet writer. The `increasing` columns are delta-encoded.
+/// Returns the Arrow type of text, which has few distinct values in every table and response.
+pub(crate) fn text_type() -> ArrowType {
+    ArrowType::Dictionary(Box::new(ArrowType::Int32), Box::new(ArrowType::Utf8))
+}
+
+pub(crate) fn time_type() -> ArrowType {
+    ArrowType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
+}
+
+pub(crate) fn decimal_type() -> ArrowType {
+    ArrowType::Decimal128(PRECISION, SCALE.cast_signed())
+}
+
+/// Returns the Arrow columns in which the rows of a Parquet schema are read and written.
+pub(crate) fn arrow_schema(stored: &SchemaDescriptor) -> Result<SchemaRef, FileError> {
+    let as_dictionary = |field: &FieldRef| match field.data_type() {
+        ArrowType::Utf8 => Arc::new((**field).clone().with_data_type(text_type())),
+        _ => Arc::clone(field),
+    };
+    let plain = parquet_to_arrow_schema(stored, None)?;
+    Ok(Arc::new(Schema::new(plain.fields().iter().map(as_dictionary).collect::<Vec<_>>())))
+}
+
+/// Reads a file's footer.
+pub(crate) fn read_metadata(file: &impl ChunkReader) -> Result<ArrowReaderMetadata, FileError> {
+    let metadata = ParquetMetaDataReader::new().parse_and_finish(file)?;
+    let schema = arrow_schema(metadata.file_metadata().schema_descr())?;
+    let options = ArrowReaderOptions::new().with_schema(schema);
+    Ok(ArrowReaderMetadata::try_new(Arc::new(metadata), options)?)
+}
+
+/// Creates a Parquet writer for batches with the [`arrow_schema`] of `schema`. The `increasing` columns are
+/// delta-encoded.
+pub(crate) fn new_batch_writer<W: Write + Send>(
+    to: W,
+    schema: TypePtr,
+    increasing: &[&str],
+    group_rows: usize,
+) -> Result<ArrowWriter<W>, FileError> {
+    let properties = properties(&schema, increasing)?.set_max_row_group_row_count(Some(group_rows));
+    let stored = SchemaDescriptor::new(schema);
+    let columns = arrow_schema(&stored)?;
+    // With Arrow's own metadata, other programs would read text as dictionaries from some files and not from others.
+    let options = ArrowWriterOptions::new()
+        .with_properties(properties.build())
+        .with_parquet_schema(stored)
+        .with_skip_arrow_metadata(true);
+    Ok(ArrowWriter::try_new_with_options(to, columns, options)?)
+}
+
+/// Creates a Parquet writer that takes one column at a time. The `increasing` columns are delta-encoded.
 pub(crate) fn new_writer<W: Write + Send>(
     to: W,
     schema: TypePtr,
     increasing: &[&str],
 ) -> Result<SerializedFileWriter<W>, FileError> {
+    let properties = Arc::new(properties(&schema, increasing)?.build());
+    Ok(SerializedFileWriter::new(to, schema, properties)?)
+}
+
+fn properties(schema: &TypePtr, increasing: &[&str]) -> Result<WriterPropertiesBuilder, FileError> {
     let mut properties = WriterProperties::builder()
         .set_created_by(concat!("cryptorun ", env!("CARGO_PKG_VERSION")).to_owned())
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?));
@@ -152,8 +218,7 @@ pub(crate) fn new_writer<W: Write + Send>(
             .set_column_dictionary_enabled(column.clone(), false)
             .set_column_encoding(column, encoding);
     }
-    let properties = Arc::new(properties.build());
-    Ok(SerializedFileWriter::new(to, schema, properties)?)
+    Ok(properties)
 }
 
 /// Encodes a file with one row group. `fill` must write the columns in schema order.

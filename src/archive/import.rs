@@ -5,9 +5,11 @@
 //!
 //! [`files`] unpacks the input, and [`table`] splits it into cells. [`rows`] and [`collect`] turn these into groups of
 //! trades, and [`candle_rows`] and [`candle_collect`] into groups of candles. The [`spool`] makes each [`batch`] for the
-//! table's writer from the groups of all files, and [`compare`] checks trades against the stored ones.
+//! table's writer from the groups of all files. The batches wait in a [`batch_file`] until every file has been read, and
+//! [`compare`] checks their trades against the stored ones.
 
 pub mod batch;
+pub mod batch_file;
 pub mod candle_collect;
 mod candle_columns;
 mod candle_interval;
@@ -21,6 +23,7 @@ pub mod files;
 mod instrument;
 mod json;
 pub mod numbers;
+mod packing;
 mod records;
 pub mod rows;
 pub mod source;

@@ -7,6 +7,7 @@
 
 pub mod candles;
 pub mod checkpoint;
+mod decimals;
 pub mod export;
 pub mod external;
 pub mod factors;
@@ -19,11 +20,15 @@ pub mod liquidity;
 pub mod merge;
 pub mod quotes;
 pub mod responses;
+mod row_batch;
 pub mod scan;
 pub mod schema;
 pub mod series;
 pub mod trades;
 pub mod version;
+
+pub use arrow_array::RecordBatch;
+pub use row_batch::RowBatch;
 
 use file::Layout;
 

@@ -4,6 +4,7 @@ use crate::file::{
     self, ColumnType, FileError, Layout, put_longs, put_optional, put_texts, put_values,
 };
 use crate::scan::{Scanner, Selection};
+use arrow_array::types::Float64Type;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
@@ -38,11 +39,9 @@ pub(crate) const LAYOUT: Layout = Layout {
     increasing_columns: &["time"],
     sorted_by: &[0, 1, 2],
 };
-const TIME_COLUMN: usize = 2;
-const SPREAD_COLUMN: usize = 3;
 const SPREAD_MEAN: &str = "spread_mean_bps";
-/// The index of each band's first column.
-const BAND_COLUMNS: [usize; 3] = [5, 9, 13];
+/// The suffix of each band's columns.
+const BANDS: [&str; 3] = ["0_5", "1", "2"];
 
 /// The liquidity of one pair's verified order book at one time.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -157,7 +156,7 @@ pub fn write(rows: &[TableLiquidity]) -> Result<Vec<u8>, FileError> {
         put_longs(group, samples().map(|it| it.at_us))?;
         put_values::<DoubleType>(group, samples().map(|it| it.spread_bps).collect(), None)?;
         put_optional::<DoubleType>(group, samples().map(|it| it.spread_mean_bps))?;
-        for band in 0..BAND_COLUMNS.len() {
+        for band in 0..BANDS.len() {
             let depths = || samples().map(|it| it.depths[band]);
             put_values::<DoubleType>(group, depths().map(|it| it.bid).collect(), None)?;
             put_values::<DoubleType>(group, depths().map(|it| it.ask).collect(), None)?;
@@ -169,34 +168,31 @@ pub fn write(rows: &[TableLiquidity]) -> Result<Vec<u8>, FileError> {
 }
 
 /// Returns the selected samples of a verified file, each with the name of its source, such as `kraken:BTC/USD`.
-pub fn read<R: ChunkReader + 'static>(
+pub fn read<R: ChunkReader + Clone + 'static>(
     file: R,
     selection: &Selection,
 ) -> Result<Vec<(String, Liquidity)>, FileError> {
     let (mut scanner, mut samples) = (Scanner::open(file)?, Vec::new());
-    while let Some(picked) = scanner.next_selected_rows(selection, TIME_COLUMN, None)? {
-        let spreads = picked.column::<DoubleType>(SPREAD_COLUMN)?;
-        let means = picked.optional_column::<DoubleType>(SPREAD_MEAN)?;
-        let numbers = |column| picked.column::<DoubleType>(column);
-        let flags = |column| picked.column::<BoolType>(column);
+    while let Some(rows) = scanner.next_rows(selection, None)? {
+        let (venues, symbols, times_us) = (rows.venues()?, rows.symbols()?, rows.times()?);
+        let spreads = rows.values::<Float64Type>("spread_bps")?;
+        let means = rows.optional::<Float64Type>(SPREAD_MEAN)?;
         let mut bands = Vec::new();
-        for first in BAND_COLUMNS {
-            bands.push((
-                numbers(first)?,
-                numbers(first + 1)?,
-                flags(first + 2)?,
-                flags(first + 3)?,
-            ));
+        for band in BANDS {
+            let depths = |side| rows.values::<Float64Type>(&format!("{side}_depth_{band}"));
+            let flags = |side| rows.flags(&format!("{side}_complete_{band}"));
+            bands.push((depths("bid")?, depths("ask")?, flags("bid")?, flags("ask")?));
         }
-        samples.extend(picked.rows.iter().map(|&(row, source, at_us)| {
+        samples.extend((0..rows.len()).map(|row| {
             let depths = std::array::from_fn(|band| {
-                let (bids, asks, bids_complete, asks_complete) = &bands[band];
-                let (bid_complete, ask_complete) = (bids_complete[row], asks_complete[row]);
+                let (bids, asks, bids_complete, asks_complete) = bands[band];
+                let (bid_complete, ask_complete) =
+                    (bids_complete.value(row), asks_complete.value(row));
                 BandDepth { bid: bids[row], ask: asks[row], bid_complete, ask_complete }
             });
-            let (venue, symbol) = &picked.sources[source];
-            let (spread_bps, spread_mean_bps) = (spreads[row], means[row]);
-            (format!("{venue}:{symbol}"), Liquidity { at_us, spread_bps, spread_mean_bps, depths })
+            let (at_us, spread_bps) = (times_us[row].cast_unsigned(), spreads[row]);
+            let sample = Liquidity { at_us, spread_bps, spread_mean_bps: means[row], depths };
+            (format!("{}:{}", venues[row], symbols[row]), sample)
         }));
     }
     Ok(samples)
@@ -244,7 +240,7 @@ mod tests {
         let stored = file.get_row_iter(None).unwrap().next().unwrap().unwrap();
         let served = HotLiquidity::new("eu".into(), String::new(), String::new(), Ok(row.sample));
         let served = serde_json::to_value(served).unwrap();
-        for (name, value) in stored.get_column_iter().skip(SPREAD_COLUMN) {
+        for (name, value) in stored.get_column_iter().skip_while(|it| it.0 != "spread_bps") {
             match value {
                 Field::Double(number) => assert_eq!(served[name], *number, "{name}"),
                 Field::Bool(flag) => assert_eq!(served[name], *flag, "{name}"),

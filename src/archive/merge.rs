@@ -8,24 +8,27 @@ mod input;
 pub use input::InputFile;
 
 use crate::external;
-use crate::file::{FileError, Layout, new_writer};
-use parquet::basic::Type as PhysicalType;
-use parquet::column::reader::ColumnReader;
-use parquet::column::writer::ColumnWriter;
-use parquet::data_type::{ByteArray, FixedLenByteArray};
-use parquet::file::reader::{ChunkReader, FileReader, SerializedFileReader};
-use parquet::file::writer::SerializedFileWriter;
-use parquet::schema::types::{Type, TypePtr};
-use std::borrow::Cow;
+use crate::file::{self, FileError, GROUP_ROWS, Layout};
+use crate::row_batch::dictionary_of;
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Int32Type, Int64Type, TimestampMicrosecondType};
+use arrow_array::{ArrayRef, RecordBatch, StringArray, new_null_array};
+use arrow_buffer::ScalarBuffer;
+use arrow_schema::{FieldRef, SchemaRef};
+use arrow_select::interleave::interleave_record_batch;
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
+};
+use parquet::file::reader::ChunkReader;
+use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 use std::cmp::Ordering;
 use std::io::Write;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// The number of rows of each input file that are in memory.
 const READ_ROWS: usize = 1_024;
-/// The number of rows per output row group, which is DuckDB's row group size.
-const GROUP_ROWS: usize = 122_880;
+/// The number of rows from which on a batch of merged rows is complete.
+const MERGED_ROWS: usize = 8_192;
 
 /// Merges `files` into one file, and returns the number of rows. The output has the union of the inputs' columns,
 /// including those that a newer release added.
@@ -34,390 +37,221 @@ const GROUP_ROWS: usize = 122_880;
 ///
 /// # Errors
 /// Fails if a file has another table's schema, if I/O fails, or if `is_cancelled` returns true.
-pub fn merge<R: ChunkReader + 'static>(
+pub fn merge<R: ChunkReader + Clone + 'static>(
     table: &str,
     files: Vec<R>,
     to: impl Write + Send,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<u64, FileError> {
-    let (layout, files) = (crate::layout(table), open(files)?);
-    let schema = without_unused_columns(&schema(layout, &files)?, &files)?;
+    let layout = crate::layout(table);
+    let (mut sorted, mut count) = (SortedRows::open(layout, files)?, 0);
     let group_rows = if table == external::TABLE { external::GROUP_ROWS } else { GROUP_ROWS };
-    let mut to = new_writer(to, Arc::clone(&schema), layout.increasing_columns)?;
-    let (mut group, mut rows) = (Vec::new(), 0);
-    visit_sorted(layout, &schema, &files, |columns, range| {
-        let taken = range.len().min(group_rows - row_count(&group));
-        append_rows(&mut group, columns, range.start..range.start + taken);
-        rows += taken as u64;
-        if row_count(&group) == group_rows {
-            write_row_group(&mut to, &mut group)?;
-            if is_cancelled() {
-                return Err(FileError::Cancelled);
-            }
+    let schema = Arc::clone(&sorted.stored_schema);
+    let mut to = file::new_batch_writer(to, schema, layout.increasing_columns, group_rows)?;
+    while let Some(rows) = sorted.next_rows()? {
+        if is_cancelled() {
+            return Err(FileError::Cancelled);
         }
-        Ok(taken)
-    })?;
-    if !group.is_empty() {
-        write_row_group(&mut to, &mut group)?;
+        to.write(&rows)?;
+        count += rows.num_rows() as u64;
     }
     to.close()?;
-    Ok(rows)
+    Ok(count)
 }
 
-pub(crate) fn open<R: ChunkReader + 'static>(
-    files: Vec<R>,
-) -> Result<Vec<SerializedFileReader<R>>, FileError> {
-    files.into_iter().map(|file| Ok(SerializedFileReader::new(file)?)).collect()
+/// The rows of several files, in the table's sort order.
+pub(crate) struct SortedRows<R> {
+    stored_schema: TypePtr,
+    /// The inputs that have rows left.
+    inputs: Vec<InputCursor<R>>,
 }
 
-/// Passes the rows of all files to `visit` in the table's sort order, as ranges of rows from one file. `visit` returns
-/// how many rows it consumed; the rest are passed again. `schema` must come from [`schema`].
-pub(crate) fn visit_sorted<R: ChunkReader + 'static>(
-    layout: &Layout,
-    schema: &TypePtr,
-    files: &[SerializedFileReader<R>],
-    mut visit: impl FnMut(&[Column], Range<usize>) -> Result<usize, FileError>,
-) -> Result<(), FileError> {
-    let mut runs = Vec::new();
-    for file in files {
-        runs.extend(InputCursor::open(schema, file)?);
-    }
-    while let Some((first, end)) = next_range(layout, &runs) {
-        let run = &mut runs[first];
-        run.next_row += visit(&run.rows, run.next_row..end)?;
-        if run.next_row == row_count(&run.rows) && !run.read_batch()? {
-            runs.swap_remove(first);
+impl<R: ChunkReader + Clone + 'static> SortedRows<R> {
+    pub fn open(layout: &'static Layout, files: Vec<R>) -> Result<Self, FileError> {
+        let footers: Vec<_> = files.iter().map(file::read_metadata).collect::<Result<_, _>>()?;
+        let stored_schema = union_schema(layout, &footers)?;
+        let schema = file::arrow_schema(&SchemaDescriptor::new(Arc::clone(&stored_schema)))?;
+        let mut inputs = Vec::new();
+        for (file, metadata) in files.into_iter().zip(footers) {
+            inputs.extend(InputCursor::open(file, metadata, &schema, layout)?);
         }
+        Ok(Self { stored_schema, inputs })
     }
-    Ok(())
+
+    pub fn next_rows(&mut self) -> Result<Option<RecordBatch>, FileError> {
+        let (mut batches, mut picked) = (Vec::new(), Vec::new());
+        self.inputs.iter_mut().for_each(|input| input.picked_as = None);
+        while picked.len() < MERGED_ROWS
+            && let Some((first, end)) = self.next_range()
+        {
+            let input = &mut self.inputs[first];
+            let batch = *input.picked_as.get_or_insert_with(|| {
+                batches.push(input.rows.clone());
+                batches.len() - 1
+            });
+            picked.extend((input.next_row..end).map(|row| (batch, row)));
+            input.next_row = end;
+            if end == input.rows.num_rows() && !input.read_batch()? {
+                self.inputs.swap_remove(first);
+            }
+        }
+        let batches: Vec<&RecordBatch> = batches.iter().collect();
+        Ok((!picked.is_empty()).then(|| interleave_record_batch(&batches, &picked)).transpose()?)
+    }
+
+    /// Returns the input whose next row sorts first, and the end of its rows that precede those of all other inputs.
+    fn next_range(&self) -> Option<(usize, usize)> {
+        let inputs = &self.inputs;
+        let by_next_row =
+            |a: &usize, b: &usize| inputs[*a].compare(inputs[*a].next_row, &inputs[*b]);
+        let first = (0..inputs.len()).min_by(by_next_row)?;
+        let second = (0..inputs.len()).filter(|it| *it != first).min_by(by_next_row);
+        let (input, mut end) = (&inputs[first], inputs[first].rows.num_rows());
+        let is_later =
+            |row: usize| second.is_some_and(|it| input.compare(row, &inputs[it]).is_gt());
+        if is_later(end - 1) {
+            end = (input.next_row + 1..end).find(|row| is_later(*row)).unwrap_or(end);
+        }
+        Some((first, end))
+    }
 }
 
 /// Returns the table's columns, followed by the optional columns that only some files have.
-pub(crate) fn schema<R: ChunkReader + 'static>(
-    layout: &Layout,
-    files: &[SerializedFileReader<R>],
-) -> Result<TypePtr, FileError> {
+///
+/// Optional columns at the end that no file has are left out. Older releases refuse to rewrite a file with a column that
+/// they do not know, so compaction must not introduce one.
+fn union_schema(layout: &Layout, files: &[ArrowReaderMetadata]) -> Result<TypePtr, FileError> {
     let own = layout.schema()?;
     let mut columns = own.get_fields().to_vec();
-    for file in files {
-        let found = file.metadata().file_metadata().schema().get_fields();
+    let stored = || files.iter().map(|it| it.parquet_schema().root_schema().get_fields());
+    for found in stored() {
         for column in found {
             match columns.iter().find(|known| known.name() == column.name()) {
                 Some(known) if known == column => {}
                 None if column.is_primitive() && column.is_optional() => {
-                    columns.push(column.clone());
+                    columns.push(column.clone())
                 }
                 _ => return Err(FileError::SchemaMismatch),
             }
         }
-        let has = |column: &TypePtr| found.iter().any(|found| found.name() == column.name());
-        if !own.get_fields().iter().all(|column| column.is_optional() || has(column)) {
+        if !own.get_fields().iter().all(|column| column.is_optional() || found.contains(column)) {
             return Err(FileError::SchemaMismatch);
         }
+    }
+    while columns.pop_if(|it| it.is_optional() && !stored().any(|all| all.contains(it))).is_some() {
     }
     Ok(Arc::new(Type::group_type_builder(own.name()).with_fields(columns).build()?))
 }
 
-/// Drops the optional columns at the end of `schema` that no file has. Older releases refuse to rewrite a file with a
-/// column that they do not know, so compaction must not introduce one.
-fn without_unused_columns<R: ChunkReader + 'static>(
-    schema: &TypePtr,
-    files: &[SerializedFileReader<R>],
-) -> Result<TypePtr, FileError> {
-    let is_used = |column: &TypePtr| {
-        files.iter().any(|it| it.metadata().file_metadata().schema().get_fields().contains(column))
-    };
-    let mut columns = schema.get_fields().to_vec();
-    while columns.pop_if(|it| it.is_optional() && !is_used(it)).is_some() {}
-    Ok(Arc::new(Type::group_type_builder(schema.name()).with_fields(columns).build()?))
-}
-
 /// The read position in one input file.
-struct InputCursor<'a, R: ChunkReader> {
-    file: &'a SerializedFileReader<R>,
-    schema: &'a TypePtr,
-    next_row_group: usize,
-    /// A reader for each column of `schema`; `None` if the file lacks the column.
-    columns: Vec<Option<ColumnReader>>,
-    /// The buffered rows, by column. `at` is the first row that has not been consumed.
-    rows: Vec<Column>,
+struct InputCursor<R> {
+    file: R,
+    metadata: ArrowReaderMetadata,
+    sorted_by: &'static [usize],
+    /// Opened when the first batch has been consumed. A reader holds a page of every column, and most large inputs wait
+    /// long for their turn.
+    reader: Option<ParquetRecordBatchReader>,
+    /// The buffered rows, with the columns of the output.
+    rows: RecordBatch,
+    sort_keys: Vec<SortKey>,
     next_row: usize,
+    /// The index of `rows` among the batches from which the next merged rows are picked.
+    picked_as: Option<usize>,
 }
 
-impl<'a, R: ChunkReader + 'static> InputCursor<'a, R> {
+impl<R: ChunkReader + Clone + 'static> InputCursor<R> {
     /// Reads the first rows of a file. Returns `None` if it is empty.
     fn open(
-        schema: &'a TypePtr,
-        file: &'a SerializedFileReader<R>,
+        file: R,
+        metadata: ArrowReaderMetadata,
+        schema: &SchemaRef,
+        &Layout { sorted_by, .. }: &Layout,
     ) -> Result<Option<Self>, FileError> {
-        let (columns, rows) = (Vec::new(), Vec::new());
-        let mut run = Self { file, schema, next_row_group: 0, columns, rows, next_row: 0 };
-        Ok(run.read_batch()?.then_some(run))
+        let rows = RecordBatch::new_empty(Arc::clone(schema));
+        let (reader, sort_keys, next_row, picked_as) = Default::default();
+        let mut input =
+            Self { file, metadata, sorted_by, reader, rows, sort_keys, next_row, picked_as };
+        let first = input.open_reader(0)?.next().transpose()?;
+        Ok(input.buffer(first)?.then_some(input))
     }
 
     /// Reads the next batch of rows. Returns false at the end of the file.
     fn read_batch(&mut self) -> Result<bool, FileError> {
-        self.next_row = 0;
-        loop {
-            let read = |column: &mut Option<ColumnReader>| column.as_mut().map(Column::read);
-            let found: Vec<Option<Column>> =
-                self.columns.iter_mut().map(|it| read(it).transpose()).collect::<Result<_, _>>()?;
-            let count = found.iter().flatten().next().map_or(0, Column::len);
-            if found.iter().flatten().any(|column| column.len() != count) {
-                return Err(FileError::UnequalColumnLengths);
-            }
-            if count > 0 {
-                let filled = found.into_iter().zip(self.schema.get_fields());
-                let filled = filled.map(|(found, column)| match found {
-                    Some(found) => Ok(found),
-                    None => Column::all_null(column.get_physical_type(), count),
-                });
-                self.rows = filled.collect::<Result<_, _>>()?;
-                return Ok(true);
-            }
-            if self.next_row_group == self.file.num_row_groups() {
-                return Ok(false);
-            }
-            let group = self.file.get_row_group(self.next_row_group)?;
-            let there = group.metadata().schema_descr();
-            let reader = |column: &TypePtr| {
-                let place = there.columns().iter().position(|it| it.name() == column.name());
-                place.map(|place| group.get_column_reader(place)).transpose()
-            };
-            self.columns = self.schema.get_fields().iter().map(reader).collect::<Result<_, _>>()?;
-            self.next_row_group += 1;
+        let row_count = self.metadata.metadata().file_metadata().num_rows();
+        if self.reader.is_none() && row_count > self.rows.num_rows() as i64 {
+            self.reader = Some(self.open_reader(self.rows.num_rows())?);
         }
+        let next = self.reader.as_mut().and_then(Iterator::next).transpose()?;
+        self.buffer(next)
     }
-}
 
-/// Returns the index of the input whose next row sorts first, and the end index of that input's run of rows that can be
-/// output before any row of another input.
-fn next_range<R: ChunkReader>(
-    layout: &Layout,
-    runs: &[InputCursor<'_, R>],
-) -> Option<(usize, usize)> {
-    let compare = |(a, at): (&InputCursor<'_, R>, usize), b: &InputCursor<'_, R>| {
-        let mut columns = layout.sorted_by.iter();
-        let differs = |column: &usize| {
-            Some(a.rows[*column].values.compare(at, &b.rows[*column].values, b.next_row))
-                .filter(|it| it.is_ne())
+    fn open_reader(&self, offset: usize) -> Result<ParquetRecordBatchReader, FileError> {
+        let (file, metadata) = (self.file.clone(), self.metadata.clone());
+        let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
+        Ok(reader.with_batch_size(READ_ROWS).with_offset(offset).build()?)
+    }
+
+    fn buffer(&mut self, rows: Option<RecordBatch>) -> Result<bool, FileError> {
+        let Some(rows) = rows else { return Ok(false) };
+        let column = |field: &FieldRef| match rows.column_by_name(field.name()) {
+            Some(stored) => Arc::clone(stored),
+            None => new_null_array(field.data_type(), rows.num_rows()),
         };
-        columns.find_map(differs).unwrap_or(Ordering::Equal)
-    };
-    let by_next_row = |a: &usize, b: &usize| compare((&runs[*a], runs[*a].next_row), &runs[*b]);
-    let first = (0..runs.len()).min_by(by_next_row)?;
-    let second = (0..runs.len()).filter(|run| *run != first).min_by(by_next_row);
-    let (run, mut end) = (&runs[first], runs[first].next_row + 1);
-    while end < row_count(&run.rows)
-        && second.is_none_or(|second| compare((run, end), &runs[second]).is_le())
-    {
-        end += 1;
+        let schema = self.rows.schema();
+        self.rows = RecordBatch::try_new(
+            Arc::clone(&schema),
+            schema.fields().iter().map(column).collect(),
+        )?;
+        let sort_keys = self.sorted_by.iter().map(|index| SortKey::of(self.rows.column(*index)));
+        self.sort_keys = sort_keys.collect::<Option<_>>().ok_or(FileError::SchemaMismatch)?;
+        (self.next_row, self.picked_as) = (0, None);
+        Ok(true)
     }
-    Some((first, end))
-}
 
-fn row_count(columns: &[Column]) -> usize {
-    columns.first().map_or(0, Column::len)
-}
-
-fn append_rows(group: &mut Vec<Column>, columns: &[Column], rows: Range<usize>) {
-    if group.is_empty() {
-        group.extend(columns.iter().map(Column::empty));
-    }
-    for (to, of) in group.iter_mut().zip(columns) {
-        to.values.extend(&of.values, rows.clone());
-        to.def_levels.extend(of.def_levels.get(rows.clone()).unwrap_or_default());
+    /// Compares one of the buffered rows with the next row of `other`.
+    fn compare(&self, row: usize, other: &Self) -> Ordering {
+        let keys = self.sort_keys.iter().zip(&other.sort_keys);
+        let mut orders = keys.map(|(own, of_other)| own.compare(row, of_other, other.next_row));
+        orders.find(|it| it.is_ne()).unwrap_or(Ordering::Equal)
     }
 }
 
-fn write_row_group<W: Write + Send>(
-    to: &mut SerializedFileWriter<W>,
-    columns: &mut Vec<Column>,
-) -> Result<(), FileError> {
-    let mut group = to.next_row_group()?;
-    for values in columns.drain(..) {
-        let mut column = group.next_column()?.ok_or(FileError::SchemaMismatch)?;
-        values.write(column.untyped())?;
-        column.close()?;
-    }
-    group.close()?;
-    Ok(())
+/// A column that rows are sorted by.
+enum SortKey {
+    Text { keys: Vec<i32>, texts: StringArray },
+    Number(ScalarBuffer<i64>),
 }
 
-/// The buffered values of one column.
-pub(crate) struct Column {
-    values: Values,
-    /// Parquet definition levels: 1 for a row with a value, 0 for a null. Empty for a required column.
-    def_levels: Vec<i16>,
-}
-
-/// One value per row, with a placeholder for each null.
-enum Values {
-    Bool(Vec<bool>),
-    Int32(Vec<i32>),
-    Int64(Vec<i64>),
-    Double(Vec<f64>),
-    Text(Vec<ByteArray>),
-    Decimal(Vec<FixedLenByteArray>),
-}
-
-/// Evaluates an expression on the vector inside any variant of `Values`.
-macro_rules! each {
-    ($values:expr, $of:ident => $do:expr) => {
-        match $values {
-            Values::Bool($of) => $do,
-            Values::Int32($of) => $do,
-            Values::Int64($of) => $do,
-            Values::Double($of) => $do,
-            Values::Text($of) => $do,
-            Values::Decimal($of) => $do,
+impl SortKey {
+    fn of(column: &ArrayRef) -> Option<Self> {
+        if let Some((keys, texts)) = dictionary_of(column) {
+            return Some(Self::Text { keys: keys.to_vec(), texts: texts.clone() });
         }
-    };
-}
-
-impl Column {
-    fn len(&self) -> usize {
-        each!(&self.values, values => values.len())
-    }
-
-    fn empty(&self) -> Self {
-        let values = match &self.values {
-            Values::Bool(_) => Values::Bool(Vec::new()),
-            Values::Int32(_) => Values::Int32(Vec::new()),
-            Values::Int64(_) => Values::Int64(Vec::new()),
-            Values::Double(_) => Values::Double(Vec::new()),
-            Values::Text(_) => Values::Text(Vec::new()),
-            Values::Decimal(_) => Values::Decimal(Vec::new()),
+        let longs = column.as_primitive_opt::<Int64Type>().map(|it| it.values().clone());
+        let times =
+            || Some(column.as_primitive_opt::<TimestampMicrosecondType>()?.values().clone());
+        let ints = || {
+            Some(
+                column
+                    .as_primitive_opt::<Int32Type>()?
+                    .values()
+                    .iter()
+                    .map(|it| i64::from(*it))
+                    .collect(),
+            )
         };
-        Self { values, def_levels: Vec::new() }
+        longs.or_else(times).or_else(ints).map(Self::Number)
     }
 
-    /// Returns a column of nulls, for a file that lacks the column.
-    fn all_null(kind: PhysicalType, rows: usize) -> Result<Self, FileError> {
-        let values = match kind {
-            PhysicalType::BOOLEAN => Values::Bool(vec![false; rows]),
-            PhysicalType::INT32 => Values::Int32(vec![0; rows]),
-            PhysicalType::INT64 => Values::Int64(vec![0; rows]),
-            PhysicalType::DOUBLE => Values::Double(vec![0.0; rows]),
-            PhysicalType::BYTE_ARRAY => Values::Text(vec![ByteArray::default(); rows]),
-            PhysicalType::FIXED_LEN_BYTE_ARRAY => {
-                Values::Decimal(vec![FixedLenByteArray::default(); rows])
-            }
-            _ => return Err(FileError::SchemaMismatch),
-        };
-        Ok(Self { values, def_levels: vec![0; rows] })
-    }
-
-    fn read(column: &mut ColumnReader) -> Result<Self, FileError> {
-        let mut def_levels = Vec::new();
-        macro_rules! read {
-            ($reader:expr, $kind:ident) => {{
-                let mut values = Vec::new();
-                $reader.read_records(READ_ROWS, Some(&mut def_levels), None, &mut values)?;
-                Values::$kind(pad_nulls(values, &def_levels))
-            }};
-        }
-        let values = match column {
-            ColumnReader::BoolColumnReader(reader) => read!(reader, Bool),
-            ColumnReader::Int32ColumnReader(reader) => read!(reader, Int32),
-            ColumnReader::Int64ColumnReader(reader) => read!(reader, Int64),
-            ColumnReader::DoubleColumnReader(reader) => read!(reader, Double),
-            ColumnReader::ByteArrayColumnReader(reader) => read!(reader, Text),
-            ColumnReader::FixedLenByteArrayColumnReader(reader) => read!(reader, Decimal),
-            _ => return Err(FileError::SchemaMismatch),
-        };
-        Ok(Self { values, def_levels })
-    }
-
-    fn write(&self, column: &mut ColumnWriter<'_>) -> Result<(), FileError> {
-        let filled = (!self.def_levels.is_empty()).then_some(self.def_levels.as_slice());
-        macro_rules! write {
-            ($values:expr, $to:expr) => {
-                $to.write_batch(&strip_nulls($values, filled), filled, None)
-            };
-        }
-        match (&self.values, column) {
-            (Values::Bool(of), ColumnWriter::BoolColumnWriter(to)) => write!(of, to),
-            (Values::Int32(of), ColumnWriter::Int32ColumnWriter(to)) => write!(of, to),
-            (Values::Int64(of), ColumnWriter::Int64ColumnWriter(to)) => write!(of, to),
-            (Values::Double(of), ColumnWriter::DoubleColumnWriter(to)) => write!(of, to),
-            (Values::Text(of), ColumnWriter::ByteArrayColumnWriter(to)) => write!(of, to),
-            (Values::Decimal(of), ColumnWriter::FixedLenByteArrayColumnWriter(to)) => {
-                write!(of, to)
-            }
-            _ => return Err(FileError::SchemaMismatch),
-        }?;
-        Ok(())
-    }
-
-    /// Returns a row's value as a string. The column must have no nulls.
-    pub fn text(&self, row: usize) -> Option<&str> {
-        let Values::Text(values) = &self.values else { return None };
-        std::str::from_utf8(values[row].data()).ok()
-    }
-
-    /// Returns a row's value as a decimal, or `None` for a null.
-    pub fn decimal(&self, row: usize) -> Option<i128> {
-        let Values::Decimal(values) = &self.values else { return None };
-        if self.def_levels.get(row) == Some(&0) {
-            return None;
-        }
-        values[row].data().try_into().ok().map(i128::from_be_bytes)
-    }
-
-    pub fn long(&self, row: usize) -> Option<i64> {
-        let Values::Int64(values) = &self.values else { return None };
-        Some(values[row])
-    }
-
-    pub fn int(&self, row: usize) -> Option<i32> {
-        let Values::Int32(values) = &self.values else { return None };
-        Some(values[row])
-    }
-
-    pub fn boolean(&self, row: usize) -> Option<bool> {
-        let Values::Bool(values) = &self.values else { return None };
-        Some(values[row])
-    }
-}
-
-/// Expands Parquet's non-null values to one value per row, with a placeholder for each null.
-fn pad_nulls<T: Clone + Default>(values: Vec<T>, filled: &[i16]) -> Vec<T> {
-    if values.len() == filled.len() || filled.is_empty() {
-        return values;
-    }
-    let mut values = values.into_iter();
-    let value = |filled: &i16| (*filled > 0).then(|| values.next()).flatten().unwrap_or_default();
-    filled.iter().map(value).collect()
-}
-
-/// Removes the placeholders that [`pad_nulls`] inserted.
-fn strip_nulls<'a, T: Clone>(values: &'a [T], filled: Option<&[i16]>) -> Cow<'a, [T]> {
-    let Some(filled) = filled else { return values.into() };
-    let there = values.iter().zip(filled).filter(|(_, filled)| **filled > 0);
-    there.map(|(value, _)| value.clone()).collect()
-}
-
-impl Values {
-    fn compare(&self, at: usize, other: &Self, row: usize) -> Ordering {
+    fn compare(&self, row: usize, other: &Self, other_row: usize) -> Ordering {
         match (self, other) {
-            (Self::Int32(a), Self::Int32(b)) => a[at].cmp(&b[row]),
-            (Self::Int64(a), Self::Int64(b)) => a[at].cmp(&b[row]),
-            (Self::Text(a), Self::Text(b)) => a[at].data().cmp(b[row].data()),
-            _ => Ordering::Equal, // No table is sorted by a column of another type.
-        }
-    }
-
-    fn extend(&mut self, other: &Self, rows: Range<usize>) {
-        match (self, other) {
-            (Self::Bool(to), Self::Bool(of)) => to.extend_from_slice(&of[rows]),
-            (Self::Int32(to), Self::Int32(of)) => to.extend_from_slice(&of[rows]),
-            (Self::Int64(to), Self::Int64(of)) => to.extend_from_slice(&of[rows]),
-            (Self::Double(to), Self::Double(of)) => to.extend_from_slice(&of[rows]),
-            // Byte arrays share the buffer of the page that they were read from, and keep it in memory.
-            (Self::Text(to), Self::Text(of)) => to.extend_from_slice(&of[rows]),
-            (Self::Decimal(to), Self::Decimal(of)) => to.extend_from_slice(&of[rows]),
-            _ => {} // The two columns always have the same type, because all files of a table share a schema.
+            (Self::Number(own), Self::Number(other)) => own[row].cmp(&other[other_row]),
+            (Self::Text { keys, texts }, Self::Text { keys: other_keys, texts: other_texts }) => {
+                texts
+                    .value(keys[row] as usize)
+                    .cmp(other_texts.value(other_keys[other_row] as usize))
+            }
+            _ => Ordering::Equal, // All inputs have the same schema.
         }
     }
 }
@@ -426,14 +260,18 @@ impl Values {
 mod tests {
     use super::*;
     use crate::candles;
+    use crate::scan::{Scanner, Selection};
     use crate::series::MinuteSum;
     use crate::trades::tests::trade;
     use crate::trades::{self, TABLE, TableTrade};
+    use arrow_array::Decimal128Array;
     use bytes::Bytes;
     use cryptorun_core::types::position::Hash;
+    use parquet::file::reader::{FileReader, SerializedFileReader};
     use parquet::record::RowAccessor as _;
     use parquet::schema::parser::parse_message_type;
     use std::collections::BTreeMap;
+    use std::ops::Range;
 
     fn merged(files: &[Vec<TableTrade>]) -> (u64, Vec<TableTrade>) {
         let files = files.iter().map(|trades| Bytes::from(trades::write(trades).unwrap()));
@@ -475,7 +313,7 @@ mod tests {
     #[test]
     fn taker_buy_volume_is_kept_but_never_introduced() {
         let file = |id: u64, taker_buy_volume| {
-            let mut candle = MinuteSum::new(&trade(id)).finish(|_| false);
+            let mut candle = MinuteSum::of(&trade(id)).finish(|_| false);
             (candle.open_us, candle.taker_buy_volume) = (id * 60_000_000, taker_buy_volume);
             Bytes::from(candles::write(&[candle]).unwrap())
         };
@@ -496,14 +334,13 @@ mod tests {
         let fee = "OPTIONAL FIXED_LEN_BYTE_ARRAY(16) fee (DECIMAL(38,18));";
         let schema = parse_message_type(&format!("message trade {{ {own} {fee} }}"));
         let schema = Arc::new(schema.unwrap());
-        let old = SerializedFileReader::new(Bytes::from(trades::write(trades).unwrap())).unwrap();
-        let mut run = InputCursor::open(&schema, &old).unwrap().unwrap();
-        let def_levels: Vec<i16> = fees.iter().map(|fee| fee.is_some().into()).collect();
-        let fees = fees.iter().map(|fee| fee.unwrap_or(0).to_be_bytes().to_vec().into()).collect();
-        *run.rows.last_mut().unwrap() = Column { values: Values::Decimal(fees), def_levels };
-        let mut to =
-            new_writer(Vec::new(), schema.clone(), trades::LAYOUT.increasing_columns).unwrap();
-        write_row_group(&mut to, &mut run.rows).unwrap();
+        let mut old = Scanner::open(Bytes::from(trades::write(trades).unwrap())).unwrap();
+        let old = old.next_rows(&Selection::everything(), None).unwrap().unwrap();
+        let fees = Decimal128Array::from(fees.to_vec()).with_data_type(file::decimal_type());
+        let columns = [old.0.columns(), &[Arc::new(fees) as ArrayRef]].concat();
+        let with_fee = file::arrow_schema(&SchemaDescriptor::new(schema.clone())).unwrap();
+        let mut to = file::new_batch_writer(Vec::new(), schema, &[], GROUP_ROWS).unwrap();
+        to.write(&RecordBatch::try_new(with_fee, columns).unwrap()).unwrap();
         to.into_inner().unwrap().into()
     }
 

@@ -1,27 +1,30 @@
-//! Reads selected rows of a table's file, one row group at a time.
+//! Reads selected rows of a table's file, as Arrow columns, a batch at a time.
 //!
 //! Files must be verified first: the Parquet reader panics on damaged bytes.
 
-use crate::candles::{CandleOrigin, TableCandle};
-use crate::file::FileError;
+use crate::candles::{self, TableCandle};
+use crate::file::{self, FileError};
 use crate::intervals::Interval;
-use crate::trades::{TableTrade, Taker, venue_name};
+use crate::row_batch::RowBatch;
+use crate::trades::{self, TradeRun};
 use crate::version::DataFile;
+use arrow_array::BooleanArray;
+use arrow_buffer::BooleanBuffer;
+use arrow_schema::ArrowError;
 use cryptorun_core::types::symbol::Symbol;
-use parquet::column::reader::get_typed_column_reader;
-use parquet::data_type::{
-    BoolType, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType, Int32Type,
-    Int64Type,
+use parquet::arrow::ProjectionMask;
+use parquet::arrow::arrow_reader::{
+    ArrowPredicateFn, ArrowReaderMetadata, ParquetRecordBatchReader,
+    ParquetRecordBatchReaderBuilder, RowFilter,
 };
 use parquet::file::metadata::RowGroupMetaData;
-use parquet::file::reader::{ChunkReader, FileReader, RowGroupReader, SerializedFileReader};
+use parquet::file::reader::ChunkReader;
 use parquet::file::statistics::Statistics;
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-const VENUE: usize = 0;
-const SYMBOL: usize = 1;
+/// The most rows per batch. A batch of trades then fits a core's cache.
+const BATCH_ROWS: usize = 32_768;
 
 /// A filter on venue, symbol and time. An empty set selects all venues or all symbols.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,20 +69,53 @@ impl Selection {
         Self { times, ..self.clone() }
     }
 
-    fn may_be_in_group(&self, group: &RowGroupMetaData, time: usize) -> bool {
-        let overlaps = match group.column(time).statistics() {
-            Some(Statistics::Int64(times)) => {
-                times.min_opt().is_none_or(|first| first.cast_unsigned() < self.times.end)
-                    && times.max_opt().is_none_or(|last| last.cast_unsigned() >= self.times.start)
-            }
-            _ => true,
+    /// Returns which rows are selected. With `interval`, the rows must also have that interval.
+    fn mask(&self, rows: &RowBatch, interval: Option<Interval>) -> Result<BooleanArray, FileError> {
+        let venues =
+            rows.labels("venue", |it| Some(self.venues.is_empty() || self.venues.contains(it)))?;
+        let symbols = rows.labels("symbol", |it| {
+            Some(self.symbols.is_empty() || self.symbols.contains(&Symbol::parse_exact(it).ok()?))
+        })?;
+        let intervals =
+            interval.map(|wanted| rows.labels("interval", |it| Some(it == wanted.as_str())));
+        let (intervals, times_us) = (intervals.transpose()?, rows.times()?);
+        let is_selected = |row: usize| {
+            symbols[row]
+                && venues[row]
+                && self.times.contains(&times_us[row].cast_unsigned())
+                && intervals.as_ref().is_none_or(|it| it[row])
         };
-        overlaps
-            && (self.venues.is_empty()
-                || self.venues.iter().any(|it| group_may_contain(group, VENUE, it)))
-            && (self.symbols.is_empty()
-                || self.symbols.iter().any(|it| group_may_contain(group, SYMBOL, it.as_str())))
+        Ok(BooleanBuffer::collect_bool(rows.len(), is_selected).into())
     }
+
+    /// Judges by a row group's statistics how many of its rows are selected.
+    fn overlap(&self, group: &RowGroupMetaData, interval: Option<Interval>) -> Overlap {
+        let times = match statistics(group, "time") {
+            Some(Statistics::Int64(it)) => it.min_opt().zip(it.max_opt()),
+            _ => None,
+        };
+        let times = match times.map(|(first, last)| (first.cast_unsigned(), last.cast_unsigned())) {
+            Some((first, last)) if first >= self.times.end || last < self.times.start => {
+                return Overlap::None;
+            }
+            Some((first, last)) if first >= self.times.start && last < self.times.end => {
+                Overlap::All
+            }
+            _ => Overlap::Some,
+        };
+        times
+            .min(text_overlap(group, "venue", self.venues.iter().map(String::as_str)))
+            .min(text_overlap(group, "symbol", self.symbols.iter().map(Symbol::as_str)))
+            .min(text_overlap(group, "interval", interval.map(Interval::as_str).into_iter()))
+    }
+}
+
+/// How many rows of a row group a selection has. `Some` includes the case that the statistics cannot tell.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Overlap {
+    None,
+    Some,
+    All,
 }
 
 /// Splits a name such as `kraken:BTC/USD` into venue and symbol.
@@ -88,48 +124,65 @@ pub fn parse_source(source: &str) -> Option<(&str, Symbol)> {
     Some((venue, Symbol::parse_exact(symbol).ok()?))
 }
 
-fn group_may_contain(group: &RowGroupMetaData, column: usize, value: &str) -> bool {
-    group.column(column).statistics().is_none_or(|it| {
-        it.min_bytes_opt().is_none_or(|least| least <= value.as_bytes())
-            && it.max_bytes_opt().is_none_or(|most| value.as_bytes() <= most)
-    })
+fn statistics<'a>(group: &'a RowGroupMetaData, column: &str) -> Option<&'a Statistics> {
+    group.columns().iter().find(|it| it.column_descr().name() == column)?.statistics()
 }
 
-/// An open file of trades or candles.
-pub struct Scanner<R: ChunkReader> {
-    file: SerializedFileReader<R>,
+/// Returns the least and the greatest text of a column.
+fn text_range<'a>(group: &'a RowGroupMetaData, column: &str) -> Option<(&'a [u8], &'a [u8])> {
+    statistics(group, column).and_then(|it| it.min_bytes_opt().zip(it.max_bytes_opt()))
+}
+
+/// Judges how many rows have one of the `wanted` texts. No wanted text means that all are selected.
+fn text_overlap<'a>(
+    group: &RowGroupMetaData,
+    column: &str,
+    mut wanted: impl ExactSizeIterator<Item = &'a str>,
+) -> Overlap {
+    match text_range(group, column) {
+        _ if wanted.len() == 0 => Overlap::All,
+        Some((least, most)) if !wanted.any(|it| (least..=most).contains(&it.as_bytes())) => {
+            Overlap::None
+        }
+        Some((least, most)) if least == most => Overlap::All,
+        _ => Overlap::Some,
+    }
+}
+
+/// An open file of a table. Every call on one scanner must pass the same selection and interval.
+pub struct Scanner<R> {
+    file: R,
+    metadata: ArrowReaderMetadata,
     next_row_group: usize,
+    row_group: Option<ParquetRecordBatchReader>,
 }
 
-/// The selected rows of one row group.
-pub(crate) struct SelectedRows<'a> {
-    group: Box<dyn RowGroupReader + 'a>,
-    /// The rows of the group from the first selected row to the last.
-    span: Range<usize>,
-    /// Each selected row's offset in `span`, its index in `sources` and its time.
-    pub rows: Vec<(usize, usize, u64)>,
-    pub sources: Vec<(Cow<'static, str>, Symbol)>,
-}
-
-impl<R: ChunkReader + 'static> Scanner<R> {
+impl<R: ChunkReader + Clone + 'static> Scanner<R> {
     pub fn open(file: R) -> Result<Self, FileError> {
-        Ok(Self { file: SerializedFileReader::new(file)?, next_row_group: 0 })
+        Ok(Self { metadata: file::read_metadata(&file)?, file, next_row_group: 0, row_group: None })
     }
 
-    /// Returns the selected rows of the next row group that has any.
-    pub fn trades(&mut self, selection: &Selection) -> Result<Option<Vec<TableTrade>>, FileError> {
-        let Some(picked) = self.next_selected_rows(selection, 3, None)? else { return Ok(None) };
-        let (ids, takers) = (picked.column::<Int64Type>(2)?, picked.column::<ByteArrayType>(6)?);
-        let (prices, quantities) = (picked.decimals(4)?, picked.decimals(5)?);
-        let mut trades = Vec::with_capacity(picked.rows.len());
-        for &(row, source, at_us) in &picked.rows {
-            let (venue, symbol) = picked.sources[source].clone();
-            let taker = Taker::from_name(takers[row].data())
-                .ok_or(FileError::Malformed { row, column: "taker" })?;
-            let (id, price, quantity) = (ids[row].cast_unsigned(), prices[row], quantities[row]);
-            trades.push(TableTrade { venue, symbol, id, at_us, price, quantity, taker });
+    /// Returns the next selected rows. `interval` selects by the column of that name, which the table must have.
+    pub fn next_rows(
+        &mut self,
+        selection: &Selection,
+        interval: Option<Interval>,
+    ) -> Result<Option<RowBatch>, FileError> {
+        loop {
+            if let Some(rows) = self.row_group.as_mut().and_then(Iterator::next) {
+                return Ok(Some(RowBatch(rows?)));
+            }
+            if self.next_row_group == self.metadata.metadata().num_row_groups() {
+                return Ok(None);
+            }
+            self.row_group = self.open_row_group(self.next_row_group, selection, interval)?;
+            self.next_row_group += 1;
         }
-        Ok(Some(trades))
+    }
+
+    /// Returns the next selected trades.
+    pub fn trades(&mut self, selection: &Selection) -> Result<Option<Vec<TradeRun>>, FileError> {
+        self.next_rows(selection, None)?.as_ref().map(trades::runs_of).transpose()
     }
 
     /// Returns every revision of the selected candles, from a file of the table that holds this interval.
@@ -138,162 +191,91 @@ impl<R: ChunkReader + 'static> Scanner<R> {
         interval: Interval,
         selection: &Selection,
     ) -> Result<Vec<TableCandle>, FileError> {
-        let named = Some(interval).filter(|it| *it != Interval::Minute);
-        let (time, mut candles) = (2 + usize::from(named.is_some()), Vec::new());
-        while let Some(picked) = self.next_selected_rows(selection, time, named)? {
-            let numbers: Vec<Vec<i128>> =
-                (1..=6).map(|n| picked.decimals(time + n)).collect::<Result<_, _>>()?;
-            let (trades, complete) =
-                (picked.column::<Int64Type>(time + 7)?, picked.column::<BoolType>(time + 8)?);
-            let revisions = picked.column::<Int32Type>(time + 9)?;
-            let bought = picked.optional_decimals("taker_buy_volume")?;
-            candles.extend(picked.rows.iter().map(|&(row, source, open_us)| TableCandle {
-                venue: picked.sources[source].0.clone(),
-                symbol: picked.sources[source].1.clone(),
-                open_us,
-                open: numbers[0][row],
-                high: numbers[1][row],
-                low: numbers[2][row],
-                close: numbers[3][row],
-                volume: numbers[4][row],
-                quote_volume: Some(numbers[5][row]),
-                trades: Some(trades[row].cast_unsigned()),
-                taker_buy_volume: bought[row],
-                origin: CandleOrigin::Trades,
-                complete: complete[row],
-                revision: revisions[row].cast_unsigned(),
-            }));
+        let (named, mut all) = (Some(interval).filter(|it| *it != Interval::Minute), Vec::new());
+        while let Some(rows) = self.next_rows(selection, named)? {
+            all.extend(candles::read_rows(&rows)?);
         }
-        Ok(candles)
+        Ok(all)
     }
 
     /// Returns the least and the greatest symbol, from the file's statistics.
     pub fn symbol_range(&self) -> Option<(String, String)> {
-        let text = |bytes: Option<&[u8]>| String::from_utf8(bytes?.to_vec()).ok();
-        let groups = self.file.metadata().row_groups().iter().map(|group| {
-            let statistics = group.column(SYMBOL).statistics()?;
-            text(statistics.min_bytes_opt()).zip(text(statistics.max_bytes_opt()))
-        });
-        let ranges = groups.collect::<Option<Vec<_>>>()?;
-        ranges.into_iter().reduce(|all, more| (all.0.min(more.0), all.1.max(more.1)))
+        let groups = self.metadata.metadata().row_groups().iter();
+        let ranges = groups.map(|it| text_range(it, "symbol")).collect::<Option<Vec<_>>>()?;
+        let (least, most) =
+            ranges.into_iter().reduce(|all, more| (all.0.min(more.0), all.1.max(more.1)))?;
+        String::from_utf8(least.to_vec()).ok().zip(String::from_utf8(most.to_vec()).ok())
     }
 
     /// Fails if the file has columns that a newer release added, because a rewrite would lose them.
     pub fn ensure_known_columns(&self, table: &str) -> Result<(), FileError> {
-        let columns = self.file.metadata().file_metadata().schema_descr().num_columns();
+        let columns = self.metadata.parquet_schema().num_columns();
         let known = crate::layout(table).columns.iter().map(|part| part.len()).sum::<usize>();
         if columns <= known { Ok(()) } else { Err(FileError::SchemaMismatch) }
     }
 
-    /// Returns the selected rows of the next row group that has any. `time` is the index of the time column; the first
-    /// columns must be venue and symbol, and then the interval if one is given.
-    pub(crate) fn next_selected_rows(
-        &mut self,
+    fn open_row_group(
+        &self,
+        index: usize,
         selection: &Selection,
-        time: usize,
         interval: Option<Interval>,
-    ) -> Result<Option<SelectedRows<'_>>, FileError> {
-        const INTERVAL: usize = 2;
-        while self.next_row_group < self.file.num_row_groups() {
-            let (group_metadata, index) =
-                (self.file.metadata().row_group(self.next_row_group), self.next_row_group);
-            self.next_row_group += 1;
-            if group_metadata.num_columns() <= time + 3 {
-                return Err(FileError::SchemaMismatch);
-            }
-            if !selection.may_be_in_group(group_metadata, time)
-                || interval
-                    .is_some_and(|it| !group_may_contain(group_metadata, INTERVAL, it.as_str()))
-            {
-                continue;
-            }
-            let span = 0..usize::try_from(group_metadata.num_rows()).unwrap_or_default();
-            let group = self.file.get_row_group(index)?;
-            let mut picked = SelectedRows { group, span, rows: Vec::new(), sources: Vec::new() };
-            if let Some(interval) = interval {
-                // Rows are sorted by interval first.
-                let names = picked.column::<ByteArrayType>(INTERVAL)?;
-                let wanted = interval.as_str().as_bytes();
-                picked.span = names.partition_point(|it| it.data() < wanted)
-                    ..names.partition_point(|it| it.data() <= wanted);
-            }
-            picked.select(selection, time)?;
-            if !picked.rows.is_empty() {
-                return Ok(Some(picked));
-            }
+    ) -> Result<Option<ParquetRecordBatchReader>, FileError> {
+        let overlap = selection.overlap(self.metadata.metadata().row_group(index), interval);
+        if overlap == Overlap::None {
+            return Ok(None);
         }
-        Ok(None)
+        let (file, metadata) = (self.file.clone(), self.metadata.clone());
+        let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata)
+            .with_row_groups(vec![index])
+            .with_batch_size(BATCH_ROWS);
+        if overlap == Overlap::Some {
+            let keys = ["venue", "symbol", "interval", "time"];
+            let (keys, selection) =
+                (ProjectionMask::columns(self.metadata.parquet_schema(), keys), selection.clone());
+            let predicate = ArrowPredicateFn::new(keys, move |rows| {
+                let mask = selection.mask(&RowBatch(rows), interval);
+                mask.map_err(|error| ArrowError::ExternalError(error.into()))
+            });
+            reader = reader.with_row_filter(RowFilter::new(vec![Box::new(predicate)]));
+        }
+        Ok(Some(reader.build()?))
     }
 }
 
-impl SelectedRows<'_> {
-    fn select(&mut self, selection: &Selection, time: usize) -> Result<(), FileError> {
-        let (venues, symbols) =
-            (self.column::<ByteArrayType>(VENUE)?, self.column::<ByteArrayType>(SYMBOL)?);
-        let mut is_wanted = false;
-        for (row, at_us) in
-            self.column::<Int64Type>(time)?.into_iter().map(i64::cast_unsigned).enumerate()
-        {
-            if row == 0
-                || symbols[row].data() != symbols[row - 1].data()
-                || venues[row].data() != venues[row - 1].data()
-            {
-                let malformed = |column| FileError::Malformed { row, column };
-                let venue = venues[row].as_utf8().map_err(|_| malformed("venue"))?;
-                let symbol = symbols[row].as_utf8().map_err(|_| malformed("symbol"))?;
-                let symbol = Symbol::parse_exact(symbol).map_err(|_| malformed("symbol"))?;
-                is_wanted = selection.has_source(venue, &symbol);
-                self.sources.push((venue_name(venue), symbol));
-            }
-            if is_wanted && selection.times.contains(&at_us) {
-                self.rows.push((row, self.sources.len() - 1, at_us));
-            }
-        }
-        if let (Some(&(first, ..)), Some(&(last, ..))) = (self.rows.first(), self.rows.last()) {
-            self.span = self.span.start + first..self.span.start + last + 1;
-            self.rows.iter_mut().for_each(|(row, ..)| *row -= first);
-        }
-        Ok(())
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trades::{TableTrade, tests::trade};
+    use bytes::Bytes;
 
-    pub fn column<T: DataType>(&self, column: usize) -> Result<Vec<T::T>, FileError> {
-        let mut reader = get_typed_column_reader::<T>(self.group.get_column_reader(column)?);
-        let mut values = Vec::with_capacity(self.span.len());
-        reader.skip_records(self.span.start)?;
-        reader.read_records(self.span.len(), None, None, &mut values)?;
-        (values.len() == self.span.len()).then_some(values).ok_or(FileError::UnequalColumnLengths)
-    }
-
-    /// Reads an optional column by its name. All values are null if the file lacks the column.
-    pub fn optional_column<T: DataType>(&self, name: &str) -> Result<Vec<Option<T::T>>, FileError> {
-        let columns = self.group.metadata().columns();
-        let Some(column) = columns.iter().position(|it| it.column_descr().name() == name) else {
-            return Ok(vec![None; self.span.len()]);
+    #[test]
+    fn exactly_the_selected_rows_are_read_from_any_row_group() {
+        // The first row group has one source, and the second has three.
+        let rows = file::GROUP_ROWS as u64 + 100;
+        let of = |venue: &'static str, symbol: &str, ids: Range<u64>| {
+            let first =
+                TableTrade { venue: venue.into(), symbol: symbol.parse().unwrap(), ..trade(0) };
+            ids.map(move |id| TableTrade { id, at_us: id, ..first.clone() })
         };
-        let reader = T::get_column_reader(self.group.get_column_reader(column)?);
-        let mut reader = reader.ok_or(FileError::SchemaMismatch)?;
-        let (mut values, mut levels) = (Vec::new(), Vec::new());
-        reader.skip_records(self.span.start)?;
-        reader.read_records(self.span.len(), Some(&mut levels), None, &mut values)?;
-        if levels.len() != self.span.len() {
-            return Err(FileError::UnequalColumnLengths);
+        let all = of("kraken", "BTC/USD", 0..rows).chain(of("kraken", "ETH/USD", 0..100));
+        let all: Vec<TableTrade> = all.chain(of("okx", "BTC/USD", 0..100)).collect();
+        let file = Bytes::from(trades::write(&all).unwrap());
+        let named = |name: &str| Selection::of_sources([&name.to_owned()]);
+        for selection in [
+            named("kraken:BTC/USD"),
+            named("kraken:BTC/USD").during(rows - 150..rows - 1),
+            named("kraken:DOGE/USD"),
+            named("okx:BTC/USD"),
+            Selection::everything().during(99..101),
+        ] {
+            let (mut scanner, mut found) = (Scanner::open(file.clone()).unwrap(), Vec::new());
+            while let Some(runs) = scanner.trades(&selection).unwrap() {
+                found.extend(runs.iter().flat_map(TradeRun::rows));
+            }
+            let is_selected = |it: &&TableTrade| {
+                selection.has_source(&it.venue, &it.symbol) && selection.times.contains(&it.at_us)
+            };
+            assert!(found.iter().eq(all.iter().filter(is_selected)), "{selection:?}");
         }
-        let mut values = values.into_iter();
-        Ok(levels.into_iter().map(|level| if level > 0 { values.next() } else { None }).collect())
     }
-
-    pub fn decimals(&self, column: usize) -> Result<Vec<i128>, FileError> {
-        let values = self.column::<FixedLenByteArrayType>(column)?;
-        values.iter().enumerate().map(|(row, it)| decode_decimal(row, it)).collect()
-    }
-
-    pub fn optional_decimals(&self, name: &str) -> Result<Vec<Option<i128>>, FileError> {
-        let values = self.optional_column::<FixedLenByteArrayType>(name)?.into_iter().enumerate();
-        values.map(|(row, it)| it.map(|it| decode_decimal(row, &it)).transpose()).collect()
-    }
-}
-
-fn decode_decimal(row: usize, bytes: &FixedLenByteArray) -> Result<i128, FileError> {
-    let number = bytes.data().try_into().map(i128::from_be_bytes);
-    number.map_err(|_| FileError::Malformed { row, column: "number" })
 }

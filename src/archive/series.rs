@@ -3,9 +3,13 @@
 //! All of it is exact integer arithmetic in units of 10^-18.
 
 use crate::candles::{CandleOrigin, TableCandle};
+use crate::decimals::divide_exactly;
+use crate::file::SCALE;
 use crate::import::batch::is_synthetic_id;
 use crate::intervals::Interval;
-use crate::trades::{TableTrade, Taker};
+use crate::trades::{TableTrade, Taker, TradeValues};
+use cryptorun_core::types::symbol::Symbol;
+use std::borrow::Cow;
 
 const ONE: i128 = 1_000_000_000_000_000_000;
 /// The largest value of a `DECIMAL(38,18)`.
@@ -68,10 +72,14 @@ pub struct MinuteSum {
 }
 
 impl MinuteSum {
-    pub fn new(trade: &TableTrade) -> Self {
+    pub fn of(trade: &TableTrade) -> Self {
+        Self::new(trade.venue.clone(), trade.symbol.clone(), trade.into())
+    }
+
+    pub fn new(venue: Cow<'static, str>, symbol: Symbol, trade: TradeValues) -> Self {
         let candle = TableCandle {
-            venue: trade.venue.clone(),
-            symbol: trade.symbol.clone(),
+            venue,
+            symbol,
             open_us: Interval::Minute.floor(trade.at_us),
             open: trade.price,
             high: trade.price,
@@ -91,7 +99,7 @@ impl MinuteSum {
         sum
     }
 
-    pub fn add(&mut self, trade: &TableTrade) {
+    pub fn add(&mut self, trade: TradeValues) {
         // Trades are ordered by id. Times are compared only if one trade has a venue id and the other a synthetic id,
         // which is derived from its time.
         let precedes = |a: (u64, u64), b: (u64, u64)| {
@@ -113,6 +121,14 @@ impl MinuteSum {
             Taker::Unknown => None,
         };
         candle.taker_buy_volume = add_if_known(candle.taker_buy_volume, bought);
+        // With at most nine decimal places in each factor, the product has at most the table's eighteen.
+        let short =
+            |value: i128| i64::try_from(divide_exactly(value.cast_unsigned(), SCALE / 2)?).ok();
+        if let Some((price, quantity)) = short(trade.price).zip(short(trade.quantity)) {
+            let paid = i128::from(price) * i128::from(quantity);
+            candle.quote_volume = add_if_known(candle.quote_volume, Some(paid));
+            return;
+        }
         // Multiply integer and fractional parts separately, because the full product would need 256 bits.
         let split = |value: i128| (value / ONE, value - value / ONE * ONE);
         let ((price, price_part), (quantity, quantity_part)) =
@@ -162,9 +178,9 @@ mod tests {
             (9, 45_270 * ONE, 3 * ONE),
         ];
         let rows = rows.map(|(id, price, quantity)| TableTrade { price, quantity, ..trade(id) });
-        let mut sum = MinuteSum::new(&rows[1]);
-        sum.add(&rows[2]);
-        sum.add(&rows[0]);
+        let mut sum = MinuteSum::of(&rows[1]);
+        sum.add((&rows[2]).into());
+        sum.add((&rows[0]).into());
         let minute = sum.finish(|id| id == 6 || id == 10);
         assert_eq!(
             [minute.open, minute.high, minute.low, minute.close],
@@ -173,7 +189,7 @@ mod tests {
         // The trades' remainders below 10^-18 must be summed, not truncated one by one, to give the final 5 in the
         // quote volume.
         assert_eq!((minute.quote_volume, minute.volume), (Some(1_810_955 * ONE / 10 + 5), 4 * ONE));
-        assert!(minute.complete && !MinuteSum::new(&rows[0]).finish(|id| id == 6).complete);
+        assert!(minute.complete && !MinuteSum::of(&rows[0]).finish(|id| id == 6).complete);
 
         let open_us = minute.open_us + 60_000_000;
         let next = TableCandle { open_us, close: 1, low: 1, complete: false, ..minute.clone() };

@@ -1,14 +1,25 @@
 //! The `trades` table: its schema, and reading and writing its Parquet files.
 
-use crate::file::{self, ColumnType, FileError, Layout, put_decimals, put_longs, put_texts};
+mod columns;
+
+pub use columns::{TradeColumns, TradeRun, TradeValues};
+
+use crate::export::TextBuilder;
+use crate::file::{self, ColumnType, FileError, Layout, decimal_type, time_type};
+use crate::row_batch::RowBatch;
 use crate::scan::{Scanner, Selection};
+use arrow_array::{
+    ArrayRef, Decimal128Array, DictionaryArray, Int32Array, Int64Array, RecordBatch, StringArray,
+    TimestampMicrosecondArray,
+};
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::symbol::Symbol;
+use parquet::arrow::ArrowWriter;
 use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 pub const TABLE: &str = "trades";
 /// The table that holds CSV copies of the `trades` files.
@@ -86,73 +97,119 @@ impl Taker {
         }
     }
 
-    pub(crate) fn from_name(name: &[u8]) -> Option<Self> {
-        Self::ALL.into_iter().find(|taker| taker.as_str().as_bytes() == name)
+    fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|taker| taker.as_str() == name)
     }
 }
 
 /// Encodes the trades as one Parquet file, in the given order.
 pub fn write(trades: &[TableTrade]) -> Result<Vec<u8>, FileError> {
-    file::write(&LAYOUT, |group| put_rows(group, trades))
+    write_runs(&TradeRun::from_rows(trades))
 }
 
-fn put_rows(group: &mut file::RowGroupWriter<'_>, trades: &[TableTrade]) -> Result<(), FileError> {
-    put_texts(group, trades.iter().map(|it| &*it.venue))?;
-    put_texts(group, trades.iter().map(|it| it.symbol.as_str()))?;
-    put_longs(group, trades.iter().map(|it| it.id))?;
-    put_longs(group, trades.iter().map(|it| it.at_us))?;
-    put_decimals(group, trades.iter().map(|it| it.price))?;
-    put_decimals(group, trades.iter().map(|it| it.quantity))?;
-    put_texts(group, trades.iter().map(|it| it.taker.as_str()))
+pub fn write_runs(runs: &[TradeRun]) -> Result<Vec<u8>, FileError> {
+    let mut out = new_writer()?;
+    out.write(&to_batch(runs)?)?;
+    Ok(out.into_inner()?)
 }
 
 /// Verifies a file against `hash` and returns its trades. The hash is checked first, because the Parquet reader panics
 /// on damaged bytes.
 pub fn read(file: Bytes, hash: Hash) -> Result<Vec<TableTrade>, FileError> {
     let mut trades = Vec::new();
-    read_row_groups(file, hash, |part| {
-        trades.extend(part);
-        Ok(())
-    })?;
+    read_runs(file, hash, |run| trades.extend(run.rows()))?;
     Ok(trades)
 }
 
-/// Rewrites a verified file with only the rows that `keep` accepts, and returns the new file and its row count.
-///
-/// One row group is in memory at a time. Fails if the file has columns that this release does not know.
-pub fn filter<R: ChunkReader + 'static>(
-    file: R,
-    mut keep: impl FnMut(&TableTrade) -> bool,
-) -> Result<(Vec<u8>, u64), FileError> {
-    let (mut input, schema) = (Scanner::open(file)?, LAYOUT.schema()?);
-    input.ensure_known_columns(TABLE)?;
-    let (mut out, mut rows) = (file::new_writer(Vec::new(), schema, LAYOUT.increasing_columns)?, 0);
-    while let Some(mut part) = input.trades(&Selection::everything())? {
-        part.retain(&mut keep);
-        if !part.is_empty() {
-            let mut group = out.next_row_group()?;
-            put_rows(&mut group, &part)?;
-            group.close()?;
-            rows += part.len() as u64;
-        }
-    }
-    Ok((out.into_inner()?, rows))
-}
-
-/// Works like [`read`], but passes the trades to `each` one row group at a time, and stops at the first error.
-pub fn read_row_groups(
-    file: Bytes,
-    hash: Hash,
-    mut each: impl FnMut(Vec<TableTrade>) -> Result<(), FileError>,
-) -> Result<(), FileError> {
+/// Works like [`read`], but passes the trades to `each` a part at a time.
+pub fn read_runs(file: Bytes, hash: Hash, mut each: impl FnMut(TradeRun)) -> Result<(), FileError> {
     if Hash::of(&file) != hash {
         return Err(FileError::Damaged { hash });
     }
     let mut file = Scanner::open(file)?;
-    while let Some(trades) = file.trades(&Selection::everything())? {
-        each(trades)?;
+    while let Some(runs) = file.trades(&Selection::everything())? {
+        runs.into_iter().for_each(&mut each);
     }
     Ok(())
+}
+
+/// Rewrites a verified file with the rows that `remove` leaves in each run, and returns the new file and its row count.
+///
+/// Fails if the file has columns that this release does not know.
+pub fn filter<R: ChunkReader + Clone + 'static>(
+    file: R,
+    mut remove: impl FnMut(&mut TradeRun),
+) -> Result<(Vec<u8>, u64), FileError> {
+    let (mut input, mut out, mut rows) = (Scanner::open(file)?, new_writer()?, 0);
+    input.ensure_known_columns(TABLE)?;
+    while let Some(mut runs) = input.trades(&Selection::everything())? {
+        runs.iter_mut().for_each(&mut remove);
+        let batch = to_batch(&runs)?;
+        out.write(&batch)?;
+        rows += batch.num_rows() as u64;
+    }
+    Ok((out.into_inner()?, rows))
+}
+
+/// Splits rows of the table by source.
+pub(crate) fn runs_of(rows: &RowBatch) -> Result<Vec<TradeRun>, FileError> {
+    let (venues, symbols) = (rows.venues()?, rows.symbols()?);
+    let (ids, times_us) = (rows.longs("id")?, rows.times()?);
+    let (prices, quantities) = (rows.decimals("price")?, rows.decimals("quantity")?);
+    let takers = rows.labels("taker", Taker::from_name)?;
+    let source_of = |row: usize| (venues.keys[row], symbols.keys[row]);
+    let unsigned = |values: &[i64]| values.iter().map(|it| it.cast_unsigned()).collect();
+    let (mut runs, mut start) = (Vec::new(), 0);
+    while start < rows.len() {
+        let end = (start..rows.len()).find(|row| source_of(*row) != source_of(start));
+        let run = start..end.unwrap_or(rows.len());
+        let trades = TradeColumns {
+            ids: unsigned(&ids[run.clone()]),
+            times_us: unsigned(&times_us[run.clone()]),
+            prices: prices[run.clone()].to_vec(),
+            quantities: quantities[run.clone()].to_vec(),
+            takers: run.clone().map(|row| takers[row]).collect(),
+        };
+        runs.push(TradeRun {
+            venue: venues[start].clone(),
+            symbol: symbols[start].clone(),
+            trades,
+        });
+        start = run.end;
+    }
+    Ok(runs)
+}
+
+fn new_writer() -> Result<ArrowWriter<Vec<u8>>, FileError> {
+    file::new_batch_writer(
+        Vec::new(),
+        LAYOUT.schema()?,
+        LAYOUT.increasing_columns,
+        file::GROUP_ROWS,
+    )
+}
+
+fn to_batch(runs: &[TradeRun]) -> Result<RecordBatch, FileError> {
+    let (mut venues, mut symbols) = (TextBuilder::default(), TextBuilder::default());
+    let mut all = TradeColumns::with_capacity(runs.iter().map(|it| it.trades.len()).sum());
+    for TradeRun { venue, symbol, trades } in runs {
+        venues.push(venue, trades.len());
+        symbols.push(symbol.as_str(), trades.len());
+        all.append(trades);
+    }
+    let signed = |values: Vec<u64>| values.into_iter().map(u64::cast_signed).collect::<Vec<_>>();
+    let takers = Int32Array::from_iter_values(all.takers.into_iter().map(|it| it as i32));
+    let taker_names = Arc::new(StringArray::from_iter_values(Taker::ALL.map(Taker::as_str)));
+    let columns: [ArrayRef; _] = [
+        venues.finish()?,
+        symbols.finish()?,
+        Arc::new(Int64Array::from(signed(all.ids))),
+        Arc::new(TimestampMicrosecondArray::from(signed(all.times_us)).with_data_type(time_type())),
+        Arc::new(Decimal128Array::from(all.prices).with_data_type(decimal_type())),
+        Arc::new(Decimal128Array::from(all.quantities).with_data_type(decimal_type())),
+        Arc::new(DictionaryArray::try_new(takers, taker_names)?),
+    ];
+    Ok(RecordBatch::try_from_iter(LAYOUT.columns[0].iter().map(|it| it.0).zip(columns))?)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use cryptorun_archive::import::ImportOptions;
 use cryptorun_archive::import::batch::{decode, encode};
 use cryptorun_archive::import::candle_collect::CandleCollector;
 use cryptorun_archive::import::candle_rows::CandleReader;
-use cryptorun_archive::import::collect::{Collector, RowOrder};
+use cryptorun_archive::import::collect::Collector;
 use cryptorun_archive::import::columns::RowKind;
 use cryptorun_archive::import::files::Body;
 use cryptorun_archive::import::rows::ImportReader;
@@ -32,9 +32,9 @@ pub const ALL: &[(&str, Decoder)] = &[
 ];
 
 fn collect_trades(table: ImportTable<'_>) {
-    let mut collector = Collector::new(Some(RowOrder::OldestFirst));
+    let mut collector = Collector::new(false);
     for row in ImportReader::new(table).into_iter().flatten().flatten() {
-        let _ = collector.add(row.trade);
+        let _ = collector.add(&row.trade);
     }
     let groups = collector.finish().unwrap_or_default();
     assert!(groups.chunks(1).all(|batch| decode(&encode(batch)).as_deref() == Ok(batch)));

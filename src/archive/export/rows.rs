@@ -1,4 +1,4 @@
-//! Column definitions for exported trades, candles and factors.
+//! Column definitions for exported trades, candles, factors and coverage.
 
 use super::ExportCell::{
     Boolean, Decimal, Float, Integer, OptionalBoolean, OptionalDecimal, OptionalTime, Text, Time,
@@ -12,6 +12,7 @@ use crate::series::MinuteSum;
 use crate::trades::{TableTrade, Taker};
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::wire::{IdSpan, MissingTrades, SourceCoverage};
 
 /// A candle with its interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +74,7 @@ impl ExportRow for IntervalCandle {
     ];
 
     fn example() -> Self {
-        let candle = MinuteSum::new(&TableTrade::example()).finish(|_| false);
+        let candle = MinuteSum::of(&TableTrade::example()).finish(|_| false);
         Self { interval: Interval::Minute, candle, closed: true, unproven_reason: None }
     }
 }
@@ -113,6 +114,63 @@ impl ExportRow for FactorRow {
         ("last_trade", |it| OptionalTime(it.last_trade.map(|at| at.0 * 1000))),
         ("origin", |it| Text(it.origin.as_str())),
         ("revised", |it| Boolean(it.revised)),
+    ];
+
+    fn example() -> Self {
+        Self::default()
+    }
+}
+
+/// A source's coverage in one scope, with counts in place of the lists of missing trades.
+#[derive(Default)]
+pub struct CoverageRow {
+    region: String,
+    scope: String,
+    venue: String,
+    symbol: String,
+    state: String,
+    expected: Option<IdSpan>,
+    missing_trades: u64,
+    lost_trades: u64,
+    confirmed_to_us: u64,
+    staleness_ms: Option<u64>,
+    quality: Option<Quality>,
+}
+
+impl From<SourceCoverage> for CoverageRow {
+    fn from(coverage: SourceCoverage) -> Self {
+        let count =
+            |all: &[MissingTrades]| all.iter().map(|it| it.ids.last - it.ids.first + 1).sum();
+        Self {
+            region: coverage.region.to_string(),
+            scope: coverage.scope.to_string(),
+            venue: coverage.venue,
+            symbol: coverage.symbol,
+            state: coverage.state.to_string(),
+            expected: coverage.expected,
+            missing_trades: count(&coverage.holes),
+            lost_trades: count(&coverage.lost),
+            confirmed_to_us: coverage.confirmed_to.0 * 1000,
+            staleness_ms: coverage.staleness.map(|it| it.0),
+            quality: coverage.quality,
+        }
+    }
+}
+
+impl ExportRow for CoverageRow {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("region", |it| Text(&it.region)),
+        ("scope", |it| Text(&it.scope)),
+        ("venue", |it| Text(&it.venue)),
+        ("symbol", |it| Text(&it.symbol)),
+        ("state", |it| Text(&it.state)),
+        ("first_id", |it| Integer(it.expected.map(|ids| ids.first))),
+        ("last_id", |it| Integer(it.expected.map(|ids| ids.last))),
+        ("missing_trades", |it| Integer(Some(it.missing_trades))),
+        ("lost_trades", |it| Integer(Some(it.lost_trades))),
+        ("confirmed_to", |it| Time(it.confirmed_to_us)),
+        ("staleness", |it| Integer(it.staleness_ms)),
+        ("quality", |it| Text(it.quality.map_or("", Quality::as_str))),
     ];
 
     fn example() -> Self {

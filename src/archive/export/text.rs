@@ -1,6 +1,12 @@
 //! Writes values as JSON and CSV text.
 
 use super::{ExportCell, ExportRow};
+use crate::file::FileError;
+use crate::row_batch::dictionary_of;
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
+use arrow_array::{Array, ArrayRef, RecordBatch};
+use arrow_buffer::{BooleanBuffer, NullBuffer};
 use cryptorun_core::types::time::WallTime;
 
 const ONE: u128 = 1_000_000_000_000_000_000;
@@ -44,29 +50,131 @@ pub fn write_json_row<R: ExportRow>(out: &mut Vec<u8>, row: &R, times: &mut Time
         out.extend(if index == 0 { b"{\"" } else { b",\"" });
         out.extend(name.as_bytes());
         out.extend(b"\":");
-        match cell(row) {
-            // Writing to a vector cannot fail.
-            ExportCell::Text(text) => drop(serde_json::to_writer(&mut *out, text)),
-            ExportCell::Integer(None)
-            | ExportCell::Float(None)
-            | ExportCell::OptionalTime(None)
-            | ExportCell::OptionalDecimal(None)
-            | ExportCell::OptionalBoolean(None) => out.extend(b"null"),
-            quoted @ (ExportCell::Time(_)
-            | ExportCell::Decimal(_)
-            | ExportCell::OptionalTime(_)
-            | ExportCell::OptionalDecimal(_)) => {
-                out.push(b'"');
-                write_csv_cell(out, quoted, times);
-                out.push(b'"');
-            }
-            plain => write_csv_cell(out, plain, times),
-        }
+        write_json_cell(out, cell(row), times);
     }
     out.push(b'}');
 }
 
-pub(super) fn write_csv_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mut TimeWriter) {
+/// Writes each row as [`write_json_row`] does. `follows_rows` says whether the array already has elements.
+pub(super) fn write_json_rows(
+    out: &mut Vec<u8>,
+    rows: &RecordBatch,
+    follows_rows: bool,
+) -> Result<(), FileError> {
+    let schema = rows.schema();
+    let names = schema.fields().iter().enumerate().map(|(index, field)| {
+        format!("{}\"{}\":", if index == 0 { ",\n{" } else { "," }, field.name())
+    });
+    let start = out.len();
+    write_rows(out, rows, names.collect(), b'}', write_json_cell)?;
+    if !follows_rows {
+        out.drain(start..start + ",\n".len());
+    }
+    Ok(())
+}
+
+pub(super) fn write_csv_rows(out: &mut Vec<u8>, rows: &RecordBatch) -> Result<(), FileError> {
+    let separators = (0..rows.num_columns()).map(|index| ",".repeat(index.min(1)));
+    write_rows(out, rows, separators.collect(), b'\n', write_csv_cell)
+}
+
+/// Writes each cell after its column's prefix, and `end` after each row.
+fn write_rows(
+    out: &mut Vec<u8>,
+    rows: &RecordBatch,
+    prefixes: Vec<String>,
+    end: u8,
+    write: impl Fn(&mut Vec<u8>, ExportCell<'_>, &mut TimeWriter),
+) -> Result<(), FileError> {
+    const TYPICAL_CELL_BYTES: usize = 12;
+    let columns = rows.columns().iter().map(|it| Some((Values::of(it, &write)?, it.nulls())));
+    let columns: Vec<(Values<'_>, Option<&NullBuffer>)> =
+        columns.collect::<Option<_>>().ok_or(FileError::SchemaMismatch)?;
+    out.reserve(
+        rows.num_rows() * prefixes.iter().map(|it| it.len() + TYPICAL_CELL_BYTES).sum::<usize>(),
+    );
+    let mut times = TimeWriter::default();
+    for row in 0..rows.num_rows() {
+        for ((values, nulls), prefix) in columns.iter().zip(&prefixes) {
+            out.extend(prefix.as_bytes());
+            let cell = match values {
+                _ if nulls.is_some_and(|it| it.is_null(row)) => ExportCell::Integer(None),
+                Values::Text { keys, written } => {
+                    out.extend(&written[keys[row] as usize]);
+                    continue;
+                }
+                Values::Time(values) => ExportCell::Time(values[row].cast_unsigned()),
+                Values::Decimal(values) => ExportCell::Decimal(values[row]),
+                Values::Integer(values) => ExportCell::Integer(Some(values[row].cast_unsigned())),
+                Values::Float(values) => ExportCell::Float(Some(values[row])),
+                Values::Boolean(values) => ExportCell::Boolean(values.value(row)),
+            };
+            write(out, cell, &mut times);
+        }
+        out.push(end);
+    }
+    Ok(())
+}
+
+/// The values of one column. Each distinct text is escaped once.
+enum Values<'a> {
+    Text { keys: &'a [i32], written: Vec<Vec<u8>> },
+    Time(&'a [i64]),
+    Decimal(&'a [i128]),
+    Integer(&'a [i64]),
+    Float(&'a [f64]),
+    Boolean(&'a BooleanBuffer),
+}
+
+impl<'a> Values<'a> {
+    fn of(
+        column: &'a ArrayRef,
+        write: &impl Fn(&mut Vec<u8>, ExportCell<'_>, &mut TimeWriter),
+    ) -> Option<Self> {
+        if let Some((keys, texts)) = dictionary_of(column) {
+            let written = texts.iter().map(|text| {
+                let mut out = Vec::new();
+                write(
+                    &mut out,
+                    ExportCell::Text(text.unwrap_or_default()),
+                    &mut TimeWriter::default(),
+                );
+                out
+            });
+            return Some(Self::Text { keys, written: written.collect() });
+        }
+        let times =
+            column.as_primitive_opt::<TimestampMicrosecondType>().map(|it| Self::Time(it.values()));
+        times
+            .or_else(|| Some(Self::Decimal(column.as_primitive_opt::<Decimal128Type>()?.values())))
+            .or_else(|| Some(Self::Integer(column.as_primitive_opt::<Int64Type>()?.values())))
+            .or_else(|| Some(Self::Float(column.as_primitive_opt::<Float64Type>()?.values())))
+            .or_else(|| Some(Self::Boolean(column.as_boolean_opt()?.values())))
+    }
+}
+
+fn write_json_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mut TimeWriter) {
+    match cell {
+        // Writing to a vector cannot fail.
+        ExportCell::Text(text) => drop(serde_json::to_writer(out, text)),
+        ExportCell::Integer(None)
+        | ExportCell::Float(None)
+        | ExportCell::OptionalTime(None)
+        | ExportCell::OptionalDecimal(None)
+        | ExportCell::OptionalBoolean(None) => out.extend(b"null"),
+        ExportCell::Time(_)
+        | ExportCell::Decimal(_)
+        | ExportCell::OptionalTime(_)
+        | ExportCell::OptionalDecimal(_) => {
+            out.push(b'"');
+            write_csv_cell(out, cell, times);
+            out.push(b'"');
+        }
+        _ => write_csv_cell(out, cell, times),
+    }
+}
+
+fn write_csv_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mut TimeWriter) {
     match cell {
         ExportCell::Text(text) => write_csv_text(out, text),
         ExportCell::Time(at_us) | ExportCell::OptionalTime(Some(at_us)) => times.write(out, at_us),

@@ -3,17 +3,18 @@
 //! A row without a trade id gets a synthetic id derived from its time, in a range that no venue uses.
 //!
 //! ```text
-//! batch = layout u8 (1) | group*
-//! group = venue, symbol: length u8, text | covers: count u32, then first and last u64 each | rows: count u32, row*
-//! row   = id u64 | time in µs u64 | price i128 | quantity i128 | taker u8 (0 buy, 1 sell, 2 unknown)
+//! batch = layout u8 (1 or 3) | group*
+//! group = venue, symbol: length u8, text | covers: count u32, then first and last u64 each | rows: count u32 | trades
+//! trades, layout 1 = (id u64 | time in µs u64 | price i128 | quantity i128 | taker u8 (0 buy, 1 sell, 2 unknown))*
+//! trades, layout 3 = the same five values as five packed columns
 //! ```
 
+use super::packing::{pack, unpack};
 use super::source::VenueName;
 use crate::InvalidOption;
-use crate::trades::{TableTrade, Taker, venue_name};
+use crate::trades::{Taker, TradeColumns, TradeValues};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// The maximum number of rows in a batch.
@@ -24,7 +25,9 @@ pub const BYTES_MAX: usize = 8 << 20;
 /// How far in the future an imported row's time may be before the row is rejected.
 pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 
-const LAYOUT_VERSION: u8 = 1;
+/// The layouts of a batch of trades. Layout 2 is that of candles.
+const ROW_LAYOUT: u8 = 1;
+const COLUMN_LAYOUT: u8 = 3;
 const ROW_BYTES: usize = 8 + 8 + 16 + 16 + 1;
 /// The lowest synthetic id, which is an id derived from the time of a trade that has no venue id. All venue ids are
 /// lower. Synthetic ids are negative in the table's signed column.
@@ -69,13 +72,40 @@ pub struct Group {
     pub symbol: Symbol,
     /// The id ranges that contain the rows' time-derived (synthetic) ids; empty if the rows have venue ids.
     pub synthetic_id_ranges: Vec<IdSpan>,
-    pub trades: Vec<TableTrade>,
+    pub trades: TradeColumns,
 }
 
 impl Group {
     /// Returns the source's name as used in tables, such as `kraken:BTC/USD`.
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
+    }
+
+    /// Returns the group of trades that are sorted by id, or `None` if there are none.
+    pub(super) fn of(venue: &VenueName, symbol: &Symbol, trades: TradeColumns) -> Option<Self> {
+        let span = IdSpan { first: *trades.ids.first()?, last: *trades.ids.last()? };
+        let synthetic_id_ranges = Vec::from_iter(is_synthetic_id(span.first).then_some(span));
+        Some(Self { venue: venue.clone(), symbol: symbol.clone(), synthetic_id_ranges, trades })
+    }
+
+    fn validate(&self) -> Result<(), Malformed> {
+        let (TradeColumns { ids, times_us, prices, quantities, .. }, covers) =
+            (&self.trades, &self.synthetic_id_ranges);
+        let amount_end = const { 10_i128.pow(38) };
+        if times_us.iter().any(|at_us| *at_us >= 1 << (63 - SEQUENCE_BITS))
+            || !prices.iter().all(|it| (1..amount_end).contains(it))
+            || !quantities.iter().all(|it| (0..amount_end).contains(it))
+        {
+            return Err(Malformed("row"));
+        }
+        let fits = |(&id, &at_us): (&u64, &u64)| match covers.is_empty() {
+            true => !is_synthetic_id(id),
+            false => {
+                let at = covers.partition_point(|it| it.last < id);
+                covers.get(at).is_some_and(|it| it.first <= id) && id >= synthetic_id_at(at_us)
+            }
+        };
+        if ids.iter().zip(times_us).all(fits) { Ok(()) } else { Err(Malformed("id")) }
     }
 }
 
@@ -85,8 +115,30 @@ impl Group {
 pub struct Malformed(pub(crate) &'static str);
 
 pub fn encode(groups: &[Group]) -> Vec<u8> {
-    let mut out = vec![LAYOUT_VERSION];
-    out.reserve(groups.iter().map(|group| 128 + group.trades.len() * ROW_BYTES).sum());
+    encode_with(COLUMN_LAYOUT, groups, |out, trades| {
+        pack(out, &trades.ids, u128::from);
+        pack(out, &trades.times_us, u128::from);
+        pack(out, &trades.prices, i128::cast_unsigned);
+        pack(out, &trades.quantities, i128::cast_unsigned);
+        pack(out, &trades.takers, |taker| taker as u128);
+    })
+}
+
+/// Encodes a batch in the only layout that workers before release 0.4.0 read.
+pub fn encode_as_rows(groups: &[Group]) -> Vec<u8> {
+    encode_with(ROW_LAYOUT, groups, |out, trades| {
+        for trade in trades.iter() {
+            out.extend(trade.id.to_le_bytes());
+            out.extend(trade.at_us.to_le_bytes());
+            out.extend(trade.price.to_le_bytes());
+            out.extend(trade.quantity.to_le_bytes());
+            out.push(trade.taker as u8);
+        }
+    })
+}
+
+fn encode_with(layout: u8, groups: &[Group], put: fn(&mut Vec<u8>, &TradeColumns)) -> Vec<u8> {
+    let mut out = vec![layout];
     for Group { venue, symbol, synthetic_id_ranges, trades } in groups {
         for name in [venue.as_str(), symbol.as_str()] {
             put_name(&mut out, name);
@@ -99,13 +151,7 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
                 .flat_map(u64::to_le_bytes),
         );
         put_count(&mut out, trades.len());
-        for trade in trades {
-            out.extend(trade.id.to_le_bytes());
-            out.extend(trade.at_us.to_le_bytes());
-            out.extend(trade.price.to_le_bytes());
-            out.extend(trade.quantity.to_le_bytes());
-            out.push(trade.taker as u8);
-        }
+        put(&mut out, trades);
     }
     out
 }
@@ -113,27 +159,27 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
 /// Decodes a batch. Fails if the bytes are malformed or the rows are inconsistent.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
     let mut reader = BatchReader(bytes);
-    if reader.bytes::<1>("layout")? != [LAYOUT_VERSION] {
-        return Err(Malformed("layout"));
-    }
+    let (read_trades, row_bytes_min): (fn(&mut _, _) -> _, _) = match reader.bytes("layout")? {
+        [ROW_LAYOUT] => (BatchReader::trade_rows, ROW_BYTES),
+        [COLUMN_LAYOUT] => (BatchReader::trade_columns, 0),
+        _ => return Err(Malformed("layout")),
+    };
     let (mut groups, mut rows, mut sources) = (Vec::new(), 0, BTreeSet::new());
     while !reader.0.is_empty() {
         let (venue, symbol) = reader.source()?;
         if !sources.insert((venue.clone(), symbol.clone())) {
             return Err(Malformed("repetition of a source"));
         }
-        let (synthetic_id_ranges, name) =
-            (reader.read_synthetic_id_ranges()?, venue_name(venue.as_str()));
-        let count = reader.count("rows", ROW_BYTES)?;
+        let synthetic_id_ranges = reader.read_synthetic_id_ranges()?;
+        let count = reader.count("rows", row_bytes_min)?;
         rows += count;
         if count == 0 || rows > ROWS_MAX {
             return Err(Malformed("number of rows"));
         }
-        let mut trades = Vec::with_capacity(count);
-        for _ in 0..count {
-            trades.push(reader.trade(name.clone(), &symbol, &synthetic_id_ranges)?);
-        }
-        groups.push(Group { venue, symbol, synthetic_id_ranges, trades });
+        let trades = read_trades(&mut reader, count)?;
+        let group = Group { venue, symbol, synthetic_id_ranges, trades };
+        group.validate()?;
+        groups.push(group);
     }
     Ok(groups)
 }
@@ -198,34 +244,30 @@ impl<'a> BatchReader<'a> {
         Ok(covers)
     }
 
-    fn trade(
-        &mut self,
-        venue: Cow<'static, str>,
-        symbol: &Symbol,
-        covers: &[IdSpan],
-    ) -> Result<TableTrade, Malformed> {
-        let (id, at_us) = (self.number("id")?, self.number("time")?);
-        let fits = match covers {
-            [] => !is_synthetic_id(id),
-            _ => {
-                let at = covers.partition_point(|it| it.last < id);
-                covers.get(at).is_some_and(|it| it.first <= id) && id >= synthetic_id_at(at_us)
-            }
+    fn trade_rows(&mut self, rows: usize) -> Result<TradeColumns, Malformed> {
+        let row = |_| {
+            let (id, at_us) = (self.number("id")?, self.number("time")?);
+            let (price, quantity) = (self.decimal("price")?, self.decimal("quantity")?);
+            let [taker] = self.bytes("taker")?;
+            let taker = taker_of(taker.into()).ok_or(Malformed("taker"))?;
+            Ok(TradeValues { id, at_us, price, quantity, taker })
         };
-        if !fits {
-            return Err(Malformed("id"));
-        }
-        let price = self.decimal("price")?;
-        let quantity = self.decimal("quantity")?;
-        let most = const { 10_i128.pow(38) };
-        let is_in_range = (1..most).contains(&price) && (0..most).contains(&quantity);
-        if at_us >= 1 << (63 - SEQUENCE_BITS) || !is_in_range {
-            return Err(Malformed("row"));
-        }
-        let [taker] = self.bytes("taker")?;
-        let taker = *Taker::ALL.get(usize::from(taker)).ok_or(Malformed("taker"))?;
-        Ok(TableTrade { venue, symbol: symbol.clone(), id, at_us, price, quantity, taker })
+        (0..rows).map(row).collect()
     }
+
+    fn trade_columns(&mut self, rows: usize) -> Result<TradeColumns, Malformed> {
+        Ok(TradeColumns {
+            ids: unpack(self, rows, "id", |it| it.try_into().ok())?,
+            times_us: unpack(self, rows, "time", |it| it.try_into().ok())?,
+            prices: unpack(self, rows, "price", |it| it.try_into().ok())?,
+            quantities: unpack(self, rows, "quantity", |it| it.try_into().ok())?,
+            takers: unpack(self, rows, "taker", taker_of)?,
+        })
+    }
+}
+
+fn taker_of(code: u128) -> Option<Taker> {
+    Taker::ALL.get(usize::try_from(code).ok()?).copied()
 }
 
 #[cfg(test)]
@@ -241,25 +283,25 @@ mod tests {
     #[test]
     fn batch_round_trips_and_corruption_never_decodes_to_the_original() {
         let mut timed = group(1..4);
-        timed.trades.iter_mut().for_each(|it| it.id = synthetic_id_at(it.at_us));
-        let [first, .., last] = &timed.trades[..] else { panic!() };
-        timed.synthetic_id_ranges = vec![IdSpan { first: first.id, last: last.id }];
-        timed.symbol = "ETH/USD".parse().unwrap();
-        timed.trades.iter_mut().for_each(|it| it.symbol = timed.symbol.clone());
+        timed.trades.ids = timed.trades.times_us.iter().copied().map(synthetic_id_at).collect();
+        let timed = Group::of(&timed.venue, &"ETH/USD".parse().unwrap(), timed.trades).unwrap();
         let groups = vec![group(5..9), timed];
-        let bytes = encode(&groups);
-        assert_eq!(decode(&bytes), Ok(groups.clone()));
-        for at in 0..bytes.len() {
-            if let Ok(cut) = decode(&bytes[..at]) {
-                assert_eq!(cut, groups[..cut.len()], "cut at {at}");
-            }
-            let mut corrupted = bytes.clone();
-            corrupted[at] ^= 0x21;
-            assert_ne!(decode(&corrupted).as_ref(), Ok(&groups), "byte {at} changed");
-        }
         let mut mixed = group(5..9);
-        mixed.trades[2].id = synthetic_id_at(mixed.trades[2].at_us);
-        assert_eq!(decode(&encode(&[mixed])), Err(Malformed("id")));
-        assert!(encode(&[group(0..ROWS_MAX as u64)]).len() < BYTES_MAX);
+        mixed.trades.ids[2] = synthetic_id_at(mixed.trades.times_us[2]);
+        for encode in [encode, encode_as_rows] {
+            let bytes = encode(&groups);
+            assert_eq!(decode(&bytes), Ok(groups.clone()));
+            for at in 0..bytes.len() {
+                if let Ok(cut) = decode(&bytes[..at]) {
+                    assert_eq!(cut, groups[..cut.len()], "cut at {at}");
+                }
+                let mut corrupted = bytes.clone();
+                corrupted[at] ^= 0x21;
+                assert_ne!(decode(&corrupted).as_ref(), Ok(&groups), "byte {at} changed");
+            }
+            assert_eq!(decode(&encode(&[mixed.clone()])), Err(Malformed("id")));
+        }
+        let full = [group(0..ROWS_MAX as u64)];
+        assert!(encode_as_rows(&full).len() < BYTES_MAX && encode(&full).len() <= ROWS_MAX * 11);
     }
 }

@@ -2,14 +2,15 @@
 //!
 //! Rows without ids are compared by time, so all rows of one second of a source go into the same group.
 
-use super::batch::{Group, ROWS_MAX, is_synthetic_id, synthetic_id_at};
+use super::batch::{Group, ROWS_MAX, synthetic_id_at};
 use super::source::VenueName;
-use crate::trades::TableTrade;
+use crate::trades::{TableTrade, TradeColumns};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::mem::{replace, take};
 
 const SECOND_US: u64 = 1_000_000;
 /// How far out of time order a file's rows may be. Programs that record trades write them in order of arrival.
@@ -46,15 +47,14 @@ pub enum CollectError {
 
 /// The time order of the rows in a file without ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RowOrder {
+enum RowOrder {
     OldestFirst,
     NewestFirst,
 }
 
-/// Detects a file's time order before any batch is sent.
+/// Detects the time order of a file without ids.
 #[derive(Default)]
-pub struct OrderDetector {
-    sources: BTreeMap<SourceKey, SourceTimes>,
+struct OrderDetector {
     /// The time of the first row that contradicts oldest-first order, and of the first that contradicts newest-first.
     first_out_of_order_us: [Option<u64>; 2],
 }
@@ -74,11 +74,8 @@ const DENSITY_LIMITS: [(u64, usize); 2] =
 
 impl OrderDetector {
     /// Adds a row, and fails as soon as the file cannot be imported.
-    pub fn add(&mut self, trade: &TableTrade) -> Result<(), CollectError> {
-        let (at, source) = (trade.at_us, (trade.venue.clone(), trade.symbol.clone()));
-        let first = SourceTimes { oldest_us: at, newest_us: at, densities: [(at, 0); 2] };
-        let SourceTimes { oldest_us: oldest, newest_us: newest, densities } =
-            self.sources.entry(source).or_insert(first);
+    fn add(&mut self, of_source: &mut SourceTimes, at: u64) -> Result<(), CollectError> {
+        let SourceTimes { oldest_us: oldest, newest_us: newest, densities } = of_source;
         for ((near, rows), (span, most)) in densities.iter_mut().zip(DENSITY_LIMITS) {
             let distance = (at / SECOND_US).abs_diff(*near / SECOND_US);
             (*near, *rows) = if distance < span / SECOND_US { (*near, *rows + 1) } else { (at, 1) };
@@ -94,14 +91,18 @@ impl OrderDetector {
         if at - *oldest > REORDER_WINDOW_US {
             before.get_or_insert(at);
         }
-        self.order().map(drop)
+        match self.first_out_of_order_us {
+            [Some(at), Some(_)] => Err(CollectError::OutOfOrder { at: WallTime(at / 1000) }),
+            _ => Ok(()),
+        }
     }
 
-    pub fn order(&self) -> Result<RowOrder, CollectError> {
+    /// Returns `None` while each source's rows lie within [`REORDER_WINDOW_US`], and so fit either order.
+    fn order(&self) -> Option<RowOrder> {
         match self.first_out_of_order_us {
-            [None, _] => Ok(RowOrder::OldestFirst),
-            [_, None] => Ok(RowOrder::NewestFirst),
-            [Some(at), _] => Err(CollectError::OutOfOrder { at: WallTime(at / 1000) }),
+            [None, None] => None,
+            [None, Some(_)] => Some(RowOrder::OldestFirst),
+            [Some(_), _] => Some(RowOrder::NewestFirst),
         }
     }
 }
@@ -121,17 +122,13 @@ struct IdRun {
 impl IdRuns {
     pub fn add(&mut self, group: &Group) {
         let runs = self.0.entry(group.source()).or_default();
-        for run in group.trades.chunk_by(|a, b| a.id + 1 == b.id) {
-            let times = || run.iter().map(|trade| trade.at_us);
-            let ids = IdSpan { first: run[0].id, last: run[run.len() - 1].id };
-            let (first_us, last_us) = (times().min().unwrap_or(0), times().max().unwrap_or(0));
+        let mut times_us = group.trades.times_us().iter().copied();
+        for run in group.trades.ids().chunk_by(|a, b| a + 1 == *b) {
+            let ids = IdSpan { first: run[0], last: run[run.len() - 1] };
+            let times = times_us.by_ref().take(run.len());
+            let (first_us, last_us) =
+                times.fold((u64::MAX, 0), |(a, b), it| (a.min(it), b.max(it)));
             runs.push(IdRun { ids, first_us, last_us });
-        }
-    }
-
-    pub fn append(&mut self, other: Self) {
-        for (source, runs) in other.0 {
-            self.0.entry(source).or_default().extend(runs);
         }
     }
 
@@ -157,9 +154,12 @@ impl IdRuns {
 /// Collects the rows of one file into groups of at most [`ROWS_MAX`].
 #[derive(Default)]
 pub struct Collector {
-    /// The file's time order; `None` if the rows have venue ids, which makes the order irrelevant.
-    order: Option<RowOrder>,
-    buffers: BTreeMap<SourceKey, SourceBuffer>,
+    /// `None` if the rows have venue ids, which makes their order irrelevant.
+    order_detector: Option<OrderDetector>,
+    buffers: Vec<SourceBuffer>,
+    buffer_indexes: BTreeMap<SourceKey, usize>,
+    /// The index of the previous row's buffer, which most rows share.
+    current: usize,
     buffered_rows: usize,
     /// The number of buffered rows at which groups are produced.
     flush_threshold: usize,
@@ -167,32 +167,37 @@ pub struct Collector {
     pub repeated_rows: BTreeMap<String, u64>,
 }
 
-#[derive(Default)]
 struct SourceBuffer {
+    source: SourceKey,
     /// The buffered trades, in file order.
-    trades: Vec<TableTrade>,
+    trades: TradeColumns,
+    times: SourceTimes,
     /// The time of the last row that was put into a group, in seconds since 1970.
     last_sent_second: Option<u64>,
 }
 
 impl Collector {
-    pub fn new(order: Option<RowOrder>) -> Self {
-        Self { order, flush_threshold: ROWS_MAX, ..Self::default() }
+    pub fn new(has_ids: bool) -> Self {
+        let order_detector = (!has_ids).then(OrderDetector::default);
+        Self { order_detector, flush_threshold: ROWS_MAX, ..Self::default() }
     }
 
-    /// Adds a row, and returns groups once enough rows are buffered.
-    pub fn add(&mut self, trade: TableTrade) -> Result<Vec<Group>, CollectError> {
-        let (at, second) = (WallTime(trade.at_us / 1000), second_of(&trade));
-        let buffer = self.buffers.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
-        let is_late = buffer.last_sent_second.is_some_and(|last_sent_second| match self.order {
-            Some(RowOrder::OldestFirst) => second <= last_sent_second,
-            Some(RowOrder::NewestFirst) => second >= last_sent_second,
-            None => false,
-        });
-        if is_late {
-            return Err(CollectError::OutOfOrder { at });
+    /// Adds a row, and returns groups once enough rows are buffered. Fails as soon as the file cannot be imported.
+    pub fn add(&mut self, trade: &TableTrade) -> Result<Vec<Group>, CollectError> {
+        self.select_buffer(trade);
+        let (buffer, at) = (&mut self.buffers[self.current], WallTime(trade.at_us / 1000));
+        if let Some(detector) = &mut self.order_detector {
+            detector.add(&mut buffer.times, trade.at_us)?;
+            let second = trade.at_us / SECOND_US;
+            let is_late = |sent: u64| match detector.order() {
+                Some(RowOrder::NewestFirst) => second >= sent,
+                _ => second <= sent,
+            };
+            if buffer.last_sent_second.is_some_and(is_late) {
+                return Err(CollectError::OutOfOrder { at });
+            }
         }
-        buffer.trades.push(trade);
+        buffer.trades.push(trade.into());
         self.buffered_rows += 1;
         if self.buffered_rows < self.flush_threshold {
             return Ok(Vec::new());
@@ -210,16 +215,33 @@ impl Collector {
         self.flush(true)
     }
 
+    fn select_buffer(&mut self, &TableTrade { ref venue, ref symbol, at_us, .. }: &TableTrade) {
+        let is_own = |it: &SourceBuffer| (&it.source.0, &it.source.1) == (venue, symbol);
+        if self.buffers.get(self.current).is_some_and(is_own) {
+            return;
+        }
+        let index = self.buffer_indexes.entry((venue.clone(), symbol.clone()));
+        self.current = *index.or_insert_with_key(|source| {
+            let times =
+                SourceTimes { oldest_us: at_us, newest_us: at_us, densities: [(at_us, 0); 2] };
+            let (source, trades) = (source.clone(), TradeColumns::default());
+            self.buffers.push(SourceBuffer { source, trades, times, last_sent_second: None });
+            self.buffers.len() - 1
+        });
+    }
+
     fn flush(&mut self, is_end: bool) -> Result<Vec<Group>, CollectError> {
         let mut groups = Vec::new();
-        for ((venue, symbol), buffer) in &mut self.buffers {
-            let source_name = format!("{venue}:{symbol}");
-            let trades = match self.order {
-                Some(order) => buffer.take_ready(order, is_end),
+        for index in self.buffer_indexes.values() {
+            let buffer = &mut self.buffers[*index];
+            let trades = match self.order_detector.as_ref().map(OrderDetector::order) {
+                // No second is complete before the order is known.
+                Some(None) if !is_end => continue,
+                Some(order) => buffer.take_ready(order.unwrap_or(RowOrder::OldestFirst), is_end),
                 None => {
+                    let source_name = format!("{}:{}", buffer.source.0, buffer.source.1);
                     let count = buffer.trades.len();
-                    let trades =
-                        sort_and_deduplicate(std::mem::take(&mut buffer.trades), &source_name)?;
+                    let trades = sort_and_deduplicate(take(&mut buffer.trades), &source_name)?;
                     if count > ROWS_MAX / 2 && count > trades.len() * COPIES_PER_TRADE_MAX {
                         return Err(CollectError::Repetitive { source_name });
                     }
@@ -228,63 +250,50 @@ impl Collector {
                     trades
                 }
             };
-            add_groups(&mut groups, trades, self.order.is_some())?;
+            add_groups(&mut groups, &buffer.source, trades, self.order_detector.is_some())?;
         }
-        self.buffered_rows = self.buffers.values().map(|buffer| buffer.trades.len()).sum();
+        self.buffered_rows = self.buffers.iter().map(|buffer| buffer.trades.len()).sum();
         Ok(groups)
     }
-}
-
-/// Returns the group of one source's trades, which are sorted by id.
-pub(super) fn group_of(trades: Vec<TableTrade>) -> Option<Group> {
-    let (first, last) = trades.first().zip(trades.last())?;
-    let span = IdSpan { first: first.id, last: last.id };
-    Some(Group {
-        venue: VenueName::parse_canonical(&first.venue)?,
-        symbol: first.symbol.clone(),
-        synthetic_id_ranges: Vec::from_iter(is_synthetic_id(first.id).then_some(span)),
-        trades,
-    })
 }
 
 /// Splits one source's rows, which are sorted by id, into groups that fit a batch.
 fn add_groups(
     groups: &mut Vec<Group>,
-    mut trades: Vec<TableTrade>,
+    (venue, symbol): &SourceKey,
+    mut trades: TradeColumns,
     has_synthetic_ids: bool,
 ) -> Result<(), CollectError> {
-    while let Some(beyond) = trades.get(ROWS_MAX) {
+    let group_of = |trades| Group::of(&VenueName::parse_canonical(venue)?, symbol, trades);
+    while let Some(&beyond_us) = trades.times_us.get(ROWS_MAX) {
         let count = match has_synthetic_ids {
-            true => trades.partition_point(|it| second_of(it) < second_of(beyond)),
+            true => trades.times_us.partition_point(|it| it / SECOND_US < beyond_us / SECOND_US),
             false => ROWS_MAX,
         };
         if count == 0 {
-            return Err(CollectError::TooDense { at: WallTime(beyond.at_us / 1000) });
+            return Err(CollectError::TooDense { at: WallTime(beyond_us / 1000) });
         }
         let rest = trades.split_off(count);
-        groups.extend(group_of(std::mem::replace(&mut trades, rest)));
+        groups.extend(group_of(replace(&mut trades, rest)));
     }
     groups.extend(group_of(trades));
     Ok(())
 }
 
-fn second_of(trade: &TableTrade) -> u64 {
-    trade.at_us / SECOND_US
-}
-
 /// Sorts rows by id and drops exact repeats.
 fn sort_and_deduplicate(
-    mut trades: Vec<TableTrade>,
+    mut trades: TradeColumns,
     source: &str,
-) -> Result<Vec<TableTrade>, CollectError> {
-    if !trades.is_sorted_by_key(|trade| trade.id) {
-        trades.sort_by_key(|trade| trade.id);
+) -> Result<TradeColumns, CollectError> {
+    let repeated_id = |ids: &[u64]| ids.windows(2).find(|pair| pair[0] == pair[1]).map(|it| it[0]);
+    trades.sort_by_id();
+    if repeated_id(&trades.ids).is_some() {
+        trades.edit(Vec::dedup);
+        if let Some(id) = repeated_id(&trades.ids) {
+            return Err(CollectError::SameId { source_name: source.to_owned(), id });
+        }
     }
-    trades.dedup_by(|a, b| a.id == b.id && a == b);
-    if let Some(same) = trades.windows(2).find(|pair| pair[0].id == pair[1].id) {
-        return Err(CollectError::SameId { source_name: source.to_owned(), id: same[0].id });
-    }
-    if trades.chunk_by(|a, b| a.id + 1 == b.id).count() > ID_RUNS_MAX {
+    if trades.ids.chunk_by(|a, b| a + 1 == *b).count() > ID_RUNS_MAX {
         return Err(CollectError::Sparse { source_name: source.to_owned() });
     }
     Ok(trades)
@@ -293,36 +302,46 @@ fn sort_and_deduplicate(
 impl SourceBuffer {
     /// Removes and returns the rows of every second for which the file can have no further rows. The rows are returned
     /// oldest first, each with a synthetic id derived from its time.
-    fn take_ready(&mut self, order: RowOrder, is_end: bool) -> Vec<TableTrade> {
-        // Reverse first, so that the stable sort leaves rows with equal times in chronological order.
-        if order == RowOrder::NewestFirst {
-            self.trades.reverse();
+    fn take_ready(&mut self, order: RowOrder, is_end: bool) -> TradeColumns {
+        if order == RowOrder::NewestFirst || !self.trades.times_us.is_sorted() {
+            self.trades.edit(|rows| {
+                // Reverse first, so that the stable sort leaves rows with equal times in chronological order.
+                if order == RowOrder::NewestFirst {
+                    rows.reverse();
+                }
+                rows.sort_by_key(|trade| trade.at_us);
+            });
         }
-        self.trades.sort_by_key(|trade| trade.at_us);
-        let (Some(oldest), Some(newest)) = (self.trades.first(), self.trades.last()) else {
-            return Vec::new();
+        let (times_us, second_of) = (&self.trades.times_us, |at_us: &u64| at_us / SECOND_US);
+        let Some((oldest, newest)) =
+            times_us.first().map(second_of).zip(times_us.last().map(second_of))
+        else {
+            return TradeColumns::default();
         };
-        let (oldest, newest, late) =
-            (second_of(oldest), second_of(newest), REORDER_WINDOW_US / SECOND_US);
+        let late = REORDER_WINDOW_US / SECOND_US;
         let mut ready = match order {
-            _ if is_end => std::mem::take(&mut self.trades),
+            _ if is_end => take(&mut self.trades),
             RowOrder::OldestFirst => {
-                let end = self.trades.partition_point(|it| second_of(it) + late < newest);
-                self.trades.drain(..end).collect()
+                let end = times_us.partition_point(|it| second_of(it) + late < newest);
+                let rest = self.trades.split_off(end);
+                replace(&mut self.trades, rest)
             }
             RowOrder::NewestFirst => {
-                let start = self.trades.partition_point(|it| second_of(it) <= oldest + late);
+                let start = times_us.partition_point(|it| second_of(it) <= oldest + late);
                 let ready = self.trades.split_off(start);
-                self.trades.reverse();
+                self.trades.edit(|rows| rows.reverse());
                 ready
             }
         };
         let mut next = 0;
-        for trade in &mut ready {
-            trade.id = synthetic_id_at(trade.at_us).max(next);
-            next = trade.id + 1;
+        for (id, at_us) in ready.ids.iter_mut().zip(&ready.times_us) {
+            *id = synthetic_id_at(*at_us).max(next);
+            next = *id + 1;
         }
-        let edge = if order == RowOrder::OldestFirst { ready.last() } else { ready.first() };
+        let edge = match order {
+            RowOrder::OldestFirst => ready.times_us.last(),
+            RowOrder::NewestFirst => ready.times_us.first(),
+        };
         self.last_sent_second = edge.map(second_of).or(self.last_sent_second);
         ready
     }
@@ -342,13 +361,10 @@ mod tests {
         TableTrade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
     }
 
-    fn collect_groups(
-        order: Option<RowOrder>,
-        trades: &[TableTrade],
-    ) -> Result<Vec<Group>, CollectError> {
-        let (mut collector, mut groups) = (Collector::new(order), Vec::new());
+    fn collect_groups(has_ids: bool, trades: &[TableTrade]) -> Result<Vec<Group>, CollectError> {
+        let (mut collector, mut groups) = (Collector::new(has_ids), Vec::new());
         for trade in trades {
-            groups.extend(collector.add(trade.clone())?);
+            groups.extend(collector.add(trade)?);
         }
         groups.extend(collector.finish()?);
         let sent: usize = groups.iter().map(|group| group.trades.len()).sum();
@@ -362,19 +378,23 @@ mod tests {
     #[test]
     fn conflicting_or_sparse_ids_are_rejected() {
         let of = |ids: &[u64]| ids.iter().map(|id| trade(*id)).collect::<Vec<_>>();
-        let groups = collect_groups(None, &of(&[3, 1, 2, 2])).unwrap();
-        assert_eq!(groups[0].trades, of(&[1, 2, 3]), "a repeated row is one trade");
+        let groups = collect_groups(true, &of(&[3, 1, 2, 2])).unwrap();
+        assert_eq!(
+            groups[0].trades,
+            of(&[1, 2, 3]).iter().collect(),
+            "a repeated row is one trade"
+        );
         let mut other = of(&[3, 1, 3]);
         other[2].price += 1;
-        assert!(matches!(collect_groups(None, &other), Err(CollectError::SameId { id: 3, .. })));
+        assert!(matches!(collect_groups(true, &other), Err(CollectError::SameId { id: 3, .. })));
         let sparse: Vec<u64> = (0..2 * ID_RUNS_MAX as u64).map(|id| id * 2).collect();
-        assert!(matches!(collect_groups(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
+        assert!(matches!(collect_groups(true, &of(&sparse)), Err(CollectError::Sparse { .. })));
 
         let (mut runs, mut day) = (IdRuns::default(), groups[0].clone());
         runs.add(&day);
         runs.add(&day);
         assert_eq!(runs.check(), Ok(()), "the same file twice");
-        day.trades.iter_mut().for_each(|trade| trade.at_us += DAY_US);
+        day.trades.times_us.iter_mut().for_each(|at_us| *at_us += DAY_US);
         runs.add(&day);
         assert!(matches!(runs.check(), Err(CollectError::SameId { id: 1, .. })));
     }
@@ -382,26 +402,26 @@ mod tests {
     #[test]
     fn endless_equal_rows_are_refused_early() {
         let refused_at = |apart_us: u64| {
-            let mut detector = OrderDetector::default();
+            let mut collector = Collector::new(false);
             (0..2 * BUFFERED_ROWS_MAX)
-                .find(|n| detector.add(&at(START_US + *n as u64 % 2 * apart_us)).is_err())
+                .find(|n| collector.add(&at(START_US + *n as u64 % 2 * apart_us)).is_err())
         };
         assert_eq!(refused_at(0), Some(ROWS_MAX));
         assert_eq!(refused_at(30 * SECOND_US), Some(BUFFERED_ROWS_MAX));
         assert_eq!(refused_at(DAY_US), Some(2));
         let numbered = vec![trade(1); ROWS_MAX];
-        assert!(matches!(collect_groups(None, &numbered), Err(CollectError::Repetitive { .. })));
+        assert!(matches!(collect_groups(true, &numbered), Err(CollectError::Repetitive { .. })));
     }
 
     #[test]
     fn a_second_is_never_split_between_groups() {
         let mut rows: Vec<TableTrade> =
             (0..2 * ROWS_MAX as u64).map(|it| at(START_US + it / 7_000 * SECOND_US)).collect();
-        let groups = collect_groups(Some(RowOrder::OldestFirst), &rows).unwrap();
+        let groups = collect_groups(false, &rows).unwrap();
         assert!(groups.len() > 2 && groups[..2].iter().all(|it| it.trades.len() % 7_000 == 0));
         rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = START_US + n * 1_000);
         rows.push(at(START_US));
-        let unordered = collect_groups(Some(RowOrder::OldestFirst), &rows);
+        let unordered = collect_groups(false, &rows);
         assert!(matches!(unordered, Err(CollectError::OutOfOrder { .. })));
     }
 
@@ -416,24 +436,27 @@ mod tests {
                 now += step * second;
                 TableTrade { quantity: n as i128, ..at(now) }
             }).collect();
-            let sent = |order, trades: &[TableTrade], enough| {
-                let mut collector = Collector { flush_threshold: enough, ..Collector::new(Some(order)) };
+            let sent = |trades: &[TableTrade], enough| {
+                let mut collector = Collector { flush_threshold: enough, ..Collector::new(false) };
                 let mut groups = Vec::new();
                 for trade in trades {
-                    groups.extend(collector.add(trade.clone()).unwrap());
+                    groups.extend(collector.add(trade).unwrap());
                     collector.flush_threshold = collector.buffered_rows + enough;
                 }
                 groups.extend(collector.finish().unwrap());
                 let groups = groups.chunks(1).flat_map(|batch| decode(&encode(batch)).unwrap());
-                let mut rows: Vec<TableTrade> = groups.flat_map(|it| it.trades).collect();
+                let mut rows: Vec<_> = groups.flat_map(|it| it.trades.iter().collect::<Vec<_>>()).collect();
                 rows.sort_by_key(|it| it.id);
                 rows
             };
-            let whole = sent(RowOrder::OldestFirst, &times, 1_000);
+            let whole = sent(&times, 1_000);
             prop_assert_eq!(whole.iter().map(|it| it.quantity).collect::<Vec<_>>(), (0..times.len() as i128).collect::<Vec<_>>());
-            prop_assert_eq!(&sent(RowOrder::OldestFirst, &times, 7), &whole);
-            let back: Vec<TableTrade> = times.into_iter().rev().collect();
-            prop_assert_eq!(&sent(RowOrder::NewestFirst, &back, 7), &whole);
+            prop_assert_eq!(&sent(&times, 7), &whole);
+            // The rows of a shorter time are taken to be oldest first.
+            if now - times[0].at_us > REORDER_WINDOW_US {
+                let back: Vec<TableTrade> = times.into_iter().rev().collect();
+                prop_assert_eq!(&sent(&back, 7), &whole);
+            }
         }
     }
 }

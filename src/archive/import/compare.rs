@@ -4,7 +4,7 @@
 //! each stored trade matches at most one row.
 
 use super::batch::{is_synthetic_id, synthetic_id_at};
-use crate::trades::{TableTrade, Taker};
+use crate::trades::{Taker, TradeColumns, TradeValues};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub struct TableIds<'a> {
 
 pub struct ImportComparison {
     /// The rows to store, sorted by id.
-    pub new: Vec<TableTrade>,
+    pub new: TradeColumns,
     /// Id ranges that contain the ids of the `new` rows and no id that is already stored.
     pub ids: Vec<IdSpan>,
     pub counts: ImportedRows,
@@ -55,22 +55,22 @@ enum RowClass {
 /// stored trade before and after each row.
 pub struct NearbyTrades {
     row_times_us: Vec<u64>,
-    kept: Vec<TableTrade>,
+    kept: Vec<TradeValues>,
     /// The last trade passed to `offer`, if that trade was not kept. `place` is the index at which that trade's time
     /// would be inserted into `row_times_us`.
-    previous: Option<TableTrade>,
+    previous: Option<TradeValues>,
     place: Option<usize>,
 }
 
 impl NearbyTrades {
-    pub fn new(rows: &[TableTrade]) -> Self {
-        let mut row_times_us: Vec<u64> = rows.iter().map(|row| row.at_us).collect();
+    pub fn new(rows: &TradeColumns) -> Self {
+        let mut row_times_us = rows.times_us().to_vec();
         row_times_us.sort_unstable();
         Self { row_times_us, kept: Vec::new(), previous: None, place: None }
     }
 
     /// Examines the next stored trade, in file order, and keeps the trade if the comparison needs it.
-    pub fn offer(&mut self, stored: TableTrade) {
+    pub fn offer(&mut self, stored: TradeValues) {
         let place = self.row_times_us.partition_point(|at| *at < stored.at_us);
         let around =
             &self.row_times_us[place.saturating_sub(1)..self.row_times_us.len().min(place + 1)];
@@ -88,7 +88,7 @@ impl NearbyTrades {
         self.place = None;
     }
 
-    pub fn finish(mut self) -> Vec<TableTrade> {
+    pub fn finish(mut self) -> Vec<TradeValues> {
         self.end_of_file();
         self.kept
     }
@@ -99,8 +99,8 @@ struct StoredTrades {
     /// The coarser of the time precisions of the imported rows and the stored trades.
     time_precision_us: u64,
     /// The trades with venue ids, sorted by id.
-    with_venue_ids: Vec<TableTrade>,
-    with_synthetic_ids: Vec<TableTrade>,
+    with_venue_ids: Vec<TradeValues>,
+    with_synthetic_ids: Vec<TradeValues>,
     venue_ids_by_time: Vec<(u64, u64)>,
     /// The stored trades that no imported row has matched yet. The key is time, price and quantity; the value lists
     /// each trade's taker side and id.
@@ -110,24 +110,22 @@ struct StoredTrades {
 /// Compares rows of one source, which either all have ids or all lack them.
 pub fn compare(
     source: String,
-    mut rows: Vec<TableTrade>,
-    stored: Vec<TableTrade>,
+    mut rows: TradeColumns,
+    stored: Vec<TradeValues>,
     table: &TableIds<'_>,
 ) -> ImportComparison {
-    if !rows.is_sorted_by_key(|row| row.id) {
-        rows.sort_by_key(|row| row.id);
-    }
-    let has_ids = rows.first().is_some_and(|row| !is_synthetic_id(row.id));
-    let id_gap_max = synthetic_id_at(recorded_gap_max_us(&rows)) - synthetic_id_at(0);
+    rows.sort_by_id();
+    let has_ids = rows.ids().first().is_some_and(|id| !is_synthetic_id(*id));
+    let id_gap_max = synthetic_id_at(recorded_gap_max_us(rows.times_us())) - synthetic_id_at(0);
     let mut stored = StoredTrades::new(stored, &rows, has_ids);
-    let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(row)).collect();
+    let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(&row)).collect();
     let taken: BTreeSet<u64> = stored.with_synthetic_ids.iter().map(|it| it.id).collect();
-    let foreign: Vec<&TableTrade> =
+    let foreign: Vec<&TradeValues> =
         stored.with_venue_ids.iter().filter(|it| !(table.is_from_this_import)(it.id)).collect();
     let counts = ImportedRows { source, ..ImportedRows::default() };
-    let new = Vec::with_capacity(rows.len());
+    let new = TradeColumns::with_capacity(rows.len());
     let mut compared = ImportComparison { new, ids: Vec::new(), counts, conflict: None };
-    for (mut row, is_matched) in rows.into_iter().zip(matched) {
+    for (mut row, is_matched) in rows.iter().zip(matched) {
         let last = compared.ids.last().map(|ids| ids.last);
         let verdict = match has_ids {
             true if last == Some(row.id) => {
@@ -185,17 +183,20 @@ pub fn compare(
 }
 
 /// Returns the gap between rows without ids from which on the time between them counts as not recorded.
-fn recorded_gap_max_us(rows: &[TableTrade]) -> u64 {
-    let (count, times) = (rows.len() as u64, rows.first().zip(rows.last()));
-    let mean_us = times.map_or(0, |(first, last)| last.at_us.saturating_sub(first.at_us) / count);
+fn recorded_gap_max_us(times_us: &[u64]) -> u64 {
+    let (count, times) = (times_us.len() as u64, times_us.first().zip(times_us.last()));
+    let mean_us = times.map_or(0, |(first, last)| last.saturating_sub(*first) / count);
     // With few rows, a single hole dominates the mean, and must still exceed the result.
     (mean_us * QUIET_GAPS_MAX.min(count / 2)).clamp(COVERAGE_GAP_US, QUIET_GAP_MAX_US)
 }
 
 impl StoredTrades {
-    fn new(mut stored: Vec<TableTrade>, rows: &[TableTrade], has_ids: bool) -> Self {
-        let time_precision_us =
-            if stored.is_empty() { 1 } else { time_precision(rows).max(time_precision(&stored)) };
+    fn new(mut stored: Vec<TradeValues>, rows: &TradeColumns, has_ids: bool) -> Self {
+        let time_precision_us = match stored.is_empty() {
+            true => 1,
+            false => time_precision(rows.times_us().iter())
+                .max(time_precision(stored.iter().map(|it| &it.at_us))),
+        };
         stored.sort_by_key(|it| it.id);
         let mut unmatched = BTreeMap::<_, Vec<_>>::new();
         for it in stored.iter().filter(|it| !has_ids || is_synthetic_id(it.id)) {
@@ -216,7 +217,10 @@ impl StoredTrades {
         }
     }
 
-    fn take_equal(&mut self, row: &TableTrade) -> bool {
+    fn take_equal(&mut self, row: &TradeValues) -> bool {
+        if self.unmatched.is_empty() {
+            return false;
+        }
         let key = (row.at_us / self.time_precision_us, row.price, row.quantity);
         let Some(candidates) = self.unmatched.get_mut(&key) else { return false };
         let exact = candidates.iter().position(|(taker, _)| *taker == row.taker);
@@ -225,7 +229,7 @@ impl StoredTrades {
         found.map(|at| candidates.swap_remove(at)).is_some()
     }
 
-    fn classify_by_id(&self, row: &TableTrade) -> RowClass {
+    fn classify_by_id(&self, row: &TradeValues) -> RowClass {
         let found = self.with_venue_ids.binary_search_by_key(&row.id, |it| it.id);
         let is_equal = found.map(|at| &self.with_venue_ids[at]).is_ok_and(|it| {
             (it.price, it.quantity) == (row.price, row.quantity)
@@ -241,7 +245,7 @@ impl StoredTrades {
         }
     }
 
-    fn classify_unknown_id(&self, row: &TableTrade, foreign: &[&TableTrade]) -> RowClass {
+    fn classify_unknown_id(&self, row: &TradeValues, foreign: &[&TradeValues]) -> RowClass {
         let place = self.with_synthetic_ids.partition_point(|it| it.at_us < row.at_us);
         let before = place.checked_sub(1).map(|at| self.with_synthetic_ids[at].at_us);
         let after = self.with_synthetic_ids.get(place).map(|it| it.at_us);
@@ -252,7 +256,7 @@ impl StoredTrades {
             return RowClass::Overlapping;
         }
         let place = foreign.partition_point(|it| it.id < row.id);
-        let is_reversed = |lower: &TableTrade, higher: &TableTrade| {
+        let is_reversed = |lower: &TradeValues, higher: &TradeValues| {
             let steps_back =
                 lower.at_us / self.time_precision_us > higher.at_us / self.time_precision_us;
             steps_back
@@ -269,7 +273,7 @@ impl StoredTrades {
         }
     }
 
-    fn classify_by_time(&self, row: &TableTrade, live_from_us: Option<u64>) -> RowClass {
+    fn classify_by_time(&self, row: &TradeValues, live_from_us: Option<u64>) -> RowClass {
         let place = self.venue_ids_by_time.partition_point(|(at, _)| *at < row.at_us);
         let before = place.checked_sub(1).map(|at| self.venue_ids_by_time[at]);
         let after = self.venue_ids_by_time.get(place).copied();
@@ -293,8 +297,8 @@ impl StoredTrades {
 }
 
 /// Returns the largest unit (second, millisecond or microsecond) that divides all the trades' times.
-fn time_precision(trades: &[TableTrade]) -> u64 {
-    let divides = |step: &u64| trades.iter().all(|it| it.at_us.is_multiple_of(*step));
+fn time_precision<'a>(times_us: impl Iterator<Item = &'a u64> + Clone) -> u64 {
+    let divides = |step: &u64| times_us.clone().all(|it| it.is_multiple_of(*step));
     [SECOND_US, 1_000].into_iter().find(divides).unwrap_or(1)
 }
 
@@ -313,18 +317,19 @@ mod tests {
 
     const START_US: u64 = 1_690_000_000_000_000;
 
-    fn trade_with_id(id: u64, ms: u64, quantity: i128) -> TableTrade {
-        TableTrade { id, at_us: START_US + ms * 1_000, quantity, ..trade(0) }
+    fn trade_with_id(id: u64, ms: u64, quantity: i128) -> TradeValues {
+        TradeValues { id, at_us: START_US + ms * 1_000, quantity, ..trade(0).into() }
     }
 
-    fn trade_without_id(ms: u64, quantity: i128) -> TableTrade {
+    fn trade_without_id(ms: u64, quantity: i128) -> TradeValues {
         trade_with_id(synthetic_id_at(START_US + ms * 1_000), ms, quantity)
     }
 
     /// Returns the numbers of new, known, overlapping and conflicting rows.
-    fn counts(rows: &[TableTrade], stored: &[TableTrade]) -> [u64; 4] {
-        let mut nearby = NearbyTrades::new(rows);
-        stored.iter().cloned().for_each(|it| nearby.offer(it));
+    fn counts(rows: &[TradeValues], stored: &[TradeValues]) -> [u64; 4] {
+        let rows: TradeColumns = rows.iter().copied().collect();
+        let mut nearby = NearbyTrades::new(&rows);
+        stored.iter().copied().for_each(|it| nearby.offer(it));
         let is_stored = |id| stored.iter().any(|it| it.id == id);
         let table = TableIds {
             is_stored: &is_stored,
@@ -333,7 +338,7 @@ mod tests {
             live_from_us: None,
         };
         let ImportComparison { new, ids, counts, .. } =
-            compare(String::new(), rows.to_vec(), nearby.finish(), &table);
+            compare(String::new(), rows, nearby.finish(), &table);
         let holds = |id: u64| ids.iter().any(|it| (it.first..=it.last).contains(&id));
         assert!(new.iter().all(|it| holds(it.id)) && !stored.iter().any(|it| holds(it.id)));
         [counts.new, counts.known, counts.overlapping, counts.conflicting]

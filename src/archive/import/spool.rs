@@ -7,10 +7,8 @@
 //! writer's decisions about overlapping files are therefore the same as if each file were sent by itself.
 
 use super::batch::{self, Group};
-use super::collect::group_of;
 use crate::external::{self, CandleGroup};
 use crate::intervals::Interval;
-use crate::trades::TableTrade;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::marker::PhantomData;
@@ -126,14 +124,20 @@ impl<G: SpooledGroup> Spool<G> {
         group: G,
         send: &mut dyn FnMut(EncodedBatch) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (number, extent) = (self.series.len(), group.extent());
-        let series =
-            self.series.entry(group.series()).or_insert(Series { number, groups: Vec::new() });
+        let (name, extent, rows) = (group.series(), group.extent(), group.row_count());
+        let is_batch = rows >= G::ROWS_MAX / 2 && group.range_count() <= BATCH_RANGES_MAX;
+        let parts = group.split_by_partition();
+        if is_batch && parts.len() == 1 && self.pieces.is_empty() {
+            let bytes = G::encode(parts.into_iter().map(|(_, whole)| whole).collect());
+            return send(EncodedBatch { bytes, rows });
+        }
+        let number = self.series.len();
+        let series = self.series.entry(name).or_insert(Series { number, groups: Vec::new() });
         let overlapped = series.groups.iter().filter(|(earlier, _)| earlier.overlaps(&extent));
         let round = overlapped.map(|(_, round)| round + 1).max().unwrap_or(0);
         series.groups.push((extent, round));
-        self.rows += group.row_count();
-        for (partition_us, part) in group.split_by_partition() {
+        self.rows += rows;
+        for (partition_us, part) in parts {
             let start_us = part.extent().times_us.start;
             let bytes = G::encode(vec![part]);
             self.file.write_all(&bytes)?;
@@ -228,28 +232,26 @@ impl SpooledGroup for Group {
 
     fn range_count(&self) -> usize {
         match self.synthetic_id_ranges.is_empty() {
-            true => self.trades.chunk_by(|a, b| a.id + 1 == b.id).count(),
+            true => self.trades.ids.chunk_by(|a, b| a + 1 == *b).count(),
             false => 1,
         }
     }
 
     /// Returns whole seconds, because the writer compares rows without ids by the second.
     fn extent(&self) -> Extent {
-        let seconds = || self.trades.iter().map(|it| it.at_us / SECOND_US);
-        let times_us = seconds().min().unwrap_or(0) * SECOND_US
-            ..(seconds().max().unwrap_or(0) + 1) * SECOND_US;
-        let edges = self
-            .trades
-            .first()
-            .zip(self.trades.last())
-            .filter(|_| self.synthetic_id_ranges.is_empty());
-        Extent { times_us, ids: edges.map(|(first, last)| first.id..=last.id) }
+        let (ids, times) = (self.trades.ids(), || self.trades.times_us().iter());
+        let second_of = |at_us: Option<&u64>| at_us.map_or(0, |it| it / SECOND_US * SECOND_US);
+        let times_us = second_of(times().min())..second_of(times().max()) + SECOND_US;
+        let edges = ids.first().zip(ids.last()).filter(|_| self.synthetic_id_ranges.is_empty());
+        Extent { times_us, ids: edges.map(|(first, last)| *first..=*last) }
     }
 
     fn split_by_partition(self) -> Vec<(u64, Self)> {
-        let day_of = |trade: &TableTrade| Interval::Day.floor(trade.at_us);
-        let days = self.trades.chunk_by(|a, b| day_of(a) == day_of(b));
-        days.filter_map(|trades| Some((day_of(&trades[0]), group_of(trades.to_vec())?))).collect()
+        let days = self.trades.split_by_period(Interval::Day.micros()).into_iter();
+        days.filter_map(|(day_us, trades)| {
+            Some((day_us, Self::of(&self.venue, &self.symbol, trades)?))
+        })
+        .collect()
     }
 
     fn accepts(&self, next: &Self) -> bool {
@@ -265,14 +267,12 @@ impl SpooledGroup for Group {
         {
             own.last = next.last;
         }
-        self.trades.extend(next.trades);
+        self.trades.append(&next.trades);
     }
 
     fn encode(mut groups: Vec<Self>) -> Vec<u8> {
         // Around midnight, the order of ids may differ from the order of days.
-        for group in groups.iter_mut().filter(|group| !group.trades.is_sorted_by_key(|it| it.id)) {
-            group.trades.sort_by_key(|it| it.id);
-        }
+        groups.iter_mut().for_each(|group| group.trades.sort_by_id());
         batch::encode(&groups)
     }
 

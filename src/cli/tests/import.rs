@@ -8,12 +8,14 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_archive::external;
-use cryptorun_archive::import::batch::{Group, decode};
+use cryptorun_archive::import::batch::{Group, decode, encode_as_rows};
 use cryptorun_archive::imports::{self, ImportKind, ImportStatus};
 use cryptorun_core::wire::{ImportedRows, Problem, SessionStatus};
 use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// Returns a cluster that first names the former holder `w1` and then the current holder `w2`, and the list of trade
 /// groups that `w2` receives.
@@ -87,7 +89,7 @@ async fn import_follows_the_holder_and_unreadable_file_changes_nothing() {
 
     std::fs::write(&file, "1767323045,45281.1,0.005\n1767323046.5,45282,1\n").unwrap();
     let ran = run(&cluster, &format!("{line} --dry-run")).await;
-    assert!(cluster.sent_requests().last().unwrap().ends_with("&name=XBTUSD.csv&dry_run=true"));
+    assert!(cluster.sent_requests().last().unwrap().contains("&name=XBTUSD.csv&dry_run=true"));
     let shown = ran.out.replace(&folder.path().display().to_string(), "FOLDER");
     assert_snapshot!(shown, @r"
     FOLDER/XBTUSD.csv: 2 trades
@@ -251,11 +253,12 @@ async fn released_holder_gets_trades_and_a_failed_import_reports_its_stop() {
     std::fs::write(&trades, "1704067200,5,1\n").unwrap();
     std::fs::write(&candles, "1704067200,5,7,4,6,1.5,3\n").unwrap();
     for is_released in [true, false] {
-        let import = async move |RawQuery(query): RawQuery| match is_released
-            && query.unwrap().contains("will_finish")
-        {
-            true => Err(problem(StatusCode::BAD_REQUEST, "malformed_query")),
-            false => Ok(Json([ImportedRows { new: 1, ..ImportedRows::default() }])),
+        let import = async move |RawQuery(query): RawQuery, body: Bytes| {
+            if is_released && query.unwrap().contains("will_finish") {
+                return Err(problem(StatusCode::BAD_REQUEST, "malformed_query"));
+            }
+            assert_eq!(body == encode_as_rows(&decode(&body).unwrap()), is_released);
+            Ok(Json([ImportedRows { new: 1, ..ImportedRows::default() }]))
         };
         let other = async move || match is_released {
             true => problem(StatusCode::NOT_FOUND, "not_found"),
@@ -282,6 +285,38 @@ async fn released_holder_gets_trades_and_a_failed_import_reports_its_stop() {
             !is_released
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_overlap_and_resume_with_the_first_that_failed() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("XBTUSD.csv");
+    // A batch has at most 200 days.
+    let rows: String =
+        (0..1_000).map(|day| format!("{},5,1\n", 1_600_000_000 + day * 86_400)).collect();
+    std::fs::write(&file, rows).unwrap();
+    let has_failed = Arc::new(AtomicBool::new(false));
+    let import = async move |RawQuery(query): RawQuery, body: Bytes| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if query.unwrap().contains("batch=2") && !has_failed.swap(true, Ordering::Relaxed) {
+            return Err(problem(StatusCode::CONFLICT, "not_the_writer"));
+        }
+        let new = decode(&body).unwrap()[0].trades.len() as u64;
+        Ok(Json([ImportedRows { new, ..ImportedRows::default() }]))
+    };
+    let holder =
+        Router::new().route("/v1/cold/import", post(import)).fallback(async || r#"{"done":true}"#);
+    let cluster = cluster().0.unlisted_node("w2:7410", TestNode::Up(holder));
+    let line = format!("cryptorun cold import {} --source kraken -o json", file.display());
+    let report: serde_json::Value = serde_json::from_str(&run(&cluster, &line).await.out).unwrap();
+    assert_eq!(report["sources"][0]["new"], 1_000);
+    let sent = cluster.sent_requests().into_iter().filter(|it| it.starts_with("w2"));
+    let order =
+        sent.filter_map(|it| Some(it.split_once("&batch=")?.1.replace("&will_finish=true", "")));
+    assert_eq!(
+        order.collect::<Vec<_>>(),
+        ["0", "1", "2&after=1", "3&after=2", "4&after=3", "2", "3", "4&after=3"]
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -54,7 +54,7 @@ pub fn parse_seconds(text: &str) -> Result<Duration, InvalidValue> {
     }
 }
 
-/// Parses a timestamp, a date (as midnight UTC), or a duration that is subtracted from `now`.
+/// Parses a timestamp, a date (as midnight UTC), milliseconds since 1970, or a duration that is subtracted from `now`.
 pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, InvalidValue> {
     let text = text.trim();
     if text.as_bytes().get(4) == Some(&b'-') {
@@ -63,6 +63,10 @@ pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, InvalidVal
             ..=10 => Ok(WallTime::parse(&format!("{text}T00:00:00Z")).map_err(wrong_date)?),
             _ => WallTime::parse(text).map_err(|error| error.to_string().into()),
         };
+    }
+    // Thirteen digits are the milliseconds from 2001 to 2286, and no other unit of a plausible time.
+    if let Some(millis) = text.parse().ok().filter(|_| text.len() == 13) {
+        return Ok(WallTime(millis));
     }
     let ago = match text {
         "now" => Ok(Duration::ZERO),

@@ -1,23 +1,54 @@
 //! Routes for this region's coverage, validation results, conflicts and service levels.
 
-use super::{ApiCall, ApiResult};
+use super::reads::response::{encode_rows, export_options, with_encoding};
+use super::{ApiCall, ApiResult, Params};
+use crate::query::QueryError;
 use crate::scope::conflict::Conflict;
 use axum::Json;
+use axum::http::HeaderMap;
+use axum::response::Response;
+use cryptorun_archive::export::{CoverageRow, ExportFormat, Numbers};
+use cryptorun_archive::file::FileError;
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::wire::{ScopeChecks, SloSample, SourceCoverage, TradeConflict};
+use serde::Deserialize;
+
+#[derive(Deserialize)]
+pub(super) struct CoverageQuery {
+    #[serde(default)]
+    format: ExportFormat,
+}
 
 /// Returns which trades this region has for each source. Trade ids and times may be sent to any region, but the name of
 /// a symbol whose data must stay in one region is masked.
 pub(super) async fn coverage(
     ApiCall { api, peer }: ApiCall,
-) -> ApiResult<Json<Vec<SourceCoverage>>> {
+    headers: HeaderMap,
+    Params(q): Params<CoverageQuery>,
+) -> ApiResult<Response> {
     let mut rows = api.coverage.report().await?;
     rows.retain(|(_, row)| api.may_read(&peer, &row.scope));
     let shown = rows.into_iter().map(|(source, row)| match api.may_send(&source, &peer) {
         true => row,
         false => SourceCoverage { symbol: "(resident)".to_owned(), ..row },
     });
-    Ok(Json(shown.collect()))
+    let shown: Vec<SourceCoverage> = shown.collect();
+    let options = export_options(q.format, Numbers::Exact, &headers);
+    if q.format != ExportFormat::Json {
+        let rows: Vec<CoverageRow> = shown.into_iter().map(CoverageRow::from).collect();
+        return Ok(encode_rows(
+            options,
+            &serde_json::json!({ "region": api.region }).to_string(),
+            &rows,
+        )?);
+    }
+    let mut json = serde_json::to_vec(&shown).unwrap_or_default();
+    if let Some(compression) = options.applied_compression() {
+        json = compression
+            .compress(&json)
+            .map_err(|error| QueryError::from(FileError::from(error)))?;
+    }
+    Ok(with_encoding(options, json.into()))
 }
 
 pub(super) async fn checks(ApiCall { api, peer }: ApiCall) -> Json<Vec<ScopeChecks>> {

@@ -3,7 +3,9 @@
 use super::cold::{audit, tables_of, writable_tables};
 use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::model::Source;
-use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
+use crate::tiers::cold::import::{
+    BatchImportError, BatchOrder, CandleBatch, ImportBatch, ImportJob,
+};
 use crate::tiers::cold::versions::ImportRecord;
 use axum::Json;
 use bytes::Bytes;
@@ -46,6 +48,8 @@ pub(super) struct ImportQuery {
     /// Whether the client will announce the import's end with [`finish`].
     #[serde(default)]
     will_finish: bool,
+    batch: Option<u64>,
+    after: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -72,6 +76,7 @@ impl From<BatchImportError> for ErrorResponse {
             BatchImportError::Busy => (503, "busy"),
             BatchImportError::AuditFailed(_) => (503, "not_audited"),
             BatchImportError::NotReplicated => (503, "one_copy"),
+            BatchImportError::OutOfOrder(_) => (409, "out_of_order"),
             BatchImportError::NotWriter => (409, "not_the_writer"),
             BatchImportError::ConflictingTrade { .. } => (409, "other_trade"),
             BatchImportError::ConflictingCandle { .. } => (409, "other_candle"),
@@ -259,7 +264,9 @@ async fn submit_batch(
     );
     let detail = audit_detail(api, scope, id, &content);
     let record = async || audit(api, peer, scope, "import", detail).await;
-    let rows = replica.copier.submit(&handle.sink, &api.session, job, record).await?.rows;
+    let order = BatchOrder { number: q.batch, after: q.after };
+    let submitted = replica.copier.submit_in_order(&handle.sink, &api.session, job, order, record);
+    let rows = submitted.await?.rows;
     let new: u64 = rows.iter().map(|it| it.new).sum();
     if !q.dry_run && new > 0 {
         tracing::info!(%scope, id, sources = rows.len(), new, by = %peer.id, "imported");
@@ -287,8 +294,8 @@ pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) ->
     ensure_residency(api, scope, venue, &group.symbol)?;
     let live = live_source(api, venue, &group.symbol);
     let latest_us = api.session.cluster_time().0 * 1000 + FUTURE_TOLERANCE_US;
-    if let Some(trade) = group.trades.iter().find(|it| it.at_us > latest_us) {
-        let at = WallTime(trade.at_us / 1000);
+    if let Some(at_us) = group.trades.times_us().iter().find(|it| **it > latest_us) {
+        let at = WallTime(at_us / 1000);
         let text = format!("{name}: {at} is in the future; check --unit and --zone");
         return Err(problem(400, "future_time", text));
     }

@@ -1,36 +1,34 @@
 //! `GET /v1/data/candles`, `GET /v1/data/trades`, and the helpers that all read API routes share.
-//!
-//! Rows are read and encoded on blocking threads, one chunk at a time, as the client consumes them. A stalled client
-//! holds one chunk and no thread. An error after the first chunk aborts the response, so it never looks complete.
 
 pub(super) mod factors;
 pub(super) mod live;
 mod parameters;
+pub(super) mod response;
 
-use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem, with_headers};
+use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::candles::is_source_selected;
 use crate::query::history::TableSnapshot;
 use crate::query::limit::{CandleChunks, RowLimit};
-use crate::query::reads::{Chunks, ReadableScopes};
+use crate::query::reads::ReadableScopes;
 use crate::tiers::cold::TRADES;
-use axum::body::Body;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
-use cryptorun_archive::export::{Encoder, ExportFormat, ExportRow};
+use axum::http::HeaderMap;
+use axum::response::Response;
+use cryptorun_archive::export::IntervalCandle;
 use cryptorun_archive::import::batch::synthetic_id_at;
 use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::responses::DataOrigin;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::quality::Quality;
 use cryptorun_platform::net::Peer;
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt};
 use parameters::{RowsQuery, time};
+use response::export_options;
 
 /// Number of intervals returned for a request without `since` or `limit`.
 const DEFAULT_INTERVALS: u64 = 200;
+
 impl From<QueryError> for ErrorResponse {
     fn from(error: QueryError) -> Self {
         match error {
@@ -42,6 +40,7 @@ impl From<QueryError> for ErrorResponse {
 
 pub(super) async fn candles(
     ApiCall { api, peer }: ApiCall,
+    headers: HeaderMap,
     Params(q): Params<RowsQuery>,
 ) -> ApiResult<Response> {
     let now = api.session.reader_time();
@@ -78,11 +77,14 @@ pub(super) async fn candles(
     let mut chunks = api
         .run_on_read_pool(move || CandleChunks::new(reader, interval, &selection, limit))
         .await?;
-    api.respond(q.format, &origin, api.chunks(move || chunks.next_chunk())).await
+    let batches = api.batches_of_rows(move || chunks.next_chunk());
+    api.respond::<IntervalCandle>(export_options(q.format, q.numbers, &headers), &origin, batches)
+        .await
 }
 
 pub(super) async fn trades(
     ApiCall { api, peer }: ApiCall,
+    headers: HeaderMap,
     Params(q): Params<RowsQuery>,
 ) -> ApiResult<Response> {
     let now = api.session.reader_time();
@@ -116,8 +118,9 @@ pub(super) async fn trades(
     let live: Vec<_> =
         live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
     let mut stored = api.run_on_read_pool(move || history.trades(selection)).await?;
-    let chunks = api.chunks(move || stored.next_chunk()).chain(stream::iter(live).flatten());
-    api.respond(q.format, &origin, chunks.boxed()).await
+    let batches =
+        api.batches(move || stored.next_batch()).chain(stream::iter(live).flatten()).boxed();
+    api.respond::<TableTrade>(export_options(q.format, q.numbers, &headers), &origin, batches).await
 }
 
 impl WorkerApi {
@@ -154,54 +157,4 @@ impl WorkerApi {
             live.iter().filter(|it| self.may_send(it, peer)).map(ToString::to_string).collect();
         live.into_iter().chain(history.into_iter().flat_map(|it| it.source_names().cloned()))
     }
-
-    async fn respond<R: ExportRow + Send>(
-        &self,
-        format: ExportFormat,
-        origin: &DataOrigin,
-        chunks: Chunks<R>,
-    ) -> ApiResult<Response> {
-        let state = (self.clone(), chunks, Some(encoder::<R>(format, origin)?));
-        let bytes = stream::try_unfold(state, |(api, mut chunks, encoder)| async move {
-            let Some(mut encoder) = encoder else { return Ok(None) };
-            let (bytes, encoder) = match chunks.try_next().await? {
-                Some(rows) => {
-                    api.run_on_read_pool(move || Ok((encoder.encode(&rows)?, Some(encoder))))
-                        .await?
-                }
-                None => (encoder.finish()?, None),
-            };
-            Ok::<_, QueryError>(Some((bytes, (api, chunks, encoder))))
-        });
-        let mut bytes = bytes.boxed();
-        let first = bytes.try_next().await?;
-        let rest = bytes.inspect_err(|error| tracing::warn!(%error, "a response was aborted"));
-        Ok(with_origin(format, origin, Body::from_stream(stream::iter(first.map(Ok)).chain(rest))))
-    }
-}
-
-fn encoder<R: ExportRow>(
-    format: ExportFormat,
-    origin: &DataOrigin,
-) -> Result<Encoder<R>, QueryError> {
-    Ok(Encoder::new(format, &serde_json::to_string(origin).unwrap_or_default())?)
-}
-
-/// Builds a response with the data's origin in its headers, because CSV has no other place for it.
-fn with_origin(format: ExportFormat, origin: &DataOrigin, body: Body) -> Response {
-    let response = ([(header::CONTENT_TYPE, format.media_type())], body).into_response();
-    let tables: Vec<String> =
-        origin.tables.iter().map(|(table, version)| format!("{table}={version}")).collect();
-    let headers = [
-        ("x-cryptorun-region", origin.region.to_string()),
-        ("x-cryptorun-authority", origin.authority.clone()),
-        ("x-cryptorun-token", origin.token.to_string()),
-        ("x-cryptorun-position", origin.position.to_string()),
-        ("x-cryptorun-staleness-ms", origin.staleness.0.to_string()),
-        ("x-cryptorun-quality", origin.quality.map_or("", Quality::as_str).to_owned()),
-        ("x-cryptorun-withheld", origin.withheld.len().to_string()),
-        ("x-cryptorun-watermark", origin.watermark.to_string()),
-        ("x-cryptorun-tables", tables.join(",")),
-    ];
-    with_headers(response, headers)
 }

@@ -33,7 +33,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
-const DATA_ROUTES: [&str; 9] = [
+const DATA_ROUTES: [&str; 12] = [
+    "/v1/data/candles?format=arrow",
+    "/v1/data/factors?format=arrow",
+    "/v1/data/trades?format=arrow",
     "/v1/data/candles?symbols=BTC/USD&interval=1h",
     "/v1/data/factors",
     "/v1/data/trades?format=csv",
@@ -335,7 +338,7 @@ async fn resident_symbol_cannot_be_imported_into_a_replicated_scope() {
     let (api, _folder) = worker().await;
     make_resident(&api);
     let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());
-    let rows = Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades: Vec::new() };
+    let rows = Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades: Default::default() };
     let status = |scope: &str| {
         let admitted = super::imports::validate_group(&api, &scope.parse().unwrap(), &rows);
         admitted.err().map(|refusal| refusal.into_response().status().as_u16())

@@ -47,7 +47,9 @@ fn read_batch(bytes: &[u8]) {
 
 fn read_import(bytes: &[u8]) {
     if let Ok(groups) = import::batch::decode(bytes) {
-        assert_eq!(import::batch::encode(&groups), bytes, "two encodings of one batch");
+        for encode in [import::batch::encode, import::batch::encode_as_rows] {
+            assert_eq!(import::batch::decode(&encode(&groups)).as_ref(), Ok(&groups));
+        }
     }
 }
 

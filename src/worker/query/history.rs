@@ -12,9 +12,8 @@ use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::liquidity::{self, Liquidity};
 use cryptorun_archive::merge::InputFile;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::DataFile;
-use cryptorun_archive::{external, series};
+use cryptorun_archive::{RecordBatch, export, external, series};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
@@ -43,8 +42,8 @@ pub struct TableSnapshot {
     pub first_us: Option<u64>,
 }
 
-/// Reads the selected trades one row group at a time.
-pub struct TradeChunks {
+/// Reads the selected trades one batch at a time.
+pub struct TradeBatches {
     history: TableSnapshot,
     selection: Selection,
     files: std::vec::IntoIter<DataFile>,
@@ -183,9 +182,9 @@ impl TableSnapshot {
         Ok(samples)
     }
 
-    pub fn trades(&self, selection: Selection) -> Result<TradeChunks, QueryError> {
+    pub fn trades(&self, selection: Selection) -> Result<TradeBatches, QueryError> {
         let files = self.files(TRADES, &selection)?.into_iter();
-        Ok(TradeChunks { history: self.clone(), selection, files, open_file: None })
+        Ok(TradeBatches { history: self.clone(), selection, files, open_file: None })
     }
 
     fn files(&self, table: &str, selection: &Selection) -> Result<Vec<DataFile>, QueryError> {
@@ -203,13 +202,13 @@ impl TableSnapshot {
     }
 }
 
-impl TradeChunks {
-    pub fn next_chunk(&mut self) -> Result<Option<Vec<TableTrade>>, QueryError> {
+impl TradeBatches {
+    pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, QueryError> {
         loop {
-            if let Some(trades) =
-                self.open_file.as_mut().map(|it| it.trades(&self.selection)).transpose()?.flatten()
+            if let Some(file) = &mut self.open_file
+                && let Some(rows) = file.next_rows(&self.selection, None)?
             {
-                return Ok(Some(trades));
+                return Ok(Some(export::stored_trades(&rows)?));
             }
             let Some(file) = self.files.next() else { return Ok(None) };
             self.open_file = Some(self.history.scan(TRADES, &file)?);

@@ -11,6 +11,8 @@ use crate::run_blocking;
 use crate::tiers::cold::last_replicated_seq;
 use crate::tiers::cold::writer::to_table_trade;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
+use cryptorun_archive::RecordBatch;
+use cryptorun_archive::export::{ExportRow, to_batch};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::scan::Selection;
@@ -27,7 +29,8 @@ const THREADS_MAX: usize = 2;
 /// Trades per read from the event log.
 const LIVE_PAGE_TRADES: usize = 10_000;
 
-pub type Chunks<R> = BoxStream<'static, Result<Vec<R>, QueryError>>;
+/// The rows of a response, as columns.
+pub type Batches = BoxStream<'static, Result<RecordBatch, QueryError>>;
 
 /// The threads and the file cache that all reads share.
 pub struct ReadPool {
@@ -145,19 +148,14 @@ impl WorkerState {
     }
 
     /// Returns a source's trades above an id from the hot tier.
-    pub(crate) fn live_trades(
-        &self,
-        source: Source,
-        after: u64,
-        selection: &Selection,
-    ) -> Chunks<TableTrade> {
+    pub(crate) fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Batches {
         let start = (Arc::clone(&self.hot), source, Some(after), selection.times.clone());
         let pages = stream::unfold(start, |(hot, source, after, times)| async move {
             let view = hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
             let next = view.trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.trade.id);
             let selected = view.trades.iter().filter(|it| times.contains(&it.trade.at_us));
             let trades: Vec<TableTrade> = selected.map(|it| to_table_trade(&it.trade)).collect();
-            Some((Ok(trades), (hot, source, next, times)))
+            Some((to_batch(&trades).map_err(QueryError::from), (hot, source, next, times)))
         });
         pages.boxed()
     }
@@ -175,14 +173,23 @@ impl WorkerState {
         run_blocking(&*self.platform.spawn, work).await.ok_or(QueryError::Stopped)?
     }
 
-    pub(crate) fn chunks<R: Send + 'static>(
+    /// Calls `next` on the read pool each time that a batch is needed.
+    pub(crate) fn batches(
         &self,
-        next: impl FnMut() -> Result<Option<Vec<R>>, QueryError> + Send + 'static,
-    ) -> Chunks<R> {
-        let chunks = stream::try_unfold((self.clone(), next), |(worker, mut next)| async move {
-            let (chunk, next) = worker.run_on_read_pool(move || Ok((next()?, next))).await?;
-            Ok(chunk.map(|rows| (rows, (worker, next))))
+        next: impl FnMut() -> Result<Option<RecordBatch>, QueryError> + Send + 'static,
+    ) -> Batches {
+        let batches = stream::try_unfold((self.clone(), next), |(worker, mut next)| async move {
+            let (batch, next) = worker.run_on_read_pool(move || Ok((next()?, next))).await?;
+            Ok(batch.map(|rows| (rows, (worker, next))))
         });
-        chunks.boxed()
+        batches.boxed()
+    }
+
+    /// Works like [`Self::batches`], for rows that are computed and not read as columns.
+    pub(crate) fn batches_of_rows<R: ExportRow>(
+        &self,
+        mut next: impl FnMut() -> Result<Option<Vec<R>>, QueryError> + Send + 'static,
+    ) -> Batches {
+        self.batches(move || Ok(next()?.as_deref().map(to_batch).transpose()?))
     }
 }

@@ -3,10 +3,10 @@
 use crate::candles::{CandleOrigin, TableCandle};
 use crate::external::CandleGroup;
 use crate::import::batch::{Group, ROWS_MAX};
-use crate::import::collect::{Collector, RowOrder};
+use crate::import::collect::Collector;
 use crate::import::spool::{EncodedBatch, Spool, SpooledGroup};
 use crate::intervals::Interval;
-use crate::trades::{TableTrade, tests::trade};
+use crate::trades::{TableTrade, TradeValues, tests::trade};
 use std::collections::BTreeSet;
 
 /// 2024-01-01T00:00:00Z, a Monday.
@@ -17,7 +17,7 @@ const DAY_US: u64 = 24 * HOUR_US;
 /// Returns the groups of a file without ids. Each trade's quantity is `mark`.
 fn file(pair: usize, mark: i128, times_us: impl Iterator<Item = u64>) -> Vec<Group> {
     let symbol: cryptorun_core::types::symbol::Symbol = format!("P{pair}/USD").parse().unwrap();
-    let mut collector = Collector::new(Some(RowOrder::OldestFirst));
+    let mut collector = Collector::new(false);
     let row = |at_us| TableTrade {
         symbol: symbol.clone(),
         at_us: START_US + at_us,
@@ -25,7 +25,7 @@ fn file(pair: usize, mark: i128, times_us: impl Iterator<Item = u64>) -> Vec<Gro
         ..trade(0)
     };
     let mut groups: Vec<Group> =
-        times_us.flat_map(|at_us| collector.add(row(at_us)).unwrap()).collect();
+        times_us.flat_map(|at_us| collector.add(&row(at_us)).unwrap()).collect();
     groups.extend(collector.finish().unwrap());
     groups
 }
@@ -43,9 +43,10 @@ fn spool<G: SpooledGroup>(groups: impl IntoIterator<Item = G>) -> (Vec<Vec<G>>, 
     (batches.into_inner(), early)
 }
 
-fn sorted_trades<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<&'a TableTrade> {
-    let mut trades: Vec<_> = groups.into_iter().flat_map(|it| &it.trades).collect();
-    trades.sort_by_key(|it| (&it.symbol, it.id));
+fn sorted_trades<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<(&'a str, TradeValues)> {
+    let of_group = |group: &'a Group| group.trades.iter().map(|it| (group.symbol.as_str(), it));
+    let mut trades: Vec<_> = groups.into_iter().flat_map(of_group).collect();
+    trades.sort_by_key(|(symbol, it)| (*symbol, it.id));
     trades
 }
 
@@ -57,8 +58,10 @@ fn table_files_follow_the_days_and_not_the_pairs() {
     let groups: Vec<Group> = (0..40).flat_map(half_years).flatten().collect();
     let (batches, _) = spool(groups.clone());
     let days = |batch: &Vec<Group>| {
-        BTreeSet::from_iter(batch.iter().flat_map(|it| &it.trades).map(|it| it.at_us / DAY_US))
-            .len()
+        BTreeSet::from_iter(
+            batch.iter().flat_map(|it| it.trades.iter()).map(|it| it.at_us / DAY_US),
+        )
+        .len()
     };
     assert_eq!(batches.len(), (40 * 8_760_usize).div_ceil(ROWS_MAX));
     assert!(batches.iter().map(days).sum::<usize>() < 365 + batches.len());
@@ -71,14 +74,14 @@ fn a_file_is_sent_in_full_before_one_that_overlaps_it() {
         |pair, mark, first: u64| file(pair, mark, (first..first + 300).map(|day| day * DAY_US));
     let (batches, _) = spool([days(0, 1, 100), days(0, 2, 0), days(1, 1, 0)].into_iter().flatten());
     let mut marks: Vec<i128> =
-        batches.iter().flatten().flat_map(|it| &it.trades).map(|it| it.quantity).collect();
+        batches.iter().flatten().flat_map(|it| it.trades.iter()).map(|it| it.quantity).collect();
     assert_eq!(marks.len(), 900);
     marks.dedup();
     assert_eq!(marks, [1, 2]);
 }
 
 #[test]
-fn busy_markets_are_sent_while_they_are_read() {
+fn busy_markets_leave_the_spool_while_they_are_read() {
     let groups = file(0, 1, (0..ROWS_MAX as u64 * 2).map(|n| n * 10_000));
     let (batches, early) = spool(groups.clone());
     assert!(early > 0 && sorted_trades(batches.iter().flatten()) == sorted_trades(&groups));

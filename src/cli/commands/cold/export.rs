@@ -1,4 +1,4 @@
-//! `cold export`: writes trades or candles to a CSV or Parquet file.
+//! `cold export`: writes trades or candles to a CSV, Parquet or Arrow file.
 
 use crate::commands::selection::{CopyArgs, SourceArgs, time_params};
 use crate::commands::warm::explain_older_worker;
@@ -31,9 +31,12 @@ pub struct Export {
     /// Export the tables as they were at this time
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
     at: Option<WallTime>,
-    /// File format [default: parquet if --out ends in .parquet, otherwise csv]
-    #[arg(long, value_parser = ["csv", "parquet"])]
+    /// File format [default: parquet if --out ends in .parquet, arrow for .arrows, otherwise csv]
+    #[arg(long, value_parser = ["csv", "parquet", "arrow"])]
     format: Option<String>,
+    /// Write prices and quantities as floating-point numbers instead of exact decimals
+    #[arg(long)]
+    float: bool,
     /// File to write; it appears only when it is complete [default: standard output]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -46,12 +49,17 @@ pub struct Export {
 
 pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     let out = args.out.as_deref().filter(|path| *path != Path::new("-"));
-    let is_parquet =
-        out.and_then(Path::extension).is_some_and(|it| it.eq_ignore_ascii_case("parquet"));
-    let format = args.format.as_deref().unwrap_or(if is_parquet { "parquet" } else { "csv" });
-    if format == "parquet" && out.is_none() && context.screen.terminal.stdout_terminal {
+    let extension = out.and_then(Path::extension).and_then(|it| it.to_str());
+    let format =
+        args.format.as_deref().unwrap_or(match extension.map(str::to_lowercase).as_deref() {
+            Some("parquet") => "parquet",
+            Some("arrows") => "arrow",
+            _ => "csv",
+        });
+    if format != "csv" && out.is_none() && context.screen.terminal.stdout_terminal {
+        let name = if format == "arrow" { "Arrow" } else { "Parquet" };
         return Err(Failure::usage_hint(
-            "Parquet cannot be written to a terminal",
+            format!("{name} cannot be written to a terminal"),
             "name a file with --out",
         ));
     }
@@ -66,8 +74,12 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
         .map_or("trades?".to_owned(), |it| format!("candles?interval={}&", it.as_str()));
     let since = args.since.or(Some(WallTime(0)));
     let times = time_params([("since", since), ("until", args.until), ("at", args.at)]);
+    let numbers = if args.float { "&numbers=float" } else { "" };
     let mut chunks = worker
-        .download(&format!("/v1/data/{rows}{group}{}{times}&format={format}", args.sources.query()))
+        .download(&format!(
+            "/v1/data/{rows}{group}{}{times}&format={format}{numbers}",
+            args.sources.query()
+        ))
         .await
         .map_err(explain_older_worker)?;
     let shows_progress = context.screen.terminal.stderr_terminal

@@ -1,28 +1,27 @@
 //! `cold import`: imports trades and candles from files into a cold scope's tables, through the scope's holder.
 //!
-//! Each file is read twice: first in full, so that an unreadable file changes nothing, and then to send it in batches.
+//! Every file is parsed into batches before the first is sent, so that an unreadable file changes nothing.
 //! The holder decides which rows are new, so running the same command again completes an interrupted import.
 
 mod batching;
 mod preview;
 mod reading;
 mod summary;
+mod upload;
 mod writer;
 
 pub use writer::ColdHolderClient;
 
 use super::parse_cold_scope;
 use crate::{CommandResult, Context, Exit, Failure};
-use batching::send_batches;
-use bytes::Bytes;
+use batching::StagedRows;
 use clap::Args;
-use cryptorun_archive::import::ImportOptions;
 use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, format_import_id};
-use cryptorun_archive::import::collect::IdRuns;
-use cryptorun_archive::import::columns::{ColumnOverrides, RowKind, SidePerspective};
+use cryptorun_archive::import::columns::{ColumnOverrides, SidePerspective};
 use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::source::{self, VenueName};
 use cryptorun_archive::import::times::{DayOrder, TimestampUnit, Zone};
+use cryptorun_archive::import::{ImportError, ImportOptions};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::ImportedRows;
@@ -31,19 +30,16 @@ use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_view::client::query;
 use cryptorun_view::render::text::escape_hidden;
 use indicatif::{ProgressBar, ProgressStyle};
-use reading::{FileReport, InputFilter, validate_file};
+use reading::{FileReport, InputFilter, read_file};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
+use upload::Upload;
 
-/// Number of batches buffered ahead of the upload.
-const READ_AHEAD_BATCHES: usize = 1;
 /// Maximum number of file names recorded with an import.
 const MAX_LISTED_FILES: usize = 3;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -141,7 +137,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         skips_conflicts: args.skip_conflicts,
         latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
     });
-    let (mut files, mut runs) = (Vec::new(), IdRuns::default());
+    let (mut files, mut staged) = (Vec::new(), StagedRows::default());
     let filter =
         InputFilter { members: args.members.clone(), skips_unreadable: args.skip_unreadable };
     for path in &args.files {
@@ -152,13 +148,14 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
             .with_message(escape_hidden(&name).into_owned());
         let read = spawn_blocking({
             let (path, filter, done) = (path.clone(), filter.clone(), Arc::clone(&done));
-            move || validate_file(&path, &options, &filter, &done)
+            move || (read_file(&path, &options, &filter, &mut staged, &done), staged)
         });
         let read = join_with_progress(read, &bar, &done).await;
         // The Parquet reader panics on corrupt input.
-        let (reports, ids) = read.map_err(|_| Failure::usage(format!("{name} is damaged")))?;
+        let (reports, with_file) =
+            read.map_err(|_| Failure::usage(format!("{name} is damaged")))?;
         files.extend(reports);
-        runs.append(ids);
+        staged = with_file;
     }
     let has_usable_file = files.iter().any(|file| !file.is_skippable);
     let skipped: Vec<FileReport> =
@@ -173,27 +170,28 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         context.show(&report, summary::report)?;
         return Ok(Exit::Usage);
     }
-    if let (Err(reused), false) = (runs.check(), args.skip_conflicts) {
+    if let (Err(reused), false) = (staged.check_ids(), args.skip_conflicts) {
         return Err(Failure::usage_hint(
             format!("{reused}; nothing was imported"),
             "--skip-conflicts keeps the first of them",
         ));
     }
     let id = format_import_id(OsRandom.next_u64());
-    let mut upload = Upload {
-        writer: ColdHolderClient::new(parse_cold_scope(&args.group)),
-        parameters: import_query_parameters(&args, &id),
-        announces_finish: !args.dry_run,
-        sources: BTreeMap::new(),
-    };
-    let mut result = upload.send_files(&files, options, context).await;
-    let Upload { mut writer, mut sources, announces_finish, .. } = upload;
+    let rows = files.iter().map(|it| it.rows).sum();
+    let mut upload = Upload::new(
+        ColdHolderClient::new(parse_cold_scope(&args.group)),
+        import_query_parameters(&args, &id),
+        staged.into_batches().map_err(to_failure)?,
+        progress_bar("sending {human_pos} of {human_len} rows, {eta} left", rows, context),
+    );
+    let mut result = upload.send_all(context).await;
+    let Upload { mut writer, mut sources, is_older_worker, .. } = upload;
     for (source, repeated) in files.iter().flat_map(|file| &file.repeated) {
         sources.entry(source.clone()).and_modify(|it| it.repeated += repeated);
     }
     if result.is_ok() && !args.dry_run {
         result = writer.post_until_done("imports/finish", &format!("&id={id}"), context).await;
-    } else if announces_finish && !sources.is_empty() {
+    } else if !args.dry_run && !is_older_worker && !sources.is_empty() {
         writer.report_stop(&id, context).await;
     }
     let id = (!args.dry_run && sources.values().any(|it| it.new > 0)).then_some(id);
@@ -223,84 +221,8 @@ fn import_query_parameters(args: &Import, id: &str) -> String {
     format!("&id={id}&name={name}{flags}")
 }
 
-struct Upload {
-    writer: ColdHolderClient,
-    parameters: String,
-    /// Whether batches say that the import's end will be reported, which workers before release 0.4.0 reject.
-    announces_finish: bool,
-    sources: BTreeMap<String, ImportedRows>,
-}
-
-impl Upload {
-    async fn send_files(
-        &mut self,
-        files: &[FileReport],
-        options: Arc<ImportOptions>,
-        context: &mut Context,
-    ) -> Result<(), Failure> {
-        let rows = files.iter().map(|it| it.rows).sum();
-        let bar =
-            progress_bar("sending {human_pos} of {human_len} rows, {eta} left", rows, context);
-        let inputs: Vec<_> = files.iter().filter_map(|file| file.source.clone()).collect();
-        let (to, mut batches) = mpsc::channel(READ_AHEAD_BATCHES);
-        let read = spawn_blocking(move || send_batches(&inputs, &options, &to));
-        bar.tick();
-        while let Some((kind, batch)) = batches.recv().await {
-            for counts in self.send_batch(kind, batch.bytes.into(), context).await? {
-                match self.sources.get_mut(&counts.source) {
-                    Some(all) => add_counts(all, &counts),
-                    None => drop(self.sources.insert(counts.source.clone(), counts)),
-                }
-            }
-            bar.inc(batch.rows as u64);
-        }
-        bar.finish_and_clear();
-        read.await.map_err(|_| Failure::usage("a file was damaged during the import"))?
-    }
-
-    async fn send_batch(
-        &mut self,
-        kind: RowKind,
-        body: Bytes,
-        context: &mut Context,
-    ) -> Result<Vec<ImportedRows>, Failure> {
-        let route = match kind {
-            RowKind::Trades => "import",
-            RowKind::Candles => "import/candles",
-        };
-        loop {
-            let flag = if self.announces_finish { "&will_finish=true" } else { "" };
-            let parameters = format!("{}{flag}", self.parameters);
-            match self.writer.post(route, &parameters, body.clone(), context).await {
-                Err(Failure::Refused(problem))
-                    if self.announces_finish && problem.name() == "malformed_query" =>
-                {
-                    self.announces_finish = false;
-                }
-                Err(Failure::Refused(mut problem))
-                    if kind == RowKind::Candles
-                        && problem.status == 404
-                        && problem.name() != "no_scope" =>
-                {
-                    problem.detail =
-                        "cannot import candles: the scope's holder runs an older release"
-                            .to_owned();
-                    problem.hint = Some("upgrade the cluster first".to_owned());
-                    return Err(Failure::Refused(problem));
-                }
-                response => return response,
-            }
-        }
-    }
-}
-
-fn add_counts(all: &mut ImportedRows, more: &ImportedRows) {
-    all.new += more.new;
-    all.known += more.known;
-    all.overlapping += more.overlapping;
-    all.conflicting += more.conflicting;
-    all.repeated += more.repeated;
-    all.overlapping_from = all.overlapping_from.into_iter().chain(more.overlapping_from).min();
+fn to_failure(ImportError { reason, hint, .. }: ImportError) -> Failure {
+    Failure::Usage { message: reason, hint }
 }
 
 fn progress_bar(template: &str, length: u64, context: &Context) -> ProgressBar {

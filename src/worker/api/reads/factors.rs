@@ -5,15 +5,13 @@ mod latest;
 
 pub(in crate::api) use latest::FactorTasks;
 
-use super::{
-    ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, encoder, parameters, problem,
-    with_origin,
-};
-use crate::query::QueryError;
+use super::response::{export_options, respond_at_once};
+use super::{ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem};
 use crate::query::factors::past::PastFactors;
 use crate::query::factors::{DELISTED, IMPORTED};
+use axum::http::HeaderMap;
 use axum::response::Response;
-use cryptorun_archive::export::ExportFormat;
+use cryptorun_archive::export::{ExportFormat, ExportOptions, Numbers};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::{DataOrigin, FactorRow};
 use cryptorun_archive::scan::Selection;
@@ -50,6 +48,8 @@ pub struct FactorsQuery {
     every: Option<String>,
     #[serde(default)]
     format: ExportFormat,
+    #[serde(default)]
+    numbers: Numbers,
 }
 
 /// A validated request.
@@ -57,17 +57,19 @@ struct FactorsRead {
     scopes: ReadableScopes,
     selection: Selection,
     filter: RowFilter,
-    format: ExportFormat,
+    options: ExportOptions,
 }
 
 pub(in crate::api) async fn factors(
     ApiCall { api, peer }: ApiCall,
+    headers: HeaderMap,
     Params(q): Params<FactorsQuery>,
 ) -> ApiResult<Response> {
     api.scope_for_rows(&peer, None, q.group.as_deref())?;
     let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), true)?;
     let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
-    let mut read = FactorsRead { scopes, selection, filter: RowFilter::new(&q)?, format: q.format };
+    let options = export_options(q.format, q.numbers, &headers);
+    let mut read = FactorsRead { scopes, selection, filter: RowFilter::new(&q)?, options };
     let now = api.session.reader_time();
     let micros = |text: &Option<String>| {
         parameters::time(text.as_deref(), now).map(|at| at.map(|it| it.0.saturating_mul(1000)))
@@ -99,7 +101,7 @@ pub(in crate::api) async fn factors(
 
 impl WorkerApi {
     async fn serve_latest_factors(&self, peer: &Peer, read: FactorsRead) -> ApiResult<Response> {
-        let FactorsRead { scopes, selection, filter, format } = read;
+        let FactorsRead { scopes, selection, filter, options } = read;
         let snapshot = self.latest_factors(scopes.clone()).await;
         let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
         if selection != Selection::everything() {
@@ -124,7 +126,7 @@ impl WorkerApi {
             tables: snapshot.origin.tables.clone(),
             ..self.data_origin(&scopes, None, summary)
         };
-        respond_with_rows(format, origin, &rows)
+        respond_with_rows(options, origin, &rows)
     }
 
     async fn serve_past_factors(
@@ -133,7 +135,7 @@ impl WorkerApi {
         read: FactorsRead,
         every: Option<Interval>,
     ) -> ApiResult<Response> {
-        let FactorsRead { scopes, selection, filter, format } = read;
+        let FactorsRead { scopes, selection, filter, options } = read;
         let (reader, history) = self.candle_reader(&scopes, &selection, None).await?;
         let live = reader.live_sources.iter().map(|it| it.source.to_string());
         parameters::ensure_known(
@@ -173,7 +175,7 @@ impl WorkerApi {
         };
         if every.is_none() {
             return respond_with_rows(
-                format,
+                options,
                 origin,
                 &self.run_on_read_pool(next).await?.unwrap_or_default(),
             );
@@ -187,14 +189,14 @@ impl WorkerApi {
             },
             _ => origin,
         };
-        self.respond(format, &origin, self.chunks(next)).await
+        self.respond::<FactorRow>(options, &origin, self.batches_of_rows(next)).await
     }
 }
 
 /// Builds a response whose quality is that of its worst row. Pairs whose data has ended count only if there are no
 /// others.
 fn respond_with_rows(
-    format: ExportFormat,
+    options: ExportOptions,
     origin: DataOrigin,
     rows: &[FactorRow],
 ) -> ApiResult<Response> {
@@ -205,10 +207,7 @@ fn respond_with_rows(
         reason: unproven.map(|it| it.reason.clone()).unwrap_or_default(),
         ..origin
     };
-    let mut encoder = encoder(format, &origin)?;
-    let mut bytes = encoder.encode(rows).map_err(QueryError::from)?;
-    bytes.extend(encoder.finish().map_err(QueryError::from)?);
-    Ok(with_origin(format, &origin, bytes.into()))
+    respond_at_once(options, &origin, rows)
 }
 
 /// Returns whether the row is the last one of a pair that is no longer traded or was only imported.

@@ -1,7 +1,7 @@
 //! Parsing and validation of the read API's query parameters.
 
 use super::{ApiResult, ErrorResponse, problem};
-use cryptorun_archive::export::ExportFormat;
+use cryptorun_archive::export::{ExportFormat, Numbers};
 use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
@@ -26,6 +26,8 @@ pub struct RowsQuery {
     pub at: Option<String>,
     #[serde(default)]
     pub format: ExportFormat,
+    #[serde(default)]
+    pub numbers: Numbers,
 }
 
 impl RowsQuery {

@@ -4,7 +4,7 @@ use super::quality::{add_earlier_trades, get, import, start_workers};
 use super::*;
 use crate::app::assembly::testkit::{EU, REGIONS, START_MS, WEST};
 use crate::replication::forks;
-use crate::tiers::cold::import::{BatchImportError, ImportJob};
+use crate::tiers::cold::import::{BatchImportError, BatchOrder, ImportJob};
 use crate::tiers::cold::tests::external::{
     DAY_US, candle_batch, daily, stored_candles, stored_spans,
 };
@@ -52,6 +52,33 @@ async fn an_import_whose_client_stops_is_shown_as_unfinished() {
         "running",
         "a batch of known rows shows that the client lives"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_in_flight_are_stored_in_order_and_none_after_a_refused_one() {
+    let lab = start_workers(5, &[BTC]).await;
+    let east = lab.site(EAST);
+    let send = async |number: u64, group| {
+        let (sink, session) = (&east.handle(&cold()).sink, &east.shared.session);
+        let order = BatchOrder { number: Some(number), after: number.checked_sub(1) };
+        let job = open_import(group);
+        let sent = east.tables().copier.submit_in_order(sink, session, job, order, async || Ok(()));
+        sent.await.map(|it| (it.rows[0].new, it.rows[0].known))
+    };
+    let days = |ago: u64, count: u64| daily(BTC, TODAY - ago..TODAY - ago + count);
+    let mut contradicting = days(30, 1);
+    contradicting.rows[0].volume += 1;
+    let (fourth, third, second, first, ()) = tokio::join!(
+        send(3, days(5, 2)),
+        send(2, contradicting),
+        send(1, days(25, 10)),
+        send(0, days(30, 10)),
+        lab.run(30, &[BTC])
+    );
+    assert_eq!((first.unwrap(), second.unwrap()), ((10, 0), (5, 5)));
+    assert!(matches!(third, Err(BatchImportError::ConflictingCandle { .. })), "{third:?}");
+    assert!(matches!(fourth, Err(BatchImportError::OutOfOrder(2))), "{fourth:?}");
+    assert_eq!(stored_candles(&east.tables().copier, BTC, 0..u64::MAX), days(30, 15).rows);
 }
 
 #[tokio::test(start_paused = true)]

@@ -36,7 +36,16 @@ fn json_array_content<T: ToSchema>(schemas: &mut Schemas) -> Value {
 }
 
 fn export_content<T: ToSchema>(schemas: &mut Schemas) -> Value {
-    json!({ "application/json": { "schema": schema::<T>(schemas) }, "text/csv": {}, "application/vnd.apache.parquet": {} })
+    with_other_formats(json_content::<T>(schemas))
+}
+
+fn with_other_formats(mut content: Value) -> Value {
+    for format in
+        ["text/csv", "application/vnd.apache.parquet", "application/vnd.apache.arrow.stream"]
+    {
+        content[format] = json!({});
+    }
+    content
 }
 
 const EVENTS: Content = |_| json!({ "text/event-stream": {} });
@@ -47,15 +56,15 @@ const OBJECTS: Content = |_| json!({ "application/json": { "schema": { "type": "
 /// Each route's method, path, parameters (`!` marks a required one), response content and summary.
 #[rustfmt::skip]
 const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
-    ("get", "/v1/data/candles", "symbols venues interval since until limit at format group", export_content::<DataCandles>,
+    ("get", "/v1/data/candles", "symbols venues interval since until limit at format numbers group", export_content::<DataCandles>,
         "Candles of many symbols, from any tier; `limit` counts rows per symbol; without it and `since`, the last 200 intervals"),
-    ("get", "/v1/data/factors", "symbols venues sort order limit min_turnover status traded_within max_spread_bps min_depth as_of since until every format group",
+    ("get", "/v1/data/factors", "symbols venues sort order limit min_turnover status traded_within max_spread_bps min_depth as_of since until every format numbers group",
         export_content::<DataFactors>, "The latest factors, or those of past times; filters, `sort` and `limit` apply to each time"),
-    ("get", "/v1/data/trades", "symbols venues since until at format group", export_content::<DataTrades>,
+    ("get", "/v1/data/trades", "symbols venues since until at format numbers group", export_content::<DataTrades>,
         "Trades by time; without `since`, the last hour"),
     ("get", "/v1/data/stream", "symbols venues interval events after group", EVENTS,
         "Events `trade`, `candle` and `reset` of many symbols; resumes with `Last-Event-ID` or `after`"),
-    ("get", "/v1/data/coverage", "", json_array_content::<SourceCoverage>, "Which trades each scope has"),
+    ("get", "/v1/data/coverage", "format", |all| with_other_formats(json_array_content::<SourceCoverage>(all)), "Which trades each scope has"),
     ("get", "/v1/data/checks", "", json_array_content::<ScopeChecks>, "The latest validation results"),
     ("get", "/v1/data/conflicts", "", json_array_content::<TradeConflict>, "Trade ids that came with two payloads"),
     ("get", "/v1/hot/trades", "symbol! venue after limit", json_content::<HotStream>, "One symbol's recent trades"),
@@ -78,8 +87,8 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("post", "/v1/cold/backfill", "cold_scope table from", json_array_content::<ColdTable>, "Copy missing files from other regions"),
     ("post", "/v1/cold/verify", "cold_scope at table from", json_array_content::<ColdTable>, "Check every file's hash"),
     ("post", "/v1/cold/lost", "cold_scope! file!", json_content::<LostFile>, "Remove a file that no region has from its table"),
-    ("post", "/v1/cold/import", "cold_scope! id name dry_run skip_conflicts will_finish", json_array_content::<ImportedRows>, "Import a batch of trades"),
-    ("post", "/v1/cold/import/candles", "cold_scope! id! name dry_run skip_conflicts will_finish", json_array_content::<ImportedRows>,
+    ("post", "/v1/cold/import", "cold_scope! id name dry_run skip_conflicts will_finish batch cold_after", json_array_content::<ImportedRows>, "Import a batch of trades"),
+    ("post", "/v1/cold/import/candles", "cold_scope! id! name dry_run skip_conflicts will_finish batch cold_after", json_array_content::<ImportedRows>,
         "Import a batch of candles"),
     ("get", "/v1/cold/fetches", "cold_scope! id", json_array_content::<FetchStatus>, "The look-back and the requested fetches; only the holder answers"),
     ("post", "/v1/cold/fetches", "cold_scope!", json_content::<FetchStatus>, "Start a fetch from the venues, or plan it"),
@@ -104,7 +113,7 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
 ];
 
 fn parameter(spec: &str) -> Value {
-    const TIME: &str = "an RFC 3339 time, a date in UTC, or a span before now such as `1h`";
+    const TIME: &str = "an RFC 3339 time, a date in UTC, milliseconds since 1970, or a span before now such as `1h`";
     let text = |example: &str| json!({ "type": "string", "examples": [example] });
     let choice = |values: &[&str]| json!({ "type": "string", "enum": values });
     let (count, flag) = (json!({ "type": "integer", "minimum": 0 }), json!({ "type": "boolean" }));
@@ -137,7 +146,14 @@ fn parameter(spec: &str) -> Value {
         "since" | "until" => (text("1h"), TIME),
         "at" => (text("2026-01-10T00:00:00Z"), "read only the tables, as they were at this time"),
         "limit" => (count, "the most rows; for `/v1/data/candles`, the most intervals"),
-        "format" => (choice(&["json", "csv", "parquet"]), "default: `json`"),
+        "format" => (choice(&["json", "csv", "parquet", "arrow"]), "default: `json`"),
+        "numbers" => {
+            (choice(&["exact", "float"]), "the type of prices and quantities; default: `exact`")
+        }
+        "batch" => (count, "this batch's number within its import"),
+        "cold_after" => {
+            (count, "wait until the batch with this number is the import's last written one")
+        }
         "sort" => (text("return_24h"), "a numeric column; rows without a value come last"),
         "order" => (choice(&["desc", "asc", "abs"]), "default: `desc`"),
         "events" => (choice(&["trades", "candles", "trades,candles"]), "default: both"),

@@ -10,10 +10,11 @@ use crate::tiers::cold::storage::{
 use crate::tiers::cold::versions::VersionEntry;
 use crate::tiers::cold::{TRADES, TRADES_CSV};
 use bytes::Bytes;
-use cryptorun_archive::export::{Encoder, ExportFormat};
+use cryptorun_archive::export::{self, Encoder, ExportFormat, ExportOptions};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::merge::{self, InputFile};
 use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
@@ -198,10 +199,11 @@ impl Folder {
         let (mut scanner, staged) =
             (Scanner::open(self.open_file(TRADES, original)?)?, self.new_temp_path());
         let mut done = || -> Result<DataFile, FileError> {
+            let options = ExportOptions { format: ExportFormat::Csv, ..ExportOptions::default() };
             let (mut out, mut encoder) =
-                (self.create_staged(&staged)?, Encoder::new(ExportFormat::Csv, "")?);
-            while let Some(trades) = scanner.trades(&Selection::everything())? {
-                io::Write::write_all(&mut out, &encoder.encode(&trades)?)?;
+                (self.create_staged(&staged)?, Encoder::new::<TableTrade>(options, "")?);
+            while let Some(rows) = scanner.next_rows(&Selection::everything(), None)? {
+                io::Write::write_all(&mut out, &encoder.encode(&export::stored_trades(&rows)?)?)?;
             }
             io::Write::flush(&mut out)?;
             let (hash, bytes) = hash_and_len(self.open_input(&staged)?)?;
@@ -521,7 +523,7 @@ mod tests {
     use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
     use crate::tiers::cold::tests::{data_file as file, empty_version};
     use cryptorun_archive::checkpoint;
-    use cryptorun_archive::trades::{self, TableTrade, Taker};
+    use cryptorun_archive::trades::{self, Taker};
     use cryptorun_archive::version::Version;
     use cryptorun_platform::clock::SystemClock;
     use cryptorun_platform::disk::{CrashSurvival, DiskFault, SimDisk};

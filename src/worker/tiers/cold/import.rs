@@ -18,7 +18,7 @@ use cryptorun_platform::lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 /// Maximum number of jobs queued for the writer.
@@ -29,6 +29,8 @@ const REMEMBERED_IMPORTS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a job waits for a second region. Must be shorter than the API's request timeout.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a batch waits for the one before it, which may still be on its way.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The reason why an import job failed. The job is safe to retry.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +44,10 @@ pub enum BatchImportError {
          back and import again; rows that are stored are not stored twice"
     )]
     NotReplicated,
+    #[error(
+        "batch {0} of this import was not stored here, so the one after it was refused: send both again"
+    )]
+    OutOfOrder(u64),
     #[error("the scope has another holder now")]
     NotWriter,
     #[error(
@@ -119,6 +125,14 @@ impl ImportJob {
     }
 }
 
+/// A batch's place among those of its import, for a client that has several in flight.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BatchOrder {
+    pub number: Option<u64>,
+    /// The number of the batch that this worker must have written last.
+    pub after: Option<u64>,
+}
+
 /// Fetched or imported candles for the table `external_candles`.
 #[derive(Clone)]
 pub struct CandleBatch {
@@ -161,6 +175,8 @@ pub struct ImportQueue {
     recently_audited: Mutex<VecDeque<(String, String, bool)>>,
     /// When each of the most recent imports last sent a job. A batch of known rows leaves no trace in a table.
     recently_active: Mutex<VecDeque<(String, WallTime)>>,
+    /// The number of the batch that each of the most recent imports wrote last.
+    last_batches: watch::Sender<VecDeque<(String, u64)>>,
 }
 
 impl ImportQueue {
@@ -187,9 +203,14 @@ impl ImportQueue {
         next
     }
 
+    pub fn has_waiting_job(&self) -> bool {
+        !lock(&self.waiting).is_empty()
+    }
+
     /// Drops the queued jobs. Their clients then retry with the next writer.
     pub fn clear(&self) {
         lock(&self.waiting).clear();
+        self.last_batches.send_modify(VecDeque::clear);
     }
 
     /// Returns when this worker last received a job of an import.
@@ -202,6 +223,24 @@ impl ImportQueue {
         active.retain(|it| it.0 != id);
         active.push_front((id.to_owned(), at));
         active.truncate(REMEMBERED_IMPORTS_MAX);
+    }
+
+    /// Waits until `number` is the last batch of the import `id` that was written.
+    async fn wait_for_batch(&self, id: &str, number: u64) -> Result<(), BatchImportError> {
+        let mut last = self.last_batches.subscribe();
+        let is_written = last.wait_for(|all| all.iter().any(|it| (&*it.0, it.1) == (id, number)));
+        timeout(ORDER_TIMEOUT, is_written)
+            .await
+            .map(drop)
+            .map_err(|_| BatchImportError::OutOfOrder(number))
+    }
+
+    fn record_batch(&self, id: &str, number: u64) {
+        self.last_batches.send_modify(|all| {
+            all.retain(|it| it.0 != id);
+            all.push_front((id.to_owned(), number));
+            all.truncate(REMEMBERED_IMPORTS_MAX);
+        });
     }
 
     /// Runs `audit`, unless this user's import or revert already has an audit entry.
@@ -231,6 +270,22 @@ impl Copier {
         work: ImportJob,
         audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
     ) -> Result<ImportJobResult, BatchImportError> {
+        self.submit_in_order(sink, session, work, BatchOrder::default(), audit).await
+    }
+
+    /// Works like [`Self::submit`], for a batch that may have to wait for the one before it.
+    pub async fn submit_in_order(
+        &self,
+        sink: &Sink,
+        session: &SessionState,
+        work: ImportJob,
+        order: BatchOrder,
+        audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
+    ) -> Result<ImportJobResult, BatchImportError> {
+        let id = work.note().map(|it| it.id.clone()).unwrap_or_default();
+        if let Some(number) = order.after {
+            self.imports.wait_for_batch(&id, number).await?;
+        }
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
             || token.is_some() && session.holds(&self.scope).map(|held| held.token) == token;
@@ -259,6 +314,7 @@ impl Copier {
                 Err(_) => return Err(BatchImportError::NotWriter),
             }
         };
+        order.number.into_iter().for_each(|number| self.imports.record_batch(&id, number));
         let (end, mut views) = (sink.view().end.seq, sink.watch());
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         while !is_dry && last_replicated_seq(sink, session) < end {

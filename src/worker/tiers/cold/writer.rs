@@ -7,12 +7,14 @@ mod csv_copies;
 mod datasets;
 mod expiry;
 mod external;
+mod files;
 mod forks;
 mod import_jobs;
 mod neighbours;
 mod rebuild;
 mod removal;
 mod repairs;
+mod steps;
 
 pub use forks::preview_fork_merge;
 
@@ -33,21 +35,16 @@ use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
 use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::samples::SampleCursors;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
-use crate::tiers::cold::{
-    EXTERNAL, PARQUET_TABLES, TABLES, TRADES, TRADES_CSV, partition_date, to_table_scale,
-};
+use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TABLES, TRADES, TRADES_CSV, to_table_scale};
 use crate::tiers::coverage::StoredIds;
 use crate::tiers::coverage::to_id_span;
 use crate::tiers::quality::Prover;
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
-use bytes::Bytes;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_synthetic_id;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Scanner;
 use cryptorun_archive::schema;
-use cryptorun_archive::trades::{self, TableTrade, Taker};
+use cryptorun_archive::trades::{TableTrade, Taker};
 use cryptorun_archive::version::{
     DataFile, Ids, TableSettings, Version, VersionNotes, has_current_settings,
 };
@@ -58,6 +55,7 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::LogOffset;
+use files::{write_daily_files, write_partitions, write_trades};
 use forks::ForkedVersion;
 use futures_util::future::OptionFuture;
 use removal::Removal;
@@ -65,6 +63,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use steps::RunningStep;
 use tokio::sync::{Notify, mpsc};
 
 /// Bytes read from the event log at once.
@@ -119,6 +118,7 @@ pub struct TableWriter {
     writing: Option<WriterState>,
     /// The result of the current import job, which is sent once its version is written.
     pending_import_reply: Option<(ImportResultSender, ImportJobResult)>,
+    running_step: Option<RunningStep>,
     refills: Option<mpsc::Receiver<Refill>>,
     /// Conflicts between two versions of a trade that have been resolved, but whose winning version still has to be
     /// compared with the stored row.
@@ -233,6 +233,7 @@ impl TableWriter {
             csv_after: None,
             writing: None,
             pending_import_reply: None,
+            running_step: None,
             refills: None,
             corrections: Vec::new(),
             session: None,
@@ -422,61 +423,6 @@ impl TableWriter {
     }
 }
 
-fn write_trades(
-    folder: &Folder,
-    mut trades: Vec<TableTrade>,
-) -> Result<Vec<DataFile>, WriterError> {
-    // Sort ids as signed integers, to match the Parquet column's type.
-    trades.sort_unstable_by(|a, b| {
-        (&a.venue, &a.symbol, a.id.cast_signed()).cmp(&(&b.venue, &b.symbol, b.id.cast_signed()))
-    });
-    write_daily_files(folder, TRADES, trades, |trade| trade.at_us, trades::write)
-}
-
-/// Writes one file per day, preserving the order of rows within each day.
-fn write_daily_files<R>(
-    folder: &Folder,
-    table: &str,
-    rows: Vec<R>,
-    at_us: impl Fn(&R) -> u64,
-    write: impl Fn(&[R]) -> Result<Vec<u8>, FileError>,
-) -> Result<Vec<DataFile>, WriterError> {
-    write_partitions(folder, table, rows, at_us, |at_us| Interval::Day.floor(at_us), write)
-}
-
-/// Writes one file per partition, preserving the order of rows within each.
-fn write_partitions<R>(
-    folder: &Folder,
-    table: &str,
-    mut rows: Vec<R>,
-    at_us: impl Fn(&R) -> u64,
-    partition_start: impl Fn(u64) -> u64,
-    write: impl Fn(&[R]) -> Result<Vec<u8>, FileError>,
-) -> Result<Vec<DataFile>, WriterError> {
-    let start_of = |row: &R| partition_start(at_us(row));
-    if !rows.is_sorted_by_key(start_of) {
-        rows.sort_by_cached_key(start_of);
-    }
-    let mut files = Vec::new();
-    for rows in rows.chunk_by(|a, b| start_of(a) == start_of(b)) {
-        let (bytes, date) =
-            (Bytes::from(write(rows)?), partition_date(WallTime(start_of(&rows[0]) / 1000)));
-        let file = DataFile {
-            date,
-            hash: Hash::of(&bytes),
-            bytes: bytes.len() as u64,
-            rows: rows.len() as u64,
-            first_us: rows.iter().map(&at_us).min().unwrap_or(0),
-            last_us: rows.iter().map(&at_us).max().unwrap_or(0),
-            symbols: Scanner::open(bytes.clone())?.symbol_range(),
-            csv_of: None,
-        };
-        files.push((table.to_owned(), file, bytes));
-    }
-    folder.put_all(&files)?; // The files share their disk syncs.
-    Ok(files.into_iter().map(|(_, file, _)| file).collect())
-}
-
 /// Encodes versions as the rows of one record.
 fn encode_pending_write(entries: &[VersionEntry]) -> PendingWrite {
     let rows = entries.iter().flat_map(VersionEntry::encode).collect();
@@ -528,7 +474,7 @@ impl TierWriter for TableWriter {
     }
 
     fn end(&mut self) {
-        (self.writing, self.pending_import_reply) = (None, None);
+        (self.writing, self.pending_import_reply, self.running_step) = (None, None, None);
         self.compactor.stop();
         self.external_compactor.stop();
         self.copier.pending_losses.clear();

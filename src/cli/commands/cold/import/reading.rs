@@ -1,11 +1,10 @@
-//! The first pass over the files of an import, which validates them.
+//! Parses the files of an import, stages their rows, and reports what was read or refused.
 
+use super::batching::StagedRows;
 use super::preview::RowPreview;
 use cryptorun_archive::import::candle_collect::{CandleCollector, CandleOmissions};
 use cryptorun_archive::import::candle_rows::{CandleReader, CandleState};
-use cryptorun_archive::import::collect::{
-    CollectError, Collector, IdRuns, OrderDetector, RowOrder,
-};
+use cryptorun_archive::import::collect::{CollectError, Collector};
 use cryptorun_archive::import::columns::{ColumnRole, RowKind};
 use cryptorun_archive::import::files::{ImportFile, is_by_pair, list_import_files};
 use cryptorun_archive::import::rows::{ImportReader, ImportRow};
@@ -41,12 +40,10 @@ impl InputFilter {
     }
 }
 
-/// Result of validating one file.
+/// Result of reading one file.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FileReport {
     pub file: String,
-    #[serde(skip)]
-    pub source: Option<ValidatedInput>,
     /// The format that was detected in the file.
     pub understood: Option<DetectedFormat>,
     /// The number of trades, or of finished candles with trades.
@@ -75,14 +72,6 @@ pub struct ImportProblem {
     /// The error message.
     pub why: String,
     pub hint: Option<String>,
-}
-
-/// A validated file or archive member, ready to be sent.
-#[derive(Clone, Debug)]
-pub struct ValidatedInput {
-    pub file: ImportFile,
-    /// The order of trades without ids.
-    pub order: Option<RowOrder>,
 }
 
 impl FileReport {
@@ -122,14 +111,14 @@ impl FileReport {
     }
 }
 
-/// Validates a file or its selected archive members, and collects the ranges of trade ids.
-pub fn validate_file(
+/// Reads a file or its selected archive members into `staged`.
+pub fn read_file(
     path: &Path,
     options: &ImportOptions,
     filter: &InputFilter,
+    staged: &mut StagedRows,
     done: &AtomicU64,
-) -> (Vec<FileReport>, IdRuns) {
-    let mut runs = IdRuns::default();
+) -> Vec<FileReport> {
     let report = |file: String| FileReport { file, ..FileReport::default() };
     let selected = list_import_files(path).and_then(|mut all| {
         let is_by_pair = is_by_pair(&all, options);
@@ -145,12 +134,12 @@ pub fn validate_file(
         Err(refused) => {
             let mut none = report(path.display().to_string());
             none.record_error(refused);
-            return (vec![none], runs);
+            return vec![none];
         }
     };
     let is_one_of_many = all.len() > 1;
     let of = |import_file: ImportFile| {
-        let mut report = report(import_file.name.clone());
+        let (mut report, groups_before) = (report(import_file.name.clone()), staged.group_count);
         let read = import_file.read(done, |body| {
             let table = ImportTable::open(body, &import_file.name, options)?;
             if !table.has_column(ColumnRole::Symbol) {
@@ -158,55 +147,49 @@ pub fn validate_file(
             }
             match table.kind() {
                 RowKind::Trades => {
-                    scan_trades(ImportReader::new(table)?, filter, &mut report, &mut runs)
+                    scan_trades(ImportReader::new(table)?, filter, &mut report, staged)
                 }
                 RowKind::Candles => {
                     let rows = CandleReader::new(table, import_file.saved_us)?;
-                    scan_candles(rows, options, filter, &mut report).map(|()| None)
+                    scan_candles(rows, options, filter, &mut report, staged)
                 }
             }
         });
-        match read {
-            Ok(order) => report.source = Some(ValidatedInput { file: import_file, order }),
-            Err(mut refused) => {
-                let lacks_pair = is_one_of_many && refused.kind == ImportErrorKind::UnknownPair;
-                // A venue's archive has an empty file for each pair without trades, and files of all its intervals.
-                report.is_skippable = lacks_pair && filter.skips_unreadable
-                    || matches!(
-                        refused.kind,
-                        ImportErrorKind::Empty | ImportErrorKind::UnsupportedInterval
-                    );
-                if is_one_of_many {
-                    let skip = if lacks_pair {
-                        ", or skip those like it with --skip-unreadable"
-                    } else {
-                        ""
-                    };
-                    let own = refused.hint.map(|hint| format!("; for this one alone, {hint}"));
-                    refused.hint = Some(format!(
-                        "select members with --member PATTERN{skip}{}",
-                        own.unwrap_or_default()
-                    ));
-                }
-                report.record_error(refused);
+        if let Err(mut refused) = read {
+            let lacks_pair = is_one_of_many && refused.kind == ImportErrorKind::UnknownPair;
+            // A venue's archive has an empty file for each pair without trades, and files of all its intervals.
+            report.is_skippable = lacks_pair && filter.skips_unreadable
+                || matches!(
+                    refused.kind,
+                    ImportErrorKind::Empty | ImportErrorKind::UnsupportedInterval
+                );
+            // Rows that are staged cannot be left out.
+            report.is_skippable &= staged.group_count == groups_before;
+            if is_one_of_many {
+                let skip =
+                    if lacks_pair { ", or skip those like it with --skip-unreadable" } else { "" };
+                let own = refused.hint.map(|hint| format!("; for this one alone, {hint}"));
+                refused.hint = Some(format!(
+                    "select members with --member PATTERN{skip}{}",
+                    own.unwrap_or_default()
+                ));
             }
+            report.record_error(refused);
         }
         report
     };
-    (all.into_iter().map(of).collect(), runs)
+    all.into_iter().map(of).collect()
 }
 
-/// Reads all trades and records their counts and errors in `report`. For rows without trade ids, returns the order in
-/// which they are sorted by time.
+/// Stages all trades, and records their counts and errors in `report`.
 fn scan_trades(
     mut rows: ImportReader<'_>,
     filter: &InputFilter,
     report: &mut FileReport,
-    runs: &mut IdRuns,
-) -> Result<Option<RowOrder>, ImportError> {
-    let (mut order_detector, mut last) = (OrderDetector::default(), None);
+    staged: &mut StagedRows,
+) -> Result<(), ImportError> {
     let is_numbered = rows.has_ids();
-    let mut numbers = is_numbered.then(|| Collector::new(None));
+    let (mut collector, mut last) = (Collector::new(is_numbered), None);
     report.understood = Some(rows.detected_format());
     while let Some(row) = rows.next() {
         let trade = match row {
@@ -221,33 +204,22 @@ fn scan_trades(
             report.first = Some(RowPreview::of_trade(&trade, is_numbered));
         }
         report.rows += 1;
-        match &mut numbers {
-            Some(numbers) => {
-                let groups = numbers.add(trade.clone()).map_err(to_import_error)?;
-                groups.iter().for_each(|group| runs.add(group));
-            }
-            None => order_detector.add(&trade).map_err(to_import_error)?,
-        }
+        staged.add_trades(collector.add(&trade).map_err(to_import_error)?)?;
         last = Some(trade);
     }
     report.last = last.as_ref().map(|trade| RowPreview::of_trade(trade, is_numbered));
-    match numbers {
-        Some(mut numbers) => numbers.finish().map(|groups| {
-            groups.iter().for_each(|group| runs.add(group));
-            report.repeated = numbers.repeated_rows;
-            None
-        }),
-        None => order_detector.order().map(Some),
-    }
-    .map_err(to_import_error)
+    staged.add_trades(collector.finish().map_err(to_import_error)?)?;
+    report.repeated = collector.repeated_rows;
+    Ok(())
 }
 
-/// Reads all candles and records their counts and errors in `report`.
+/// Stages all candles, and records their counts and errors in `report`.
 fn scan_candles(
     mut rows: CandleReader<'_>,
     options: &ImportOptions,
     filter: &InputFilter,
     report: &mut FileReport,
+    staged: &mut StagedRows,
 ) -> Result<(), ImportError> {
     let (mut collector, mut last, mut unsupported) = (CandleCollector::new(options), None, None);
     report.understood = Some(rows.detected_format());
@@ -259,7 +231,7 @@ fn scan_candles(
                     report.rows += 1;
                     last = Some(row.candle.clone());
                 }
-                collector.add(row)?;
+                staged.add_candles(collector.add(row)?)?;
             }
             Err(error) if error.kind == ImportErrorKind::UnsupportedInterval => {
                 report.unsupported += 1;
@@ -271,16 +243,17 @@ fn scan_candles(
             }
         }
     }
-    collector.flush()?;
+    let last_groups = collector.flush()?;
     report.understood = Some(rows.detected_format());
     if let Some(error) = unsupported.filter(|_| report.rows == 0) {
         return Err(ImportError { line: None, ..error });
     }
+    staged.add_candles(last_groups)?;
     report.last = last.as_ref().map(RowPreview::of_candle);
     (report.left_out, report.repeated) = (Some(collector.omissions), collector.repeated_rows);
     Ok(())
 }
 
-pub fn to_import_error(reason: CollectError) -> ImportError {
+fn to_import_error(reason: CollectError) -> ImportError {
     ImportError::for_whole_file(reason.to_string())
 }

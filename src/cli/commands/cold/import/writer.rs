@@ -17,6 +17,7 @@ const HOLDER_CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[derive(Clone)]
 pub struct ColdHolderClient {
     scope: ScopeId,
     worker: Option<String>,
@@ -53,14 +54,7 @@ impl ColdHolderClient {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let is_transient = match &failure {
-                Failure::Refused(problem) => problem.name() == "not_the_writer",
-                Failure::Unreachable { .. } => self.has_received_response,
-                // A `Check` failure means that the scope has no holder at the moment, so retry.
-                Failure::Check { .. } => true,
-                _ => false,
-            };
-            if !is_transient || begun.elapsed() > HOLDER_CHANGE_TIMEOUT {
+            if !self.is_transient(&failure) || begun.elapsed() > HOLDER_CHANGE_TIMEOUT {
                 return Err(match failure {
                     Failure::Check { message: cause, .. } => {
                         let tried =
@@ -88,7 +82,21 @@ impl ColdHolderClient {
         let _ = timeout(STOP_TIMEOUT, sent).await;
     }
 
-    async fn try_post<T: DeserializeOwned>(
+    /// Returns whether a request may succeed when it is repeated.
+    pub(super) fn is_transient(&self, failure: &Failure) -> bool {
+        match failure {
+            Failure::Refused(problem) => {
+                matches!(problem.name(), "not_the_writer" | "out_of_order")
+            }
+            Failure::Unreachable { .. } => self.has_received_response,
+            // A `Check` failure means that the scope has no holder at the moment.
+            Failure::Check { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Posts a request once, to the worker that answered the last one or else to the scope's holder.
+    pub(super) async fn try_post<T: DeserializeOwned>(
         &mut self,
         route: &str,
         parameters: &str,

@@ -178,6 +178,7 @@ impl Round {
             trades.sort_by_key(|it| it.id);
             let (venue, symbol) =
                 (VenueName::parse_canonical(source.venue.as_str())?, source.symbol.clone());
+            let trades = trades.iter().collect();
             Some(Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades })
         });
         groups.collect()

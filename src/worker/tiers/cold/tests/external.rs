@@ -157,7 +157,7 @@ async fn a_revert_after_compaction_removes_only_the_rows_and_spans_of_its_import
     }
     while east.copier.live_files(EXTERNAL).await.unwrap().len() > 3 {
         east.copier.imports.work_available.notified().await;
-        let ready = holder.writer.import(token(1)).await.unwrap();
+        let ready = holder.import_work().await;
         if ready.row_count > 0 {
             east.write(ready).await;
         }

@@ -7,7 +7,7 @@ use crate::tiers::cold::to_table_scale;
 use cryptorun_archive::import::batch::{Group, format_import_id, synthetic_id_at};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
-use cryptorun_archive::trades::{TableTrade as Row, Taker};
+use cryptorun_archive::trades::{self, Taker, TradeValues as Row};
 use cryptorun_archive::version::ImportNote;
 use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::segments;
@@ -17,8 +17,6 @@ use tokio::sync::oneshot;
 /// Returns an import group with the same trades that `Site::ingest_trades` produces.
 pub(crate) fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let row = |id: u64| Row {
-        venue: "kraken".into(),
-        symbol: source().symbol,
         id,
         at_us: 1_766_015_990_000_000 + id * 1_000_000,
         price: to_table_scale(452_811, 1),
@@ -37,11 +35,13 @@ pub(crate) fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
 /// Returns an import group whose trades have no ids, and are identified by time.
 fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let mut group = group_with_ids(ids);
-    for row in &mut group.trades {
-        (row.id, row.taker) = (synthetic_id_at(row.at_us), Taker::Unknown);
-    }
+    change_each(&mut group, |it| (it.id, it.taker) = (synthetic_id_at(it.at_us), Taker::Unknown));
     group.synthetic_id_ranges = vec![IdSpan { first: synthetic_id_at(0), last: u64::MAX }];
     group
+}
+
+fn change_each(group: &mut Group, change: impl FnMut(&mut Row)) {
+    group.trades.edit(|rows| rows.iter_mut().for_each(change));
 }
 
 pub(crate) fn import_note(import: u64) -> ImportNote {
@@ -60,10 +60,21 @@ pub(super) struct Holder<'a> {
 }
 
 impl Holder<'_> {
+    /// Lets the writer do its next import work, and waits for a step that this starts.
+    pub async fn import_work(&mut self) -> PendingWrite {
+        loop {
+            let ready = self.writer.import(self.token).await.unwrap();
+            if !self.writer.is_step_running() {
+                return ready;
+            }
+            self.site.copier.imports.work_available.notified().await;
+        }
+    }
+
     pub async fn run_job(&mut self, work: ImportJob) -> Result<ImportJobResult, BatchImportError> {
         let (answer, mut answered) = oneshot::channel();
         self.site.copier.imports.add(work, answer).unwrap();
-        let ready = self.writer.import(self.token).await.unwrap();
+        let ready = self.import_work().await;
         if ready.row_count > 0 {
             assert!(answered.try_recv().is_err(), "nothing is acknowledged before it is written");
             self.site.write_as(self.token, ready).await;
@@ -95,9 +106,9 @@ fn history(site: &Site) -> TableSnapshot {
 /// trades that were not imported.
 fn trades(site: &Site, live: u64) -> Vec<Row> {
     let (history, mut rows) = (history(site), Vec::new());
-    let mut chunks = history.trades(Selection::everything()).unwrap();
-    while let Some(chunk) = chunks.next_chunk().unwrap() {
-        rows.extend(chunk);
+    for kept in site.copier.versions.run_query_blocking(|store| store.live_files(TRADES)).unwrap() {
+        let bytes = site.copier.folder.read_whole(TRADES, &kept.file).unwrap();
+        trades::read_runs(bytes, kept.file.hash, |run| rows.extend(run.trades.iter())).unwrap();
     }
     for interval in [Interval::Minute].into_iter().chain(Interval::ABOVE_ONE_MINUTE) {
         let candles = history.candles(interval, &Selection::everything()).unwrap();
@@ -116,7 +127,7 @@ async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
     holder.writer.drain_input().await.unwrap();
     let without_taker = |ids| {
         let mut group = group_with_ids(ids);
-        group.trades.iter_mut().for_each(|it| it.taker = Taker::Unknown);
+        change_each(&mut group, |it| it.taker = Taker::Unknown);
         group
     };
     assert_eq!(holder.import(1, without_taker(90..110)).await, (10, 10, 0));
@@ -141,7 +152,7 @@ async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
 
     let mut ids = west.trade_ids().await;
     ids.sort_unstable();
-    let without_ids = group_without_ids(60..70).trades.into_iter().map(|it| it.id);
+    let without_ids = group_without_ids(60..70).trades.ids().to_vec();
     assert_eq!(ids, (80..120).chain(without_ids).collect::<Vec<_>>());
     let imports = west.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
     let states: Vec<_> = imports.iter().map(|it| (it.state.as_str(), it.removed)).collect();
@@ -154,7 +165,7 @@ async fn conflicting_row_is_rejected_and_dry_run_writes_nothing() {
     let mut holder = Holder { site: &east, writer, token: token(1) };
     holder.import(1, group_with_ids(30..40)).await;
     let mut other = group_with_ids(25..45);
-    other.trades[8].price += 1;
+    other.trades.edit(|rows| rows[8].price += 1);
     let refused = holder.run_job(ImportJob::Batch(batch(2, other))).await.unwrap_err();
     assert!(refused.to_string().contains("id 33 differs"), "{refused}");
     let dry = ImportBatch { is_dry_run: true, ..batch(2, group_with_ids(25..45)) };
@@ -167,13 +178,11 @@ async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
     let (east, _, writer, _) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     let mut old = group_with_ids(95..110);
-    old.trades
-        .iter_mut()
-        .for_each(|it| (it.at_us, it.price) = (it.at_us - 400 * 86_400_000_000, 1));
+    change_each(&mut old, |it| (it.at_us, it.price) = (it.at_us - 400 * 86_400_000_000, 1));
     holder.import(1, old).await;
     east.ingest_trades(100..120).await;
     east.commit(&mut holder.writer).await;
-    let displaced = holder.writer.import(token(1)).await.unwrap();
+    let displaced = holder.import_work().await;
     east.write(displaced).await;
     east.commit(&mut holder.writer).await;
     holder.run_job(ImportJob::Rebuild).await.unwrap();
@@ -224,12 +233,36 @@ async fn a_revert_finds_its_rows_after_compaction() {
 }
 
 #[tokio::test]
+async fn the_writer_commits_during_a_revert_and_a_step_that_it_overtakes_is_repeated() {
+    let (east, _, writer, _) = two_regions().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    for id in 20..60 {
+        holder.run_job(ImportJob::Batch(batch(id % 2, group_with_ids([id])))).await.unwrap();
+    }
+    let (answer, answered) = oneshot::channel();
+    let note = ImportNote { reverts: true, ..import_note(1) };
+    east.copier.imports.add(ImportJob::Revert(note), answer).unwrap();
+    assert_eq!(holder.writer.import(token(1)).await.unwrap().row_count, 0);
+    assert!(holder.writer.is_step_running());
+
+    // Compaction copies the rows to remove into a file that the step has not seen.
+    east.ingest_trades(100..120).await;
+    assert_eq!(east.commit(&mut holder.writer).await, 1);
+    east.commit_next_compaction(&mut holder.writer).await;
+    east.write(holder.import_work().await).await;
+    holder.writer.acknowledge_written(segments::LogOffset::default());
+    assert!(!answered.await.unwrap().unwrap().has_more);
+    while holder.run_job(ImportJob::Rebuild).await.unwrap().has_more {}
+    assert!(trades(&east, 20).iter().map(|it| it.id).eq((20..60).step_by(2).chain(100..120)));
+}
+
+#[tokio::test]
 async fn csv_copies_are_replicated_and_removed_on_revert() {
     let (east, west, writer, mut follower) = two_regions().await;
     let mut holder =
         Holder { site: &east, writer: writer.with_csv(Duration::ZERO), token: token(1) };
     let mut old = group_with_ids(20..23);
-    old.trades.iter_mut().for_each(|it| it.at_us -= 4_000 * 86_400_000_000);
+    change_each(&mut old, |it| it.at_us -= 4_000 * 86_400_000_000);
     holder.import(1, old).await;
     east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
     catch_up(&mut follower).await;
@@ -260,8 +293,8 @@ proptest! {
             let (mut holder, mut before) = (Holder { site: &east, writer, token: token(1) }, Vec::new());
             for (import, (ids, has_ids, error)) in (1..).zip(files) {
                 let mut group = if has_ids { group_with_ids(ids) } else { group_without_ids(ids) };
-                group.trades[0].price += error;
-                let (read, earlier) = (group.trades.clone(), trades(&east, 0));
+                group.trades.edit(|rows| rows[0].price += error);
+                let (read, earlier) = (Vec::from_iter(group.trades.iter()), trades(&east, 0));
                 let (new, known, skipped) = holder.import(import, group.clone()).await;
                 let now = trades(&east, 0);
                 assert_eq!((new + known + skipped, now.len() as u64), (read.len() as u64, earlier.len() as u64 + new));

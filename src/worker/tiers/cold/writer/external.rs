@@ -2,8 +2,9 @@
 //!
 //! Invariant: a span never outlasts its rows. A removal releases all of its spans in its first version.
 
-use super::import_jobs::{ID_RANGES_MAX, STEP_TIME};
+use super::import_jobs::ID_RANGES_MAX;
 use super::removal::Removal;
+use super::steps::{JobOutput, PlannedStep, STEP_TIME, StepResult};
 use super::{TableWriter, WriterError, to_id_spans, write_partitions};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
@@ -11,6 +12,7 @@ use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportJobResult};
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, minute_of};
+use async_trait::async_trait;
 use cryptorun_archive::candles::{CandleOrigin, TableCandle};
 use cryptorun_archive::external::compare::{CandleComparison, compare};
 use cryptorun_archive::external::{
@@ -56,7 +58,7 @@ impl TableWriter {
         &mut self,
         batch: CandleBatch,
         token: Token,
-    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
+    ) -> Result<JobOutput, BatchImportError> {
         let (is_dry, note) = (batch.is_dry_run, batch.note.clone());
         let CandleAdditions { mut rows, spans, counts } = self.compare_candles(batch).await?;
         let mut added = BTreeMap::new();
@@ -111,42 +113,29 @@ impl TableWriter {
         self.run_blocking(compare_with_table).await?
     }
 
-    /// Removes some of an import's candles from the `partitions` to which it wrote.
-    pub(super) async fn revert_candles_step(
-        &mut self,
+    /// Returns a step that removes some of an import's candles from the `partitions` to which it wrote.
+    pub(super) async fn plan_revert_of_candles(
+        &self,
         note: ImportNote,
         partitions: BTreeSet<String>,
-        token: Token,
-    ) -> Result<VersionEntry, WriterError> {
-        let id = note.id.clone();
+        checked_files: BTreeSet<Hash>,
+    ) -> Result<PlannedStep, WriterError> {
+        let (id, dates) = (note.id.clone(), partitions.clone());
         let read = self.versions().run_query(move |store| {
             let mut files = Vec::new();
-            for date in partitions {
+            for date in dates {
                 files.extend(store.live_files_of(EXTERNAL, &date)?.into_iter().map(|it| it.file));
             }
             Ok((files, store.external_spans_of(&id)?))
         });
         let (mut files, spans) = read.await?;
-        let mut checked_files =
-            self.take_removal(Some(&note.id)).map(|it| it.checked_files).unwrap_or_default();
         files.retain(|file| !checked_files.contains(&file.hash));
-        let id = note.id.clone();
-        let remove = move |folder: &Folder| Rewritten::without(folder, files, Some(&id), u64::MAX);
-        let Rewritten { checked, replaced, remainders, removed_rows: rows, has_more } =
-            self.run_blocking(remove).await??;
-        checked_files.extend(checked.into_iter().chain(remainders.iter().map(|it| it.hash)));
-        if let Some(writing) = self.writing.as_mut().filter(|_| has_more) {
-            let (import, ids) = (Some(note.id.clone()), IdsBySource::new());
-            writing.removal = Some(Removal { import, ids, checked_files });
-        }
-        let phase = (!has_more).then_some(ImportPhase::Finished);
-        let notes = VersionNotes {
-            released: to_id_spans(minutes_of_spans(&spans, |_, _| 0..u64::MAX)),
-            corrects: true,
-            import: Some(ImportNote { rows, phase, ..note }),
-            ..VersionNotes::default()
+        let work = move |folder: &Folder| {
+            let rewritten = Rewritten::without(folder, files, Some(&note.id), u64::MAX)?;
+            let released = minutes_of_spans(&spans, |_, _| 0..u64::MAX);
+            Ok(CandleRevertStep { note, checked_files, released, rewritten })
         };
-        self.build_replacement(EXTERNAL, token, notes, replaced, remainders).await
+        Ok(PlannedStep::new(partitions.into_iter().map(|date| (EXTERNAL, date)).collect(), work))
     }
 
     /// Returns the version that removes, from some of these `files`, the candles that begin before `before_us`.
@@ -185,6 +174,42 @@ impl TableWriter {
             }
         }
         Ok(all)
+    }
+}
+
+struct CandleRevertStep {
+    note: ImportNote,
+    /// The files that earlier steps have examined.
+    checked_files: BTreeSet<Hash>,
+    released: IdsBySource,
+    rewritten: Rewritten,
+}
+
+#[async_trait]
+impl StepResult for CandleRevertStep {
+    async fn commit(
+        self: Box<Self>,
+        writer: &mut TableWriter,
+        token: Token,
+    ) -> Result<JobOutput, WriterError> {
+        let Self { note, mut checked_files, released, rewritten } = *self;
+        let Rewritten { checked, replaced, remainders, removed_rows: rows, has_more } = rewritten;
+        checked_files.extend(checked.into_iter().chain(remainders.iter().map(|it| it.hash)));
+        let removal =
+            Removal { import: Some(note.id.clone()), checked_files, ..Removal::default() };
+        let phase = (!has_more).then_some(ImportPhase::Finished);
+        let notes = VersionNotes {
+            released: to_id_spans(released),
+            corrects: true,
+            import: Some(ImportNote { rows, phase, ..note }),
+            ..VersionNotes::default()
+        };
+        let built = writer.build_replacement(EXTERNAL, token, notes, replaced, remainders).await?;
+        if let Some(writing) = &mut writer.writing {
+            writing.removal = has_more.then_some(removal);
+        }
+        // The next step finds whether candles or trades are left.
+        Ok((vec![built], ImportJobResult { rows: Vec::new(), has_more: true }))
     }
 }
 

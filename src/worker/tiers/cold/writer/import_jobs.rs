@@ -2,12 +2,16 @@
 //!
 //! Rows are compared and encoded on a blocking thread. A failed job changes nothing and does not stop the writer.
 
-use super::{TableWriter, WriterError, encode_pending_write, to_id_spans, write_trades};
+use super::files::write_runs;
+use super::steps::{FinishedJob, JobOutput, LongJob};
+use super::{TableWriter, WriterError, encode_pending_write, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
+use crate::tiers::cold::import::{
+    BatchImportError, ImportBatch, ImportJob, ImportJobResult, ImportResultSender,
+};
 use crate::tiers::cold::versions::{IdsBySource, ImportRecord, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, TRADES, minute_of};
 use cryptorun_archive::import::batch::{Group, is_synthetic_id};
@@ -17,17 +21,13 @@ use cryptorun_archive::import::compare::{
 use cryptorun_archive::imports::ImportKind;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::TableTrade;
+use cryptorun_archive::trades::{TableTrade, TradeRun, venue_name};
 use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::ImportedRows;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-/// The time budget for one step of a long job. It is short because the writer handles live trades and lease changes
-/// only between steps.
-pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
 /// Maximum number of id ranges in one batch, because the version must list every range that it adds.
 pub(super) const ID_RANGES_MAX: usize = 20_000;
 /// The candles within this many minutes of a changed trade are also marked for a rebuild.
@@ -36,35 +36,48 @@ const MARGIN_MINUTES: u64 = 60;
 /// The rows and ids that an import batch adds to the table.
 #[derive(Default)]
 struct Additions {
-    trades: Vec<TableTrade>,
+    trades: Vec<TradeRun>,
     ids: IdsBySource,
     stale_minutes: IdsBySource,
     counts: Vec<ImportedRows>,
 }
 
 impl TableWriter {
-    /// Runs the next queued job or, if there is none, one step of background work.
+    /// Finishes the running step. If there is none, starts the next queued job or a step of background work.
     pub(super) async fn import_next(&mut self, token: Token) -> Result<PendingWrite, WriterError> {
         if self.writing.is_none() {
             return Ok(PendingWrite::default());
         }
-        let built = match self.copier.imports.next() {
-            None => self.background_step(token).await,
-            Some((work, answer)) => {
-                match self.run_job(work, token).await {
-                    Ok((built, reply)) if !built.is_empty() => {
-                        self.pending_import_reply = Some((answer, reply));
-                        built
-                    }
-                    // Nothing was written, so reply now. A disconnected client will retry.
-                    unchanged => {
-                        let _ = answer.send(unchanged.map(|(_, reply)| reply));
-                        Vec::new()
-                    }
-                }
-            }
+        let finished = match self.running_step.take() {
+            Some(step) => self.finish_step(step, token).await,
+            None => match self.copier.imports.next() {
+                Some((job, answer)) => self.start_job(job, answer, token).await,
+                None => self.start_background_work(token).await,
+            },
         };
-        Ok(encode_pending_write(&built))
+        Ok(encode_pending_write(&finished.map(|it| self.conclude(it)).unwrap_or_default()))
+    }
+
+    /// Returns a job's versions, and arranges for its reply or its next step.
+    fn conclude(&mut self, FinishedJob { output, answer }: FinishedJob) -> Vec<VersionEntry> {
+        match (output, answer) {
+            (Ok((built, reply)), Some(answer)) if !built.is_empty() => {
+                self.pending_import_reply = Some((answer, reply));
+                return built;
+            }
+            // Nothing was written, so reply now. A disconnected client will retry.
+            (unchanged, Some(answer)) => drop(answer.send(unchanged.map(|(_, reply)| reply))),
+            (Ok((built, reply)), None) => {
+                if reply.has_more {
+                    self.copier.imports.work_available.notify_one();
+                }
+                return built;
+            }
+            (Err(error), None) => {
+                tracing::warn!(scope = %self.copier.scope, %error, "cannot update imported rows; retrying");
+            }
+        }
+        Vec::new()
     }
 
     pub(super) fn reply_to_import(&mut self) {
@@ -73,25 +86,37 @@ impl TableWriter {
         }
     }
 
-    async fn run_job(
+    /// Runs a job. Returns `None` if it goes on beside the writer.
+    async fn start_job(
         &mut self,
         job: ImportJob,
+        answer: ImportResultSender,
         token: Token,
-    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
+    ) -> Option<FinishedJob> {
+        let answer = Some(answer);
+        let output = match (self.ensure_not_reverted(&job).await, job) {
+            (Err(error), _) => Err(error),
+            (_, ImportJob::Batch(batch)) => self.import_batch(batch, token).await,
+            (_, ImportJob::Candles(batch)) => self.import_candles(batch, token).await,
+            (_, ImportJob::Note(note)) => {
+                let built = self.build_note_version(note, token).await;
+                built.map(|it| (vec![it], ImportJobResult::default())).map_err(Into::into)
+            }
+            (_, ImportJob::Revert(note)) => {
+                return self.start_step(LongJob::Revert(note.into()), answer).await;
+            }
+            (_, ImportJob::Rebuild) => return self.start_step(LongJob::Rebuild, answer).await,
+        };
+        Some(FinishedJob { output, answer })
+    }
+
+    async fn ensure_not_reverted(&self, job: &ImportJob) -> Result<(), BatchImportError> {
         if let Some(note) = job.note().filter(|it| it.kind.is_some() && !it.reverts)
             && self.import_record(&note.id).await?.is_some_and(|it| it.status.reverted_by.is_some())
         {
             return Err(BatchImportError::Reverted(note.id.clone()));
         }
-        match job {
-            ImportJob::Batch(batch) => self.import_batch(batch, token).await,
-            ImportJob::Candles(batch) => self.import_candles(batch, token).await,
-            ImportJob::Note(note) => {
-                Ok((vec![self.build_note_version(note, token).await?], ImportJobResult::default()))
-            }
-            ImportJob::Revert(note) => self.revert_step(note, token).await,
-            ImportJob::Rebuild => Ok(self.rebuild_step(token).await?),
-        }
+        Ok(())
     }
 
     pub(super) async fn import_record(
@@ -115,34 +140,28 @@ impl TableWriter {
 
     /// Removes the imported rows that live trades with the same ids replace, compacts external candles, or rebuilds the
     /// candles of an import whose client has disconnected.
-    async fn background_step(&mut self, token: Token) -> Vec<VersionEntry> {
-        let Some(writing) = &self.writing else { return Vec::new() };
+    async fn start_background_work(&mut self, token: Token) -> Option<FinishedJob> {
+        let writing = self.writing.as_ref()?;
         let is_importing = writing.is_importing;
-        let step = match writing.trades_replacing_imports.is_empty() {
-            false => self.remove_replaced_imports_step(token).await,
-            true => match self.build_external_compaction_version(token).await.transpose() {
-                Some(built) => {
-                    built.map(|it| (vec![it], ImportJobResult { rows: Vec::new(), has_more: true }))
-                }
-                None if is_importing => return Vec::new(),
-                None => self.rebuild_step(token).await,
-            },
-        };
-        let (built, reply) = step.unwrap_or_else(|error| {
-            tracing::warn!(scope = %self.copier.scope, %error, "cannot update imported rows; retrying");
-            Default::default()
-        });
-        if reply.has_more {
-            self.copier.imports.work_available.notify_one();
+        if !writing.trades_replacing_imports.is_empty() {
+            return self.start_step(LongJob::RemoveReplaced, None).await;
         }
-        built
+        match self.build_external_compaction_version(token).await.transpose() {
+            Some(built) => {
+                let more = ImportJobResult { rows: Vec::new(), has_more: true };
+                let output = built.map(|it| (vec![it], more)).map_err(Into::into);
+                Some(FinishedJob { output, answer: None })
+            }
+            None if is_importing => None,
+            None => self.start_step(LongJob::Rebuild, None).await,
+        }
     }
 
     async fn import_batch(
         &mut self,
         mut batch: ImportBatch,
         token: Token,
-    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
+    ) -> Result<JobOutput, BatchImportError> {
         let Some(writing) = &mut self.writing else { return Err(BatchImportError::NotWriter) };
         writing.is_importing = true;
         let (is_dry, note, selection) =
@@ -169,7 +188,7 @@ impl TableWriter {
             let nearby = read_nearby_trades(folder, files, &selection, &batch.groups, unwritten)?;
             compute_additions(batch, nearby, &stored_ids, &own)
         };
-        let Additions { trades, ids, mut stale_minutes, counts } =
+        let Additions { trades, ids, stale_minutes, counts } =
             self.run_blocking(compare_with_table).await??;
         let added =
             counts.iter().filter(|it| it.new > 0).map(|it| (it.source.clone(), it.new)).collect();
@@ -179,12 +198,13 @@ impl TableWriter {
         }
         let (is_tracked, import) =
             (note.is_some(), note.map(|note| ImportNote { rows: added, ..note }));
-        self.add_neighbours(&ids, &mut stale_minutes).await?;
-        let lasts = trades.chunk_by(TableTrade::has_same_source).filter_map(<[TableTrade]>::last);
-        let lasts: Vec<_> = lasts.map(|it| (it.source(), (it.id, it.at_us))).collect();
+        let stale_minutes = self.add_neighbours(&ids, stale_minutes).await?;
+        let last_of = |run: &TradeRun| Some((run.source(), run.trades.iter().next_back()?));
+        let lasts = trades.iter().filter_map(last_of);
+        let lasts: Vec<_> = lasts.map(|(source, it)| (source, (it.id, it.at_us))).collect();
         let stale_minutes = if is_tracked { to_id_spans(stale_minutes) } else { BTreeMap::new() };
         let notes = VersionNotes { import, stale: stale_minutes, ..VersionNotes::default() };
-        let write = move |folder: &Folder| write_trades(folder, trades);
+        let write = move |folder: &Folder| write_runs(folder, trades);
         let built =
             self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
         if let Some(writing) = &mut self.writing {
@@ -202,7 +222,7 @@ impl TableWriter {
 }
 
 fn selection_of(groups: &[Group]) -> Selection {
-    let times = || groups.iter().flat_map(|group| &group.trades).map(|trade| trade.at_us);
+    let times = || groups.iter().flat_map(|group| group.trades.times_us()).copied();
     Selection {
         venues: groups.iter().map(|group| group.venue.to_string()).collect(),
         symbols: groups.iter().map(|group| group.symbol.clone()).collect(),
@@ -221,21 +241,21 @@ fn read_nearby_trades(
 ) -> Result<BTreeMap<String, NearbyTrades>, WriterError> {
     let mut nearby: BTreeMap<String, NearbyTrades> =
         groups.iter().map(|it| (it.source(), NearbyTrades::new(&it.trades))).collect();
-    let offer = |nearby: &mut BTreeMap<String, NearbyTrades>, trades: &[TableTrade]| {
-        for run in trades.chunk_by(TableTrade::has_same_source) {
-            if let Some(nearby) = nearby.get_mut(&run[0].source()) {
-                run.iter().for_each(|trade| nearby.offer(trade.clone()));
+    let mut offer = |runs: Vec<TradeRun>| {
+        for run in runs {
+            if let Some(nearby) = nearby.get_mut(&run.source()) {
+                run.trades.iter().for_each(|trade| nearby.offer(trade));
                 nearby.end_of_file();
             }
         }
     };
     for file in files.iter().filter(|file| selection.may_be_in_file(file)) {
         let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
-        while let Some(trades) = scanner.trades(selection)? {
-            offer(&mut nearby, &trades);
+        while let Some(runs) = scanner.trades(selection)? {
+            offer(runs);
         }
     }
-    offer(&mut nearby, &unwritten);
+    offer(TradeRun::from_rows(&unwritten));
     Ok(nearby)
 }
 
@@ -258,7 +278,7 @@ fn compute_additions(
             live_from_us: batch.live_from_us.get(&source).copied(),
         };
         let nearby = nearby.remove(&source).map(NearbyTrades::finish).unwrap_or_default();
-        let ImportComparison { mut new, ids, counts, conflict } =
+        let ImportComparison { new, ids, counts, conflict } =
             compare(source.clone(), group.trades, nearby, &table);
         if let Some(why) = conflict.filter(|_| !batch.skips_conflicts) {
             return Err(BatchImportError::ConflictingTrade { source_name: source, why });
@@ -268,14 +288,12 @@ fn compute_additions(
             return Err(BatchImportError::Interleaved(source));
         }
         if !new.is_empty() {
-            all.stale_minutes.insert(source.clone(), stale_minutes(new.iter().map(|it| it.at_us)));
+            all.stale_minutes.insert(source.clone(), stale_minutes(new.times_us().iter().copied()));
             let ranges = ids.iter().map(|it| IdRange { first: it.first, last: it.last });
             all.ids.insert(source, ranges.collect());
+            let (venue, symbol) = (venue_name(group.venue.as_str()), group.symbol);
+            all.trades.push(TradeRun { venue, symbol, trades: new });
         }
-        if all.trades.is_empty() {
-            std::mem::swap(&mut all.trades, &mut new);
-        }
-        all.trades.append(&mut new);
         all.counts.push(counts);
     }
     Ok(all)

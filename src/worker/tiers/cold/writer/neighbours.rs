@@ -4,83 +4,88 @@
 
 use super::{TableWriter, WriterError, contains};
 use crate::ingest::ids::IdSet;
+use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{IdsBySource, VersionStore};
 use crate::tiers::cold::{TRADES, minute_of};
 use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::time::WallTime;
 
 impl TableWriter {
-    /// Finds the stored trades whose ids are next to the `changed` ids, and adds their minutes to `stale`, the set of
+    /// Finds the stored trades whose ids are next to the `added` ids, and adds their minutes to `stale`, the set of
     /// minutes whose candles must be rebuilt.
     pub(super) async fn add_neighbours(
         &self,
-        changed: &IdsBySource,
-        stale: &mut IdsBySource,
-    ) -> Result<(), WriterError> {
-        let (stored, mut wanted) =
-            (self.versions().run_query(|store| store.ids(TRADES)).await?, IdsBySource::new());
-        for (source, changed) in changed {
-            let numbered = changed.ranges().filter(|ids| !is_synthetic_id(ids.last));
-            let beside = numbered.flat_map(|ids| [ids.first.wrapping_sub(1), ids.last + 1]);
-            let beside =
-                beside.filter(|id| !is_synthetic_id(*id) && contains(&stored, source, *id));
+        added: &IdsBySource,
+        mut stale: IdsBySource,
+    ) -> Result<IdsBySource, WriterError> {
+        let stored = self.versions().run_query(|store| store.ids(TRADES)).await?;
+        let mut wanted = neighbour_ids(added, &stored);
+        for (source, ids) in &mut wanted {
             let known = self.writing.as_ref().and_then(|it| it.last_imported.get(source));
-            for id in beside {
-                match known.filter(|(known, _)| *known == id) {
-                    Some((_, at_us)) => {
-                        stale.entry(source.clone()).or_default().insert(minute_of(*at_us))
-                    }
-                    None => wanted.entry(source.clone()).or_default().insert(id),
-                };
+            if let Some((_, at_us)) = known.filter(|(id, _)| ids.remove(*id)) {
+                stale.entry(source.clone()).or_default().insert(minute_of(*at_us));
             }
         }
-        let minutes = || wanted.keys().filter_map(|source| stale.get(source));
-        let Some(first) = minutes().filter_map(IdSet::first).min() else { return Ok(()) };
-        let last = minutes().filter_map(IdSet::last).max().unwrap_or(first);
-        let all = |store: &mut VersionStore| {
-            store.files_during(TRADES, WallTime(u64::MAX), &(0..u64::MAX))
-        };
-        let mut files = self.versions().run_query(all).await?;
-        files.sort_by_key(|file| {
-            let before = first.saturating_sub(minute_of(file.last_us));
-            before.max(minute_of(file.first_us).saturating_sub(last))
-        });
-        let found = self.run_blocking(move |folder| find_trade_minutes(folder, &files, wanted));
-        for (source, minutes) in found.await?? {
-            stale.entry(source).or_default().insert_all(&minutes);
+        if wanted.values().all(IdSet::is_empty) {
+            return Ok(stale);
         }
-        Ok(())
+        let files = self.versions().run_query(|store| all_trade_files(store)).await?;
+        self.run_blocking(move |folder| add_minutes_of(folder, files, wanted, stale)).await?
     }
 }
 
-/// Returns the minutes of the `wanted` trades. Reads `files` in order until all are found.
-fn find_trade_minutes(
+pub(super) fn all_trade_files(store: &VersionStore) -> Result<Vec<DataFile>, StoreError> {
+    store.files_during(TRADES, WallTime(u64::MAX), &(0..u64::MAX))
+}
+
+/// Returns the `stored` ids that are next to the `changed` ones.
+pub(super) fn neighbour_ids(changed: &IdsBySource, stored: &IdsBySource) -> IdsBySource {
+    let mut all = IdsBySource::new();
+    for (source, changed) in changed {
+        let numbered = changed.ranges().filter(|ids| !is_synthetic_id(ids.last));
+        let beside = numbered.flat_map(|ids| [ids.first.wrapping_sub(1), ids.last + 1]);
+        for id in beside.filter(|id| !is_synthetic_id(*id) && contains(stored, source, *id)) {
+            all.entry(source.clone()).or_default().insert(id);
+        }
+    }
+    all
+}
+
+/// Adds the minutes of the `wanted` trades to `stale`. Reads the `files` nearest to `stale` first, until all are found.
+pub(super) fn add_minutes_of(
     folder: &Folder,
-    files: &[DataFile],
+    mut files: Vec<DataFile>,
     mut wanted: IdsBySource,
+    mut stale: IdsBySource,
 ) -> Result<IdsBySource, WriterError> {
-    let mut minutes = IdsBySource::new();
+    wanted.retain(|_, ids| !ids.is_empty());
+    let minutes = || wanted.keys().filter_map(|source| stale.get(source));
+    let Some(first) = minutes().filter_map(IdSet::first).min() else { return Ok(stale) };
+    let last = minutes().filter_map(IdSet::last).max().unwrap_or(first);
+    files.sort_by_key(|file| {
+        let before = first.saturating_sub(minute_of(file.last_us));
+        before.max(minute_of(file.first_us).saturating_sub(last))
+    });
     for file in files {
         wanted.retain(|_, ids| !ids.is_empty());
         let selection = Selection::of_sources(wanted.keys());
         if wanted.is_empty() {
             break;
-        } else if !selection.may_be_in_file(file) {
+        } else if !selection.may_be_in_file(&file) {
             continue;
         }
-        let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
-        while let Some(trades) = scanner.trades(&selection)? {
-            for run in trades.chunk_by(TableTrade::has_same_source) {
-                let Some(ids) = wanted.get_mut(&run[0].source()) else { continue };
-                for trade in run.iter().filter(|trade| ids.remove(trade.id)) {
-                    minutes.entry(trade.source()).or_default().insert(minute_of(trade.at_us));
+        let mut scanner = Scanner::open(folder.open_file(TRADES, &file)?)?;
+        while let Some(runs) = scanner.trades(&selection)? {
+            for run in runs {
+                let Some(ids) = wanted.get_mut(&run.source()) else { continue };
+                for trade in run.trades.iter().filter(|trade| ids.remove(trade.id)) {
+                    stale.entry(run.source()).or_default().insert(minute_of(trade.at_us));
                 }
             }
         }
     }
-    Ok(minutes)
+    Ok(stale)
 }

@@ -4,7 +4,7 @@
 //! and only once the table is proven to have all of their live trades.
 
 use super::datasets::{write_longer_candles, write_minute_candles};
-use super::import_jobs::STEP_TIME;
+use super::steps::{JobOutput, PlannedStep, STEP_TIME, StepResult};
 use super::{TableWriter, WriterError, contains, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
@@ -12,14 +12,15 @@ use crate::storage::fenced_log::proofs::SourceProof;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::ImportJobResult;
-use crate::tiers::cold::versions::{IdsBySource, STALE_MINUTES, VersionEntry, VersionStore};
-use crate::tiers::cold::{CANDLES, INTERVALS, TRADES};
+use crate::tiers::cold::versions::{IdsBySource, STALE_MINUTES, VersionStore};
+use crate::tiers::cold::{CANDLES, INTERVALS, TRADES, partition_date};
 use crate::tiers::quality;
+use async_trait::async_trait;
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::series::{self, MinuteSum};
-use cryptorun_archive::trades::TableTrade;
+use cryptorun_archive::trades::TradeRun;
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::time::WallTime;
@@ -80,37 +81,54 @@ struct TableChange {
     replaced: Vec<DataFile>,
 }
 
+/// The result of a step.
+#[derive(Default)]
+struct Rebuilt {
+    /// The changes to `candles` and to `candles_by_interval`.
+    changes: [TableChange; 2],
+    minutes: IdsBySource,
+    has_more: bool,
+}
+
 impl TableWriter {
-    pub(super) async fn rebuild_step(
-        &mut self,
-        token: Token,
-    ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
+    /// Returns the next step of the rebuild, or `None` if no candle is outdated.
+    pub(super) async fn plan_rebuild(&self) -> Result<Option<PlannedStep>, WriterError> {
         let now_us = self.clock.wall().0 * 1000;
-        let boundaries = self.writing.as_mut().map(|it| std::mem::take(&mut it.boundary_minutes));
-        let boundaries = boundaries.unwrap_or_default();
+        let boundaries =
+            self.writing.as_ref().map(|it| it.boundary_minutes.clone()).unwrap_or_default();
         let proofs = self.prover.iter().flat_map(|prover| {
             let proof = |(source, proof): (&Source, &SourceProof)| {
                 (source.to_string(), (proof.proven_to, prover.ledger().not_issued(source)))
             };
             prover.proofs().sources().map(proof).collect::<Vec<_>>()
         });
-        let (proofs, again) = (proofs.collect(), boundaries.clone());
+        let proofs = proofs.collect();
         let has_taker_volume =
             self.session.as_ref().is_none_or(|it| it.has_cluster_version(UNIVERSE_SINCE));
         let plan = move |store: &mut VersionStore| {
-            RebuildStep::plan(store, again, proofs, now_us, has_taker_volume)
+            RebuildStep::plan(store, boundaries, proofs, now_us, has_taker_volume)
         };
-        let Some(step) = self.versions().run_query(plan).await? else {
-            return Ok(Default::default());
-        };
-        let (changes, rebuilt, has_more) =
-            self.run_blocking(move |folder| step.run(folder)).await??;
-        if let Some(writing) = &mut self.writing {
-            for (source, minutes) in boundaries {
-                let left =
-                    rebuilt.get(&source).map_or(minutes.clone(), |done| minutes.without(done));
-                writing.boundary_minutes.extend((!left.is_empty()).then_some((source, left)));
-            }
+        let Some(step) = self.versions().run_query(plan).await? else { return Ok(None) };
+        let dates = step.days.iter().map(|day| partition_date(WallTime(day.times.start / 1000)));
+        let partitions =
+            dates.flat_map(|date| [TRADES, CANDLES, INTERVALS].map(|it| (it, date.clone())));
+        Ok(Some(PlannedStep::new(partitions.collect(), move |folder| step.run(folder))))
+    }
+}
+
+#[async_trait]
+impl StepResult for Rebuilt {
+    async fn commit(
+        self: Box<Self>,
+        writer: &mut TableWriter,
+        token: Token,
+    ) -> Result<JobOutput, WriterError> {
+        let Self { changes, minutes: rebuilt, has_more } = *self;
+        if let Some(writing) = &mut writer.writing {
+            writing.boundary_minutes.retain(|source, minutes| {
+                rebuilt.get(source).into_iter().for_each(|done| *minutes = minutes.without(done));
+                !minutes.is_empty()
+            });
         }
         let mut built = Vec::new();
         if rebuilt.values().all(IdSet::is_empty) {
@@ -121,13 +139,13 @@ impl TableWriter {
         {
             if !files.is_empty() || !replaced.is_empty() {
                 let notes = VersionNotes { corrects: !replaced.is_empty(), ..Default::default() };
-                built.push(self.build_replacement(table, token, notes, replaced, files).await?);
+                built.push(writer.build_replacement(table, token, notes, replaced, files).await?);
             }
         }
         // Record the rebuilt minutes in a version of the `trades` table, so that the rebuild has a definite order
         // relative to the versions that marked those minutes for a rebuild.
         let notes = VersionNotes { rebuilt: to_id_spans(rebuilt), ..VersionNotes::default() };
-        built.push(self.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
+        built.push(writer.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
         Ok((built, ImportJobResult { rows: Vec::new(), has_more }))
     }
 }
@@ -197,21 +215,20 @@ impl RebuildStep {
         }))
     }
 
-    /// Rebuilds days until the time budget is spent. Returns the changes, the rebuilt minutes and whether work remains.
-    fn run(&self, folder: &Folder) -> Result<([TableChange; 2], IdsBySource, bool), WriterError> {
-        let (mut changes, mut rebuilt, begun) =
-            (Default::default(), IdsBySource::new(), Instant::now());
+    /// Rebuilds days until the time budget is spent.
+    fn run(&self, folder: &Folder) -> Result<Rebuilt, WriterError> {
+        let (mut rebuilt, begun) = (Rebuilt::default(), Instant::now());
         for day in &self.days {
-            if rebuilt.values().any(|it| !it.is_empty()) && begun.elapsed() > STEP_TIME {
-                return Ok((changes, rebuilt, true));
+            if rebuilt.minutes.values().any(|it| !it.is_empty()) && begun.elapsed() > STEP_TIME {
+                return Ok(Rebuilt { has_more: true, ..rebuilt });
             }
-            let waiting = self.rebuild(folder, day, &mut changes)?;
+            let waiting = self.rebuild(folder, day, &mut rebuilt.changes)?;
             for (source, minutes) in &day.stale_minutes {
                 let done = waiting.get(source).map_or(minutes.clone(), |it| minutes.without(it));
-                rebuilt.entry(source.clone()).or_default().insert_all(&done);
+                rebuilt.minutes.entry(source.clone()).or_default().insert_all(&done);
             }
         }
-        Ok((changes, rebuilt, self.has_more))
+        Ok(Rebuilt { has_more: self.has_more, ..rebuilt })
     }
 
     /// Rebuilds one day's outdated candles. Returns the minutes that must wait until the table is known to have all of
@@ -408,30 +425,35 @@ impl RebuildStep {
         selection: &Selection,
     ) -> Result<BTreeMap<(String, u64), MinuteAggregate>, WriterError> {
         let mut sums = BTreeMap::<(String, u64), MinuteAggregate>::new();
-        let together = |a: &TableTrade, b: &TableTrade| {
-            a.at_us / MINUTE_US == b.at_us / MINUTE_US && a.has_same_source(b)
-        };
         for file in day.trade_files.iter().filter(|file| selection.may_be_in_file(file)) {
             let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
-            while let Some(trades) = scanner.trades(selection)? {
-                for run in trades.chunk_by(together) {
-                    let (source, minute) = (run[0].source(), run[0].at_us / MINUTE_US);
-                    let imported = self.imported_ids.get(&source);
-                    let count = imported
-                        .map_or(0, |ids| run.iter().filter(|it| ids.contains(it.id)).count());
-                    let summed = sums.entry((source, minute)).and_modify(|it| it.sum.add(&run[0]));
-                    let summed = summed.or_insert_with(|| MinuteAggregate {
-                        sum: MinuteSum::new(&run[0]),
-                        has_live: false,
-                        has_imported: false,
-                    });
-                    run[1..].iter().for_each(|trade| summed.sum.add(trade));
-                    summed.has_live |= count < run.len();
-                    summed.has_imported |= count > 0;
-                }
+            while let Some(runs) = scanner.trades(selection)? {
+                runs.iter().for_each(|run| self.add_run(&mut sums, run));
             }
         }
         Ok(sums)
+    }
+
+    fn add_run(&self, sums: &mut BTreeMap<(String, u64), MinuteAggregate>, run: &TradeRun) {
+        let (source, TradeRun { venue, symbol, trades }) = (run.source(), run);
+        let imported = self.imported_ids.get(&source);
+        for (open_us, rows) in trades.periods(MINUTE_US) {
+            let first = trades.row(rows.start);
+            let summed = sums.entry((source.clone(), open_us / MINUTE_US));
+            let summed =
+                summed.and_modify(|it| it.sum.add(first)).or_insert_with(|| MinuteAggregate {
+                    sum: MinuteSum::new(venue.clone(), symbol.clone(), first),
+                    has_live: false,
+                    has_imported: false,
+                });
+            rows.clone().skip(1).for_each(|row| summed.sum.add(trades.row(row)));
+            for consecutive in trades.ids()[rows].chunk_by(|a, b| a + 1 == *b) {
+                let ids =
+                    IdRange { first: consecutive[0], last: consecutive[consecutive.len() - 1] };
+                summed.has_live |= !imported.is_some_and(|it| it.contains_all(ids));
+                summed.has_imported |= imported.is_some_and(|it| it.contains_any(ids));
+            }
+        }
     }
 }
 

@@ -3,16 +3,20 @@
 //!
 //! The work is done in bounded steps. Each step is one version, so another writer can continue it.
 
-use super::import_jobs::{STEP_TIME, stale_minutes};
+use super::import_jobs::stale_minutes;
+use super::neighbours::{add_minutes_of, all_trade_files, neighbour_ids};
 use super::repairs::write_remainder;
-use super::{TableWriter, WriterError, contains, to_id_spans};
+use super::steps::{JobOutput, PlannedStep, STEP_TIME, StepResult};
+use super::{TableWriter, WriterError, to_id_spans};
+use crate::ingest::model::IdRange;
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult};
-use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
+use crate::tiers::cold::versions::IdsBySource;
+use async_trait::async_trait;
 use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::{self, TableTrade};
+use cryptorun_archive::trades::{self, TradeRun};
 use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
@@ -20,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 /// A removal in progress.
+#[derive(Clone, Default)]
 pub(super) struct Removal {
     /// The import being reverted, or `None` if the rows are removed because live trades have the same ids.
     pub import: Option<String>,
@@ -30,46 +35,43 @@ pub(super) struct Removal {
 
 #[derive(Default)]
 struct RemovalStep {
+    removal: Removal,
+    /// The note of the revert, if the removal is one.
+    note: Option<ImportNote>,
     replaced: Vec<DataFile>,
     files: Vec<DataFile>,
     removed_rows_by_source: BTreeMap<String, u64>,
     ids: IdsBySource,
     stale_minutes: IdsBySource,
-    checked_files: Vec<Hash>,
     has_more: bool,
 }
 
 impl TableWriter {
-    pub(super) async fn revert_step(
-        &mut self,
+    /// Returns the next step of a revert, or `None` if the revert is complete.
+    pub(super) async fn plan_revert(
+        &self,
         note: ImportNote,
-        token: Token,
-    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
+    ) -> Result<Option<PlannedStep>, BatchImportError> {
         let id = note.id.clone();
         let read = self.versions().run_query(move |store| {
             Ok((store.import_record(&id)?, store.ownership()?.ids_owned_by(Some(&id))))
         });
         let (record, ids) = read.await.map_err(WriterError::from)?;
         let record = record.ok_or_else(|| BatchImportError::UnknownImport(note.id.clone()))?;
+        let import = Some(note.id.clone());
+        let earlier = self.removal_of(import.as_deref());
+        let checked_files = earlier.map(|it| it.checked_files.clone()).unwrap_or_default();
         if let Some(partitions) = record.candle_partitions {
-            let built = self.revert_candles_step(note, partitions, token).await?;
-            // The next step finds whether candles or trades are left.
-            return Ok((vec![built], ImportJobResult { rows: Vec::new(), has_more: true }));
+            return Ok(Some(self.plan_revert_of_candles(note, partitions, checked_files).await?));
         }
         if record.status.reverted_by.is_some() && ids.is_empty() {
-            return Ok(Default::default());
+            return Ok(None);
         }
-        let import = Some(note.id.clone());
-        let checked_files =
-            self.take_removal(import.as_deref()).map(|it| it.checked_files).unwrap_or_default();
-        Ok(self.remove(Removal { import, ids, checked_files }, Some(note), token).await?)
+        Ok(Some(self.plan_removal(Removal { import, ids, checked_files }, Some(note)).await?))
     }
 
-    pub(super) async fn remove_replaced_imports_step(
-        &mut self,
-        token: Token,
-    ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
-        let removal = self.take_removal(None).unwrap_or_else(|| {
+    pub(super) async fn plan_removal_of_replaced(&self) -> Result<PlannedStep, WriterError> {
+        let removal = self.removal_of(None).cloned().unwrap_or_else(|| {
             let mut ids = IdsBySource::new();
             for (source, id) in
                 self.writing.iter().flat_map(|it| it.trades_replacing_imports.keys())
@@ -78,66 +80,69 @@ impl TableWriter {
             }
             Removal { import: None, ids, checked_files: BTreeSet::new() }
         });
-        self.remove(removal, None, token).await
+        self.plan_removal(removal, None).await
     }
 
-    pub(super) fn take_removal(&mut self, import: Option<&str>) -> Option<Removal> {
-        self.writing.as_mut()?.removal.take().filter(|it| it.import.as_deref() == import)
+    fn removal_of(&self, import: Option<&str>) -> Option<&Removal> {
+        self.writing.as_ref()?.removal.as_ref().filter(|it| it.import.as_deref() == import)
     }
 
-    async fn remove(
-        &mut self,
-        mut removal: Removal,
+    async fn plan_removal(
+        &self,
+        removal: Removal,
         note: Option<ImportNote>,
-        token: Token,
-    ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
+    ) -> Result<PlannedStep, WriterError> {
         let ids = removal.ids.clone();
-        let candidates = self.versions().run_query(move |store| {
-            let (mut days, mut files) = (BTreeSet::new(), Vec::new());
+        let read = self.versions().run_query(move |store| {
+            let mut days = BTreeSet::new();
             for import in BTreeSet::from_iter(store.ownership()?.owners(&ids)) {
                 let versions = store.versions_of_import(&import)?.into_iter();
                 days.extend(versions.flat_map(|it| it.version.files).map(|file| file.date));
             }
-            for day in days {
-                files.extend(store.live_files_of(TRADES, &day)?.into_iter().map(|kept| kept.file));
-            }
-            Ok(files)
+            Ok((days, all_trade_files(store)?, store.ids(TRADES)?))
         });
-        let mut candidates = candidates.await?;
+        let (days, all_files, stored_ids) = read.await?;
         let selection = Selection::of_sources(removal.ids.keys());
-        candidates.retain(|file| {
-            selection.may_be_in_file(file) && !removal.checked_files.contains(&file.hash)
-        });
-        let ids = removal.ids.clone();
-        let run =
-            self.run_blocking(move |folder| RemovalStep::from_files(folder, candidates, &ids));
-        let RemovalStep {
-            replaced,
-            files,
-            removed_rows_by_source: rows,
-            ids,
-            mut stale_minutes,
-            checked_files,
-            has_more,
-        } = run.await??;
-        removal
-            .checked_files
-            .extend(checked_files.into_iter().chain(files.iter().map(|file| file.hash)));
+        let is_candidate = |file: &&DataFile| {
+            days.contains(&file.date)
+                && selection.may_be_in_file(file)
+                && !removal.checked_files.contains(&file.hash)
+        };
+        let candidates: Vec<DataFile> = all_files.iter().filter(is_candidate).cloned().collect();
+        let work = move |folder: &Folder| {
+            let mut step = RemovalStep { removal, note, ..RemovalStep::default() };
+            step.remove_from_files(folder, candidates)?;
+            let neighbours = neighbour_ids(&step.ids, &stored_ids);
+            step.stale_minutes = add_minutes_of(folder, all_files, neighbours, step.stale_minutes)?;
+            Ok(step)
+        };
+        Ok(PlannedStep::new(days.into_iter().map(|day| (TRADES, day)).collect(), work))
+    }
+}
+
+#[async_trait]
+impl StepResult for RemovalStep {
+    async fn commit(
+        self: Box<Self>,
+        writer: &mut TableWriter,
+        token: Token,
+    ) -> Result<JobOutput, WriterError> {
+        let Self { mut removal, note, removed_rows_by_source: rows, has_more, .. } = *self;
         if note.is_none() && !rows.is_empty() {
-            tracing::warn!(scope = %self.copier.scope, ?rows, "live trades replace imported rows with the same ids");
+            tracing::warn!(scope = %writer.copier.scope, ?rows, "live trades replace imported rows with the same ids");
         }
-        self.writing.iter_mut().for_each(|writing| writing.last_imported.clear());
-        self.add_neighbours(&ids, &mut stale_minutes).await?;
-        let released = if has_more { ids } else { removal.ids.clone() };
+        let released = if has_more { self.ids } else { removal.ids.clone() };
         let notes = VersionNotes {
             released: to_id_spans(released.clone()),
             corrects: true,
             import: note.map(|note| ImportNote { rows, ..note }),
-            stale: to_id_spans(stale_minutes),
+            stale: to_id_spans(self.stale_minutes),
             ..VersionNotes::default()
         };
-        let built = self.build_replacement(TRADES, token, notes, replaced, files).await?;
-        if let Some(writing) = &mut self.writing {
+        let built =
+            writer.build_replacement(TRADES, token, notes, self.replaced, self.files).await?;
+        if let Some(writing) = &mut writer.writing {
+            writing.last_imported.clear();
             writing.release_ids(&released);
             // Exclude the ids of the rows just removed from later steps, because live trades may have been stored under
             // those ids by then.
@@ -151,37 +156,35 @@ impl TableWriter {
 }
 
 impl RemovalStep {
-    /// Rewrites `files` without the rows in `ids`, until the step's time budget is spent.
-    fn from_files(
-        folder: &Folder,
-        files: Vec<DataFile>,
-        ids: &IdsBySource,
-    ) -> Result<Self, WriterError> {
-        let (mut removed, begun) = (Self::default(), Instant::now());
-        for file in files {
-            if !removed.checked_files.is_empty() && begun.elapsed() > STEP_TIME {
-                return Ok(Self { has_more: true, ..removed });
-            }
-            removed.checked_files.push(file.hash);
-            removed.remove_from_file(folder, file, ids)?;
-        }
-        Ok(removed)
-    }
-
-    /// Rewrites a file without the rows that have these ids, if it has any.
-    fn remove_from_file(
+    /// Rewrites `files` without the rows to remove, until the step's time budget is spent.
+    fn remove_from_files(
         &mut self,
         folder: &Folder,
-        file: DataFile,
-        ids: &IdsBySource,
+        files: Vec<DataFile>,
     ) -> Result<(), WriterError> {
+        let begun = Instant::now();
+        for (index, file) in files.into_iter().enumerate() {
+            self.has_more = index > 0 && begun.elapsed() > STEP_TIME;
+            if self.has_more {
+                break;
+            }
+            self.removal.checked_files.insert(file.hash);
+            self.remove_from_file(folder, file)?;
+        }
+        Ok(())
+    }
+
+    /// Rewrites a file without the rows to remove, if it has any.
+    fn remove_from_file(&mut self, folder: &Folder, file: DataFile) -> Result<(), WriterError> {
         let (input, mut count) = (folder.open_file(TRADES, &file)?, 0);
+        let ids = &self.removal.ids;
         let (mut scanner, selection) =
             (Scanner::open(input.clone())?, Selection::of_sources(ids.keys()));
-        while let Some(trades) = scanner.trades(&selection)? {
-            for run in trades.chunk_by(TableTrade::has_same_source) {
-                let source = run[0].source();
-                let found: Vec<_> = run.iter().filter(|it| contains(ids, &source, it.id)).collect();
+        while let Some(runs) = scanner.trades(&selection)? {
+            for run in runs {
+                let source = run.source();
+                let Some(ids) = ids.get(&source) else { continue };
+                let found: Vec<_> = run.trades.iter().filter(|it| ids.contains(it.id)).collect();
                 if found.is_empty() {
                     continue;
                 }
@@ -193,17 +196,24 @@ impl RemovalStep {
                 // Record only real trade ids here. The time-based ids of rows without a trade id are removed as whole
                 // ranges in the last step.
                 let released = self.ids.entry(source).or_default();
-                for trade in found.iter().filter(|it| !is_synthetic_id(it.id)) {
-                    released.insert(trade.id);
+                for consecutive in found.chunk_by(|a, b| a.id + 1 == b.id) {
+                    let (first, last) = (consecutive[0].id, consecutive[consecutive.len() - 1].id);
+                    if !is_synthetic_id(first) {
+                        released.insert_range(IdRange { first, last });
+                    }
                 }
             }
         }
         if count > 0 && count < file.rows {
-            let is_removed = |it: &TableTrade| {
-                selection.has_source(&it.venue, &it.symbol) && contains(ids, &it.source(), it.id)
+            let remove = |run: &mut TradeRun| {
+                if let Some(ids) = ids.get(&run.source()) {
+                    run.trades.edit(|rows| rows.retain(|it| !ids.contains(it.id)));
+                }
             };
-            let (bytes, rows) = trades::filter(input, |it| !is_removed(it))?;
-            self.files.push(write_remainder(folder, &file, &bytes, rows)?);
+            let (bytes, rows) = trades::filter(input, remove)?;
+            let remainder = write_remainder(folder, &file, &bytes, rows)?;
+            self.removal.checked_files.insert(remainder.hash);
+            self.files.push(remainder);
         }
         self.replaced.extend((count > 0).then_some(file));
         Ok(())

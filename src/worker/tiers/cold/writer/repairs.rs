@@ -1,6 +1,6 @@
 //! Builds versions that change existing rows, by removing lost files or replacing corrected trades.
 
-use super::{TableWriter, WriterError, to_id_spans, to_table_trade, write_daily_files};
+use super::{TableWriter, WriterError, to_id_spans, to_table_trade, write_trades};
 use crate::ingest::model::IdRange;
 use crate::scope::conflict::Conflict;
 use crate::tiers::cold::folder::Folder;
@@ -8,7 +8,7 @@ use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, TABLES, TRADES, partition_date};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_synthetic_id;
-use cryptorun_archive::trades::{self, TableTrade};
+use cryptorun_archive::trades::{self, TableTrade, TradeRun, TradeValues};
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::Hash;
@@ -136,21 +136,17 @@ fn correct_file(
     file: DataFile,
     corrected: &TableTrade,
 ) -> Result<Option<(DataFile, Vec<DataFile>)>, WriterError> {
-    let is_wrong = |it: &TableTrade| {
-        (it.id, &it.symbol, &it.venue) == (corrected.id, &corrected.symbol, &corrected.venue)
-            && it != corrected
+    let right = TradeValues::from(corrected);
+    let remove_wrong = |run: &mut TradeRun| {
+        if (&run.venue, &run.symbol) == (&corrected.venue, &corrected.symbol) {
+            run.trades.edit(|rows| rows.retain(|it| it.id != right.id || *it == right));
+        }
     };
-    let (bytes, rows) = trades::filter(folder.open_file(TRADES, &file)?, |trade| !is_wrong(trade))?;
+    let (bytes, rows) = trades::filter(folder.open_file(TRADES, &file)?, remove_wrong)?;
     if rows == file.rows {
         return Ok(None);
     }
-    let mut files = write_daily_files(
-        folder,
-        TRADES,
-        vec![corrected.clone()],
-        |trade| trade.at_us,
-        trades::write,
-    )?;
+    let mut files = write_trades(folder, vec![corrected.clone()])?;
     if rows > 0 {
         files.push(write_remainder(folder, &file, &bytes, rows)?);
     }
@@ -181,15 +177,13 @@ fn ids_of_versions<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> IdsBy
 /// Returns the trade ids in a file. Imported rows without ids cover the whole time range from the first to the last.
 fn ids_in_file(folder: &Folder, file: &DataFile) -> Result<IdsBySource, FileError> {
     let mut all = IdsBySource::new();
-    trades::read_row_groups(folder.read_whole(TRADES, file)?, file.hash, |trades| {
-        for trade in trades {
-            let ids = all.entry(trade.source()).or_default();
-            let near =
-                ids.last().filter(|last| is_synthetic_id(*last) && is_synthetic_id(trade.id));
-            let near = near.unwrap_or(trade.id);
-            ids.insert_range(IdRange { first: near.min(trade.id), last: near.max(trade.id) });
+    trades::read_runs(folder.read_whole(TRADES, file)?, file.hash, |run| {
+        let ids = all.entry(run.source()).or_default();
+        for &id in run.trades.ids() {
+            let near = ids.last().filter(|last| is_synthetic_id(*last) && is_synthetic_id(id));
+            let near = near.unwrap_or(id);
+            ids.insert_range(IdRange { first: near.min(id), last: near.max(id) });
         }
-        Ok(())
     })?;
     Ok(all)
 }

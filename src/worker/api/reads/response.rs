@@ -1,0 +1,115 @@
+//! Turns batches of rows into the response of a read API route.
+//!
+//! Rows are read and encoded on blocking threads, one batch at a time, as the client consumes them. A stalled client
+//! holds one batch and no thread. An error after the first batch aborts the response, so it never looks complete.
+
+use crate::api::{ApiResult, WorkerApi, with_headers};
+use crate::query::QueryError;
+use crate::query::reads::Batches;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use cryptorun_archive::export::{
+    Compression, Encoder, ExportFormat, ExportOptions, ExportRow, Numbers, to_batch,
+};
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::responses::DataOrigin;
+use cryptorun_core::types::quality::Quality;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+
+pub(in crate::api) fn export_options(
+    format: ExportFormat,
+    numbers: Numbers,
+    request: &HeaderMap,
+) -> ExportOptions {
+    let accepted =
+        request.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());
+    let compression = Compression::negotiate(&accepted.collect::<Vec<_>>().join(","));
+    ExportOptions { format, numbers, compression }
+}
+
+impl WorkerApi {
+    /// Streams batches that have the columns of `R`.
+    pub(super) async fn respond<R: ExportRow>(
+        &self,
+        options: ExportOptions,
+        origin: &DataOrigin,
+        batches: Batches,
+    ) -> ApiResult<Response> {
+        let encoder = Encoder::new::<R>(options, &header_of(origin)).map_err(QueryError::from)?;
+        let state = (self.clone(), batches, Some(encoder));
+        let bytes = stream::try_unfold(state, |(api, mut batches, encoder)| async move {
+            let Some(mut encoder) = encoder else { return Ok(None) };
+            let rows = batches.try_next().await?;
+            let encode = move || match rows {
+                Some(rows) => Ok((encoder.encode(&rows)?, Some(encoder))),
+                None => Ok((encoder.finish()?, None)),
+            };
+            let (bytes, encoder) = api.run_on_read_pool(encode).await?;
+            Ok::<_, QueryError>(Some((bytes, (api, batches, encoder))))
+        });
+        let mut bytes = bytes.boxed();
+        let first = bytes.try_next().await?;
+        let rest = bytes.inspect_err(|error| tracing::warn!(%error, "a response was aborted"));
+        let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
+        Ok(with_origin(with_encoding(options, body), origin))
+    }
+}
+
+/// Builds a response from a few rows that are in memory.
+pub(super) fn respond_at_once<R: ExportRow>(
+    options: ExportOptions,
+    origin: &DataOrigin,
+    rows: &[R],
+) -> ApiResult<Response> {
+    Ok(with_origin(encode_rows(options, &header_of(origin), rows)?, origin))
+}
+
+/// Builds a response without the headers of a [`DataOrigin`]. `header` is a JSON object.
+pub(in crate::api) fn encode_rows<R: ExportRow>(
+    options: ExportOptions,
+    header: &str,
+    rows: &[R],
+) -> Result<Response, QueryError> {
+    let encode = || {
+        let mut encoder = Encoder::new::<R>(options, header)?;
+        let mut bytes = encoder.encode(&to_batch(rows)?)?;
+        bytes.extend(encoder.finish()?);
+        Ok::<_, FileError>(bytes)
+    };
+    Ok(with_encoding(options, encode()?.into()))
+}
+
+/// Builds a response whose headers name the format and the compression of `body`.
+pub(in crate::api) fn with_encoding(options: ExportOptions, body: Body) -> Response {
+    let headers =
+        [(header::CONTENT_TYPE, options.format.media_type()), (header::VARY, "accept-encoding")];
+    let mut response = (headers, body).into_response();
+    if let Some(compression) = options.applied_compression() {
+        let coding = HeaderValue::from_static(compression.as_str());
+        response.headers_mut().insert(header::CONTENT_ENCODING, coding);
+    }
+    response
+}
+
+fn header_of(origin: &DataOrigin) -> String {
+    serde_json::to_string(origin).unwrap_or_default()
+}
+
+/// Adds the data's origin as headers, because CSV has no other place for it.
+fn with_origin(response: Response, origin: &DataOrigin) -> Response {
+    let tables: Vec<String> =
+        origin.tables.iter().map(|(table, version)| format!("{table}={version}")).collect();
+    let headers = [
+        ("x-cryptorun-region", origin.region.to_string()),
+        ("x-cryptorun-authority", origin.authority.clone()),
+        ("x-cryptorun-token", origin.token.to_string()),
+        ("x-cryptorun-position", origin.position.to_string()),
+        ("x-cryptorun-staleness-ms", origin.staleness.0.to_string()),
+        ("x-cryptorun-quality", origin.quality.map_or("", Quality::as_str).to_owned()),
+        ("x-cryptorun-withheld", origin.withheld.len().to_string()),
+        ("x-cryptorun-watermark", origin.watermark.to_string()),
+        ("x-cryptorun-tables", tables.join(",")),
+    ];
+    with_headers(response, headers)
+}

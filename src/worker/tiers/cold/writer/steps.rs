@@ -1,0 +1,174 @@
+//! Runs the steps of reverts and candle rebuilds beside the writer, which goes on with live trades and lease changes.
+//!
+//! The writer plans a step, a blocking thread reads and writes its files, and the writer turns the result into
+//! versions. Import jobs wait meanwhile.
+//!
+//! Invariant: a result is used only if the partitions that its step read still have the same files. Otherwise the step
+//! is repeated while the writer waits, so that frequent commits cannot starve it.
+
+use super::{TableWriter, WriterError};
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::import::{BatchImportError, ImportJobResult, ImportResultSender};
+use crate::tiers::cold::versions::{VersionEntry, VersionStore};
+use async_trait::async_trait;
+use cryptorun_archive::version::ImportNote;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::token::Token;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+/// The time budget for one step, which limits how long other imports wait and how much work a failover loses.
+pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
+
+/// The versions to write for an import job, and the job's reply.
+pub(super) type JobOutput = (Vec<VersionEntry>, ImportJobResult);
+
+/// Work that is done in steps.
+pub(super) enum LongJob {
+    Revert(Box<ImportNote>),
+    /// Removes the imported rows whose ids live trades have.
+    RemoveReplaced,
+    Rebuild,
+}
+
+/// The name of a table and the date of one of its partitions.
+pub(super) type Partition = (&'static str, String);
+type WorkResult = Result<Box<dyn StepResult>, WriterError>;
+
+pub(super) struct PlannedStep {
+    /// The partitions on whose files the result depends.
+    partitions: BTreeSet<Partition>,
+    work: Box<dyn FnOnce(&Folder) -> WorkResult + Send>,
+}
+
+impl PlannedStep {
+    pub fn new<R: StepResult + 'static>(
+        partitions: BTreeSet<Partition>,
+        work: impl FnOnce(&Folder) -> Result<R, WriterError> + Send + 'static,
+    ) -> Self {
+        Self { partitions, work: Box::new(|folder| Ok(Box::new(work(folder)?))) }
+    }
+}
+
+/// The result of a step whose files are written.
+#[async_trait]
+pub(super) trait StepResult: Send {
+    /// Builds the step's versions, and updates the writer's state.
+    async fn commit(
+        self: Box<Self>,
+        writer: &mut TableWriter,
+        token: Token,
+    ) -> Result<JobOutput, WriterError>;
+}
+
+pub(super) struct RunningStep {
+    job: LongJob,
+    /// `None` for work that no client waits for.
+    answer: Option<ImportResultSender>,
+    partitions: BTreeSet<Partition>,
+    files_read: Vec<Hash>,
+    done: oneshot::Receiver<WorkResult>,
+    /// Whether the writer was woken for other work, which had to wait.
+    has_deferred_work: bool,
+}
+
+/// The outcome of a job, and the client that waits for it.
+pub(super) struct FinishedJob {
+    pub output: Result<JobOutput, BatchImportError>,
+    pub answer: Option<ImportResultSender>,
+}
+
+impl TableWriter {
+    #[cfg(test)]
+    pub(crate) fn is_step_running(&self) -> bool {
+        self.running_step.is_some()
+    }
+
+    /// Starts a job's next step. Returns the job's outcome at once if it has no step or cannot be planned.
+    pub(super) async fn start_step(
+        &mut self,
+        job: LongJob,
+        answer: Option<ImportResultSender>,
+    ) -> Option<FinishedJob> {
+        let (PlannedStep { partitions, work }, files_read) = match self.plan_step(&job).await {
+            Ok(Some(planned)) => planned,
+            unplanned => {
+                return Some(FinishedJob { output: unplanned.map(|_| Default::default()), answer });
+            }
+        };
+        let (copier, (reply, done)) = (Arc::clone(&self.copier), oneshot::channel());
+        drop(self.versions().spawn_blocking("import step", move || {
+            drop(reply.send(work(&copier.folder)));
+            copier.imports.work_available.notify_one();
+        }));
+        self.running_step = Some(RunningStep {
+            job,
+            answer,
+            partitions,
+            files_read,
+            done,
+            has_deferred_work: false,
+        });
+        None
+    }
+
+    /// Returns the outcome of a step, or keeps the step running if it has not ended.
+    pub(super) async fn finish_step(
+        &mut self,
+        mut step: RunningStep,
+        token: Token,
+    ) -> Option<FinishedJob> {
+        let result = match step.done.try_recv() {
+            Ok(result) => result,
+            Err(TryRecvError::Closed) => Err(WriterError::Stopped),
+            Err(TryRecvError::Empty) => {
+                self.running_step = Some(RunningStep { has_deferred_work: true, ..step });
+                return None;
+            }
+        };
+        if step.has_deferred_work || self.copier.imports.has_waiting_job() {
+            self.copier.imports.work_available.notify_one();
+        }
+        let commit = async {
+            let result = match self.files_of(&step.partitions).await? == step.files_read {
+                true => result?,
+                false => match self.plan_step(&step.job).await? {
+                    Some((again, _)) => self.run_blocking(again.work).await??,
+                    None => return Ok(Default::default()),
+                },
+            };
+            Ok(result.commit(self, token).await?)
+        };
+        Some(FinishedJob { output: commit.await, answer: step.answer })
+    }
+
+    /// Returns a job's next step, with the files that its partitions have now.
+    async fn plan_step(
+        &self,
+        job: &LongJob,
+    ) -> Result<Option<(PlannedStep, Vec<Hash>)>, BatchImportError> {
+        let planned = match job {
+            LongJob::Revert(note) => self.plan_revert(ImportNote::clone(note)).await?,
+            LongJob::RemoveReplaced => Some(self.plan_removal_of_replaced().await?),
+            LongJob::Rebuild => self.plan_rebuild().await?,
+        };
+        let Some(step) = planned else { return Ok(None) };
+        let files = self.files_of(&step.partitions).await?;
+        Ok(Some((step, files)))
+    }
+
+    async fn files_of(&self, partitions: &BTreeSet<Partition>) -> Result<Vec<Hash>, WriterError> {
+        let partitions = partitions.clone();
+        let read = move |store: &mut VersionStore| {
+            let mut hashes = Vec::new();
+            for (table, date) in partitions {
+                hashes.extend(store.live_files_of(table, &date)?.iter().map(|it| it.file.hash));
+            }
+            Ok::<_, StoreError>(hashes)
+        };
+        Ok(self.versions().run_query(read).await?)
+    }
+}
