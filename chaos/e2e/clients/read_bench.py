@@ -1,32 +1,21 @@
-"""Reads, imports and exports beside DuckDB, on a demo with the shipped timers."""
+"""Times scans of the factors and imports of sparse history, on a demo with the shipped timers."""
 
 import json
-import os
 import re
 import statistics
 import subprocess
 import time
-import warnings
 import zipfile
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from threading import Event
 
 import duckdb
 
 from data_api import Worker
 from world import REGIONS, Demo, Failure, check, demo, wait_for
 
-# DuckDB recommends `sql` for Arrow results, but `execute` has given its best time for this query.
-warnings.filterwarnings("ignore", "Arrow output")
-ROUNDS = 3
-# Binance's layout, with 10 ms between trades.
-BINANCE = """COPY (SELECT n, (30000 + hash(n) % 100000 / 100)::DECIMAL(18, 8), (hash(n + 1) % 100000 / 1e5)::DECIMAL(18, 8),
-    (hash(n) % 1000000 / 1e3)::DECIMAL(18, 8), 1690000000000 + n * 10, hash(n) % 2 = 0, true FROM range($1) AS rows(n))
-    TO 'FILE' (HEADER false)"""
 # Nine days with a trade every 20 minutes, for each of a list of sources.
 HISTORY = """COPY (SELECT source[1] AS venue, source[2] AS symbol, epoch_ms(now()) - n * 1200000 AS time,
     (100 + hash(n, source) % 1000 / 100)::DECIMAL(18, 2) AS price, 1 + n % 7 AS quantity
@@ -44,20 +33,12 @@ SPARSE_STORED = "SELECT count(*), count(DISTINCT filename) FROM read_parquet($1,
 SPARSE_IMPORT_MAX_S = 120
 # The time in which the regions copy and compact the files of an import.
 SETTLE_S = 45
-HOURS = """SELECT * FROM read_parquet($1) WHERE interval = '1h' AND venue = 'bench' AND time >= now() - INTERVAL 200 HOUR
-    QUALIFY revision = max(revision) OVER (PARTITION BY venue, symbol, time) ORDER BY venue, symbol, time"""
 
 
 def seconds(work: Callable[[], object]) -> float:
     begun = time.perf_counter()
     work()
     return time.perf_counter() - begun
-
-
-def beside(label: str, ours: Callable[[], object], peer: Callable[[], object], rounds: int) -> None:
-    times = [(seconds(ours), seconds(peer)) for _ in range(rounds)]
-    left, right = (statistics.median(it) for it in zip(*times, strict=True))
-    print(f"{label}: {left:.3f} s, DuckDB {right:.3f} s, ratio {left / right:.2f}", flush=True)
 
 
 def command(world: Demo, *arguments: str) -> None:
@@ -113,17 +94,6 @@ def factors(program: Path) -> None:
         check("the first request after a start takes at most 0.5 s", first <= 0.5)
 
 
-def watch(world: Demo, stop: Event) -> list[str]:
-    """Returns the failed health checks and the lease changes until it is stopped."""
-    problems, epochs = [], set()
-    while not stop.wait(2):
-        for name in ("status", "slo"):
-            done = world.attempt(name, "--check")
-            problems += [done.stdout] * (done.returncode != 0)
-        epochs.add(str([(it["scope"], it["token"]) for it in json.loads(world.run("status", "-o", "json"))["scopes"]]))
-    return problems + sorted(epochs)[1:]
-
-
 def sparse_archive(folder: Path, pairs: int, columns: str, has_header: bool) -> Path:
     """Writes a zip archive with a member for each pair."""
     member, path = folder / "member.csv", folder / "year.zip"
@@ -148,47 +118,3 @@ def sparse(program: Path, pairs: int) -> None:
             check("every row is stored", rows == pairs * 8_760, rows)
             check("the files follow the days", count <= 2 * 365, count)
             check(f"the import takes at most {SPARSE_IMPORT_MAX_S} s", took <= SPARSE_IMPORT_MAX_S, took)
-
-
-def bulk(program: Path, large_rows: int) -> None:
-    with demo(program, "--no-history", "--rtt=1/1/1") as world:
-        worker, file = Worker(world, REGIONS[0]), world.folder / "trades.csv"
-        duckdb.execute(BINANCE.replace("FILE", str(file)), [3_000_000])
-        sources = iter(f"binance.com:B{n}/USDT" for n in range(ROUNDS))
-        convert = partial(duckdb.execute, f"COPY (FROM '{file}') TO '{file}.parquet' (COMPRESSION zstd)")
-        beside(
-            "import of 3 million rows",
-            lambda: command(world, "cold", "import", str(file), "--source", next(sources)),
-            convert,
-            ROUNDS,
-        )
-        print(f"      workers' peaks: {worker_peaks(world)}")
-        export = partial(command, world, "cold", "export", "--symbol", "B0/USDT", "--out", "ours.csv")
-        copy = f"COPY (FROM read_parquet($1, hive_partitioning = false) WHERE symbol = 'B0/USDT') TO '{file}.out' (FORMAT csv)"
-        beside("export of 3 million trades", export, partial(duckdb.execute, copy, [worker.files("trades")]), ROUNDS)
-
-        import_history(world, [["bench", f"S{n}/USD"] for n in range(300)])
-        files, worker = worker.files("candles_by_interval"), Worker(world, REGIONS[0])
-        for form in ("parquet", "csv", "json"):
-            ours = lambda: worker.open("candles", venues="bench", interval="1h", format=form).read()  # noqa: B023
-            beside(
-                f"200 hours of 300 symbols as {form}",
-                ours,
-                lambda: duckdb.execute(HOURS, [files]).to_arrow_table(),
-                15,
-            )
-
-        duckdb.execute(BINANCE.replace("FILE", str(file)), [large_rows])
-        os.sync()
-        stalled, stop = Worker(world, REGIONS[0]).open("trades", since="1970-01-01"), Event()
-        with ThreadPoolExecutor() as pool:
-            problems = pool.submit(watch, world, stop)
-            try:
-                print(f"import and export of {large_rows} rows, beside a stalled reader", flush=True)
-                command(world, "cold", "import", str(file), "--source", "binance.com:LARGE/USDT")
-                command(world, "cold", "export", "--symbol", "LARGE/USDT")
-            finally:
-                stop.set()
-        stalled.close()
-        print(f"      workers' peaks: {worker_peaks(world)}")
-        check("no failed health check and no lease change", not problems.result(), problems.result()[:2])

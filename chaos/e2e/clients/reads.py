@@ -3,7 +3,6 @@
 import json
 import math
 import subprocess
-import sys
 import time
 from itertools import islice
 from pathlib import Path
@@ -14,7 +13,7 @@ import pandas
 import talib
 
 from data_api import Worker
-from world import REGIONS, REPOSITORY, Demo, check, demo, wait_for
+from world import REGIONS, Demo, check, demo, wait_for
 
 EAST = REGIONS[0]
 MINUTES = {"1m": 1, "5m": 5, "15m": 15, "30m": 30, "1h": 60, "4h": 240, "12h": 720, "1d": 1440}
@@ -95,9 +94,6 @@ def commands(world: Demo) -> None:
         *["--interval", "1h", "--since", "2d", "-o", "csv"],
     )
     check("warm get --interval -o csv", hours.startswith("venue,symbol,interval") and hours.count("\n") > 90, hours)
-    example = [sys.executable, str(REPOSITORY / "examples/scanner.py")]
-    output = subprocess.check_output(example, env=world.identity("ana"), text=True)
-    check("the example scanner runs", "BTC/USD" in output, output)
 
     rows = "".join(f"{n},{1_690_000_000 + 40 * n},12.5,{n + 1}\n" for n in range(5_000))
     command = ["cryptorun", "cold", "import", "-", "--source", "other:A/USD", "-o", "json"]

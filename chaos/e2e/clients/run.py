@@ -23,7 +23,7 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "history": ("history", "run", []),
     "trino": ("trino", "run", []),
     "factor-bench": ("read_bench", "factors", []),
-    "bulk-bench": ("read_bench", "bulk", [30_000_000]),
+    "bulk-bench": ("bulk_bench", "run", [30_000_000]),
     "sparse-bench": ("read_bench", "sparse", [200]),
     "console": ("console", "run", []),
     "phone": ("phone", "run", []),

@@ -1,0 +1,103 @@
+"""Finds the endpoints and certificate files by the same rules as the command line."""
+
+import os
+import ssl
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+
+from ._errors import ConfigurationError
+
+HINT = "run `cryptorun start`, or add a user bundle with `cryptorun context add FOLDER`"
+
+
+@dataclass(frozen=True)
+class Context:
+    endpoints: list[str]
+    """The nodes' addresses."""
+    workers: list[str]
+    """Entries of the form `REGION=HOST:PORT` or `HOST:PORT`, for use if no node lists the workers."""
+    ca: Path
+    cert: Path
+    key: Path
+    crl: Path | None
+
+    def modified(self) -> list[int]:
+        """Returns the modification times of the files, which change when a bundle is renewed."""
+        try:
+            return [path.stat().st_mtime_ns for path in (self.ca, self.cert, self.key, self.crl) if path]
+        except OSError as error:
+            raise ConfigurationError(f"cannot read {error.filename}: {error.strerror}") from error
+
+    def load_tls(self) -> ssl.SSLContext:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.minimum_version = ssl.TLSVersion.TLSv1_3
+        try:
+            tls.load_verify_locations(self.ca)
+            tls.load_cert_chain(self.cert, self.key)
+            if self.crl and self.crl.read_bytes().strip():
+                tls.load_verify_locations(self.crl)
+                tls.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+        except OSError as error:
+            raise ConfigurationError(f"cannot load {self.cert} with its key and CA: {error}") from error
+        return tls
+
+
+def resolve(name: str | os.PathLike[str] | None) -> Context:
+    """Returns a named context, a user bundle's, the environment's, or else the current one."""
+    name = name or variable("CONTEXT")
+    if name:
+        return read(find(name))
+    if cert := variable("CERT"):
+        if missing := [it for it in ("CA", "KEY") if not variable(it)]:
+            raise ConfigurationError(f"CRYPTORUN_CERT is set, but CRYPTORUN_{missing[0]} is not")
+        if not variable("ENDPOINTS") and not variable("WORKERS"):
+            raise ConfigurationError("CRYPTORUN_CERT is set, but CRYPTORUN_ENDPOINTS is not")
+        ca, key, crl = Path(variable("CA")), Path(variable("KEY")), variable("CRL")
+        return Context(listed("ENDPOINTS"), listed("WORKERS"), ca, Path(cert), key, Path(crl) if crl else None)
+    try:
+        current = (config_folder() / "current-context").read_text().strip()
+    except OSError:
+        current = ""
+    if not current:
+        raise ConfigurationError(f"there is no current context; {HINT}")
+    return read(find(current), listed("ENDPOINTS"))
+
+
+def variable(name: str) -> str:
+    return os.environ.get(f"CRYPTORUN_{name}", "").strip()
+
+
+def listed(name: str) -> list[str]:
+    return [it.strip() for it in variable(name).split(",") if it.strip()]
+
+
+def config_folder() -> Path:
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "cryptorun"
+
+
+def find(name: str | os.PathLike[str]) -> Path:
+    known = {path.stem: path for path in (config_folder() / "contexts").glob("*.yaml")}
+    if isinstance(name, str) and name in known:
+        return known[name]
+    path = Path(name).expanduser()
+    if path.exists():
+        return path / "context.yaml" if path.is_dir() else path
+    raise ConfigurationError(f"unknown context '{name}'; known: {', '.join(sorted(known)) or 'none'}")
+
+
+def read(path: Path, endpoints: list[str] | None = None) -> Context:
+    # A context may link to a bundle, whose paths are relative to its own folder.
+    path = path.resolve()
+    try:
+        content = yaml.safe_load(path.read_bytes())
+        files = [path.parent / Path(content[key]).expanduser() for key in ("ca", "cert", "key")]
+        crl = path.parent / Path(content["crl"]).expanduser() if content.get("crl") else None
+        own = content["endpoints"]
+    except KeyError as error:
+        raise ConfigurationError(f"the context {path} lacks the key {error}") from error
+    except (OSError, TypeError, yaml.YAMLError) as error:
+        raise ConfigurationError(f"cannot read the context {path}: {error}") from error
+    own = own.split(",") if isinstance(own, str) else own
+    return Context(endpoints or [str(it).strip() for it in own], [], files[0], files[1], files[2], crl)

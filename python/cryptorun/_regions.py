@@ -1,0 +1,120 @@
+"""Finds the workers of a cluster, and moves a request to another region when one cannot serve it."""
+
+import json
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from ._context import Context
+from ._errors import Refused, StaleData, Unavailable
+from ._https import CONNECT_SECONDS, NETWORK_ERRORS, Https
+
+T = TypeVar("T")
+log = logging.getLogger("cryptorun")
+# How long a worker may be silent at the first attempt. It doubles with each round, for reads that take long.
+SILENCE_SECONDS = 10.0
+PAUSE_SECONDS = 0.5
+# Problems of the request itself, which every region would report.
+FINAL_PROBLEMS = {"malformed_query", "malformed_symbol", "malformed_time", "unknown_interval", "unknown_factor"}
+
+
+@dataclass(frozen=True)
+class Worker:
+    region: str
+    address: str
+
+
+@dataclass(frozen=True)
+class Attempt:
+    worker: Worker
+    silence_seconds: float
+    accepts_degraded: bool
+    """Whether a copy that is cut off from its writer will do, because no region has a better one."""
+
+
+class Degraded(Exception):
+    """The worker's copy is cut off from its writer."""
+
+
+class Regions:
+    def __init__(self, context: Context, preferred: str | None, timeout_seconds: float) -> None:
+        self.https = Https(context)
+        self._context, self._preferred, self._timeout_seconds = context, preferred, timeout_seconds
+        entries = (it.rpartition("=") for it in context.workers)
+        self._workers = self._by_preference([Worker(region, address) for region, _, address in entries])
+
+    def call(self, request: Callable[[Attempt], T]) -> T:
+        """Returns the first success, beginning with the worker that had the last one."""
+        deadline, silence_seconds = time.monotonic() + self._timeout_seconds, SILENCE_SECONDS
+        failures: dict[str, Exception] = {}
+        accepts_degraded, has_listed = False, not self._workers
+        if has_listed:
+            self._list_workers(failures)
+        while True:
+            workers = self._workers
+            for worker in workers:
+                try:
+                    result = request(Attempt(worker, min(silence_seconds, self._timeout_seconds), accepts_degraded))
+                except (*NETWORK_ERRORS, Degraded, Refused, StaleData) as error:
+                    if isinstance(error, Refused) and error.name in FINAL_PROBLEMS:
+                        raise
+                    log.info("the worker at %s cannot serve a request: %s", worker.address, error)
+                    failures[worker.address] = error
+                else:
+                    self._workers = [worker, *(it for it in workers if it != worker)]
+                    return result
+            errors = [failures[it.address] for it in workers]
+            if not accepts_degraded and any(isinstance(it, Degraded) for it in errors):
+                accepts_degraded = True
+                continue
+            if not has_listed:
+                has_listed = True
+                self._list_workers(failures)
+                if set(self._workers) - set(workers):
+                    continue
+            raise_if_answered(errors or list(failures.values()))
+            if time.monotonic() >= deadline:
+                causes = "; ".join(f"{address}: {error}" for address, error in failures.items())
+                raise Unavailable(f"no region responded within {self._timeout_seconds:g} s: {causes or 'no worker'}")
+            time.sleep(PAUSE_SECONDS)
+            if any(isinstance(it, TimeoutError) for it in errors):
+                silence_seconds *= 2
+            self._list_workers(failures)
+
+    def demote(self, worker: Worker) -> None:
+        """Makes a worker that has failed the last one to be tried."""
+        self._workers = sorted(self._workers, key=lambda it: it == worker)
+
+    def _list_workers(self, failures: dict[str, Exception]) -> None:
+        """Asks the nodes for the workers. The known workers are kept if no node lists any."""
+        for endpoint in self._context.endpoints:
+            try:
+                with self.https.get(endpoint, "/v1/sessions", {}, CONNECT_SECONDS) as response:
+                    sessions = sorted(json.load(response), key=lambda it: it["renewed"])
+            except (*NETWORK_ERRORS, Refused) as error:
+                failures[endpoint] = error
+                continue
+            # The sessions of programs that hold application leases have no address.
+            found = [Worker(it["region"], it["addresses"]["api"]) for it in sessions if not it["barred"]]
+            if workers := list(dict.fromkeys(it for it in found if it.address)):
+                host = endpoint.rpartition(":")[0]
+                workers.sort(key=lambda it: it.address.rpartition(":")[0] != host)
+                self._workers = self._by_preference(workers)
+                return
+
+    def _by_preference(self, workers: list[Worker]) -> list[Worker]:
+        return sorted(workers, key=lambda it: it.region != self._preferred)
+
+
+def raise_if_answered(errors: list[Exception]) -> None:
+    """Raises the most telling of the errors, if waiting would not change it."""
+    if stale := [it for it in errors if isinstance(it, StaleData)]:
+        raise min(stale, key=lambda it: it.staleness)
+    final = [it for it in errors if isinstance(it, Refused) and it.status < 500 and it.status != 429]
+    # A worker that does not store the scope says nothing about those that do.
+    if about_request := [it for it in final if it.name != "no_scope"]:
+        raise about_request[0]
+    if final and len(final) == len(errors):
+        raise final[0]

@@ -1,0 +1,35 @@
+"""Starts the cluster that the tests share. `CRYPTORUN_PROGRAM` names another binary than the release build."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+import cryptorun
+from world import REPOSITORY, demo
+
+
+@pytest.fixture(scope="session")
+def world():
+    program = Path(os.environ.get("CRYPTORUN_PROGRAM", REPOSITORY / "target/release/cryptorun"))
+    with demo(program, "--fast", "--app", "--pairs=4") as running:
+        running.configure(lambda config: config["scopes"]["warm/global"].update(mode="auto"))
+        yield running
+
+
+@pytest.fixture
+def act_as(world, monkeypatch):
+    def act(name):
+        for key, value in world.identity(name).items():
+            monkeypatch.setenv(key, value)
+        # The client must find the workers by itself.
+        monkeypatch.delenv("CRYPTORUN_WORKERS", raising=False)
+
+    return act
+
+
+@pytest.fixture
+def market(act_as):
+    act_as("ana")
+    with cryptorun.connect(region="us-east-1") as connected:
+        yield connected

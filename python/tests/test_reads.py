@@ -1,0 +1,114 @@
+"""Reads from a healthy cluster."""
+
+import gzip
+import io
+import json
+import subprocess
+import sys
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from urllib.parse import urlencode
+
+import numpy
+import pyarrow.csv
+import pyarrow.parquet
+import pytest
+
+import cryptorun
+from world import REPOSITORY, example, wait_for
+
+PAIRS = ["BTC/USD", "ETH/USD"]
+# The end of the reads that are compared, which lies in the demo's history.
+END = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - timedelta(hours=2)
+
+
+def get(world, route, headers=None, **query):
+    worker = world.identity("ana")["CRYPTORUN_WORKERS"].split(",")[0].split("=")[1]
+    connection = world.connection(worker)
+    connection.request("GET", f"/v1/data/{route}?{urlencode(query)}", headers=headers or {})
+    response = connection.getresponse()
+    assert response.status == 200, response.read()
+    return response
+
+
+def test_candles_are_a_data_frame_of_floats_with_their_quality(market):
+    result = market.candles(PAIRS, "1h", venues="kraken", since="3d")
+    frame = result.to_pandas()
+    assert sorted(set(frame.symbol)) == PAIRS and len(frame) == len(result) > 100
+    assert numpy.isfinite(numpy.log(frame.close * 1.01)).all()
+    assert str(frame.time.dt.tz) == "UTC"
+    assert (result.region, frame.attrs["quality"]) == ("us-east-1", result.quality)
+    assert result.quality in ("proven", "provisional", "unknown") and result.staleness < timedelta(minutes=2)
+    assert result.to_polars()["close"].to_list() == frame.close.tolist() == result.to_arrow()["close"].to_pylist()
+    assert len(market.candles(PAIRS, since=1_000_000_000_000, until="2002-01-01").to_pandas().columns) == 18
+
+
+@pytest.mark.parametrize(
+    ("route", "query"),
+    [("trades", {}), ("candles", {"interval": "5m"}), ("factors", {"every": "1h"})],
+)
+def test_every_format_has_the_same_values(world, market, route, query):
+    query = {**query, "since": int((END - timedelta(days=1)).timestamp() * 1000), "until": END.isoformat()}
+    arrow = pyarrow.ipc.open_stream(get(world, route, format="arrow", **query).read()).read_all()
+    parquet = pyarrow.parquet.read_table(io.BytesIO(get(world, route, format="parquet", **query).read()))
+    rows = arrow.to_pylist()
+    assert len(rows) > 20 and parquet.to_pylist() == rows
+    as_typed = pyarrow.csv.ConvertOptions(column_types=parquet.schema)
+    assert pyarrow.csv.read_csv(get(world, route, format="csv", **query), convert_options=as_typed).to_pylist() == rows
+
+    def parse(text, like):
+        return {Decimal: Decimal, datetime: datetime.fromisoformat}.get(type(like), lambda it: it)(text)
+
+    texts = json.load(get(world, route, **query))["rows"]
+    assert [{key: parse(it[key], row[key]) for key in it} for it, row in zip(texts, rows, strict=True)] == rows
+    floats = [{key: float(it) if isinstance(it, Decimal) else it for key, it in row.items()} for row in rows]
+    query["until"] = END
+    assert getattr(market, route)(**query).to_arrow().to_pylist() == floats
+
+
+def test_text_is_compressed_on_request(world):
+    query = {"format": "csv", "since": "2d", "until": END.isoformat(), "interval": "1d", "symbols": "BTC/USD"}
+    response = get(world, "candles", {"Accept-Encoding": "gzip"}, **query)
+    assert response.headers["content-encoding"] == "gzip"
+    assert gzip.decompress(response.read()).startswith(b"venue,symbol,interval")
+    assert json.loads(gzip.decompress(get(world, "coverage", {"Accept-Encoding": "gzip"}).read()))
+    assert "content-encoding" not in get(world, "candles", **query).headers
+
+
+def test_coverage_has_a_row_for_each_scope_and_source(world, market):
+    rows = market.coverage().to_pandas()
+    listed = json.load(get(world, "coverage"))
+    assert list(zip(rows.scope, rows.venue, rows.symbol, strict=True)) == [
+        (it["scope"], it["venue"], it["symbol"]) for it in listed
+    ]
+    assert rows.lost_trades.sum() == 0
+
+
+def test_errors_have_their_own_types(market, act_as):
+    with pytest.raises(cryptorun.Refused, match="no data of NONE/USD") as refused:
+        market.trades("NONE/USD")
+    assert refused.value.name == "unknown_symbol"
+    with pytest.raises(cryptorun.StaleData) as stale:
+        market.candles(PAIRS, max_staleness="0s")
+    assert stale.value.staleness > timedelta(0)
+    assert len(market.factors(PAIRS, venues="kraken", min_turnover=1.5, traded_within="1h", max_staleness="5m")) == 2
+    act_as("scanner-us-east-1")
+    with pytest.raises(cryptorun.Refused) as refused:
+        cryptorun.connect().candles(PAIRS)
+    assert refused.value.status == 403
+
+
+def test_the_examples_and_the_manual_run(world, market):
+    def is_ranked():
+        rows = market.factors(venues="kraken").to_pandas()
+        return (rows.quality.isin(["proven", "provisional"]) & rows.rsi.notna() & (rows.staleness < 60_000)).all()
+
+    wait_for("factors", is_ranked, 180)
+    for arguments, expected in [
+        ([REPOSITORY / "examples/scanner.py"], "BTC/USD"),
+        ([REPOSITORY / "examples/backtest.py"], "momentum after fees"),
+        (["-c", example("frames.py", "python.md")], "ETH/USD"),
+        (["-c", example("stream.py", "python.md")], "BTC/USD"),
+    ]:
+        output = subprocess.check_output([sys.executable, *arguments], text=True, timeout=60)
+        assert expected in output and "nan" not in output

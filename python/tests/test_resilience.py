@@ -1,0 +1,105 @@
+"""A reader, a stream and a lease while the cluster changes. These tests run last, because they move the scopes."""
+
+import signal
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from threading import Event
+
+import pytest
+
+import cryptorun
+from world import SCOPE, example, wait_for
+
+EAST, WEST, EUROPE = "us-east-1", "us-west-2", "eu-west-1"
+PAIRS = ["BTC/USD", "ETH/USD"]
+
+
+def test_a_lease_is_held_in_one_region_and_ends_with_its_program(world, act_as):
+    act_as("scanner-us-east-1")
+    with pytest.raises(cryptorun.ConfigurationError, match="app/other"), cryptorun.lease("app/other"):
+        pass
+    with cryptorun.lease(SCOPE, timeout="30s") as first:
+        assert first.check() > 0
+        act_as("scanner-us-west-2")
+        with pytest.raises(cryptorun.LeaseTimeout), cryptorun.lease(SCOPE, timeout="1s"):
+            pass
+        standby = world.start([sys.executable, "-u", "-c", example("lease.py", "python.md")], "scanner-us-west-2")
+        world.switchover(WEST)
+        with pytest.raises(cryptorun.LeaseLost):
+            first.check()
+    token = wait_for("the second holder", lambda: standby.output().partition("\n")[0]).split()[-1]
+    assert int(token) > first.token
+    standby.stop(signal.SIGKILL)
+    wait_for("the end of its agent", lambda: not standby.family())
+
+
+def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configuration(world, market):
+    stream, events, regions, stop = market.stream(PAIRS, venues="kraken", exact=True), [], set(), Event()
+    begun = datetime.now(UTC)
+
+    def follow():
+        with stream:
+            for event in stream:
+                events.append(event)
+                if stop.is_set():
+                    return
+
+    def read():
+        while not stop.wait(0.2):
+            result = market.candles(PAIRS, "1h", venues="kraken", limit=24)
+            assert len(result) == 48
+            regions.add(result.region)
+
+    def has_caught_up(to):
+        assert not following.done(), following.result()
+        latest = {it.symbol for it in events[-200:] if isinstance(it, cryptorun.Trade) and it.time > to}
+        return len(latest) == len(PAIRS)
+
+    def change(config):
+        config["scopes"]["cold/global"]["quotes"] = not config["scopes"]["cold/global"].get("quotes")
+
+    with ThreadPoolExecutor() as pool:
+        following, reading = pool.submit(follow), pool.submit(read)
+        try:
+            wait_for("trades", lambda: has_caught_up(begun))
+            # A frozen region closes no connection, so only a timeout reveals its loss.
+            world.run("lab", "freeze", EAST)
+            wait_for("another region", lambda: stream.region != EAST, 60)
+            wait_for("a failover", lambda: world.scope("warm/global")["holder"] not in (None, EAST), 90)
+            world.run("lab", "thaw", EAST)
+            world.run("lab", "kill", f"worker-{stream.region}")
+            world.switchover(EUROPE if world.scope("warm/global")["holder"] == WEST else WEST, "warm/global")
+            world.configure(change)
+            end = datetime.now(UTC)
+            last_minute = max(end - timedelta(minutes=1), begun).replace(second=0, microsecond=0)
+            query = {"venues": "kraken", "since": begun.replace(second=0, microsecond=0), "exact": True}
+
+            def proven_candles():
+                rows = market.candles(PAIRS, until=last_minute + timedelta(minutes=1), **query).to_arrow().to_pylist()
+                return all(it["complete"] for it in rows) and rows
+
+            candles = wait_for("proven candles", proven_candles, 120)
+            time.sleep(3)
+            settled = datetime.now(UTC)
+            wait_for("the last events", lambda: has_caught_up(settled))
+        finally:
+            stop.set()
+        following.result()
+        reading.result()
+
+    assert len(regions) > 1
+    assert [event for event, count in Counter(events).items() if count > 1] == []
+    for symbol in PAIRS:
+        trades = {it.id: it for it in events if isinstance(it, cryptorun.Trade) and it.symbol == symbol}
+        stored = market.trades(symbol, venues="kraken", since=begun, until=end, exact=True).to_arrow().to_pylist()
+        # Kraken's ids are consecutive, so they show a missed trade without the cluster's help.
+        ids = sorted(it["id"] for it in stored)
+        assert len(ids) > 20 and ids == list(range(ids[0], ids[-1] + 1))
+        assert [trades.get(it["id"]) for it in stored] == [cryptorun.Trade(**it) for it in stored]
+    last_sent = {(it.symbol, it.time): it for it in events if isinstance(it, cryptorun.Candle)}
+    for row in candles:
+        sent = last_sent[row["symbol"], row["time"]]
+        assert (sent.close, sent.volume, sent.trades) == (row["close"], row["volume"], row["trades"])
