@@ -11,7 +11,7 @@ HELD = 5
 FEE = 0.0026
 
 factors = cryptorun.connect().factors(venues="kraken", since="7d", every="4h").to_pandas()
-factors = factors[factors.quality.isin(["proven", "provisional"]) & (factors.status == "trading")]
+factors = factors[factors.quality.isin(["proven", "provisional"]) & factors.status.isin(["trading", "imported"])]
 factors = factors.assign(time=factors.as_of.dt.round("4h")).drop_duplicates(["time", "symbol"])
 prices = factors.pivot(index="time", columns="symbol", values="price")
 signals = factors.pivot(index="time", columns="symbol", values="return_24h").dropna(how="all")

@@ -59,7 +59,8 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
         return len(latest) == len(PAIRS)
 
     def change(config):
-        config["scopes"]["cold/global"]["quotes"] = not config["scopes"]["cold/global"].get("quotes")
+        scope = config["market"]["scopes"]["cold/global"]
+        scope["quotes"] = not scope.get("quotes")
 
     with ThreadPoolExecutor() as pool:
         following, reading = pool.submit(follow), pool.submit(read)
@@ -70,9 +71,9 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
             wait_for("another region", lambda: stream.region != EAST, 60)
             wait_for("a failover", lambda: world.scope("warm/global")["holder"] not in (None, EAST), 90)
             world.run("lab", "thaw", EAST)
-            world.run("lab", "kill", f"worker-{stream.region}")
             world.switchover(EUROPE if world.scope("warm/global")["holder"] == WEST else WEST, "warm/global")
             world.configure(change)
+            world.run("lab", "kill", f"worker-{stream.region}")
             end = datetime.now(UTC)
             last_minute = max(end - timedelta(minutes=1), begun).replace(second=0, microsecond=0)
             query = {"venues": "kraken", "since": begun.replace(second=0, microsecond=0), "exact": True}

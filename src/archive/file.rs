@@ -30,6 +30,14 @@ const PRECISION: u8 = 38;
 /// The most rows per row group, which is DuckDB's row group size.
 pub(crate) const GROUP_ROWS: usize = 122_880;
 
+/// The zstd level of a file.
+#[derive(Clone, Copy)]
+pub(crate) enum Effort {
+    /// For responses, and for new files of trades, which compaction rewrites.
+    Fast = 1,
+    Thorough = 3,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error(transparent)]
@@ -181,8 +189,10 @@ pub(crate) fn new_batch_writer<W: Write + Send>(
     schema: TypePtr,
     increasing: &[&str],
     group_rows: usize,
+    effort: Effort,
 ) -> Result<ArrowWriter<W>, FileError> {
-    let properties = properties(&schema, increasing)?.set_max_row_group_row_count(Some(group_rows));
+    let properties =
+        properties(&schema, increasing, effort)?.set_max_row_group_row_count(Some(group_rows));
     let stored = SchemaDescriptor::new(schema);
     let columns = arrow_schema(&stored)?;
     // With Arrow's own metadata, other programs would read text as dictionaries from some files and not from others.
@@ -199,14 +209,18 @@ pub(crate) fn new_writer<W: Write + Send>(
     schema: TypePtr,
     increasing: &[&str],
 ) -> Result<SerializedFileWriter<W>, FileError> {
-    let properties = Arc::new(properties(&schema, increasing)?.build());
+    let properties = Arc::new(properties(&schema, increasing, Effort::Thorough)?.build());
     Ok(SerializedFileWriter::new(to, schema, properties)?)
 }
 
-fn properties(schema: &TypePtr, increasing: &[&str]) -> Result<WriterPropertiesBuilder, FileError> {
+fn properties(
+    schema: &TypePtr,
+    increasing: &[&str],
+    effort: Effort,
+) -> Result<WriterPropertiesBuilder, FileError> {
     let mut properties = WriterProperties::builder()
         .set_created_by(concat!("cryptorun ", env!("CARGO_PKG_VERSION")).to_owned())
-        .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?));
+        .set_compression(Compression::ZSTD(ZstdLevel::try_new(effort as i32)?));
     let decimals = schema.get_fields().iter().filter(|column| {
         column.is_primitive() && column.get_physical_type() == Type::FIXED_LEN_BYTE_ARRAY
     });

@@ -108,6 +108,17 @@ impl ImportError {
     }
 }
 
+/// Removes surrounding white space. Most cells have none, which their first and last byte show.
+#[inline]
+fn trimmed(cell: &str) -> &str {
+    let edges = cell.as_bytes().first().zip(cell.as_bytes().last());
+    if edges.is_some_and(|(a, b)| a.is_ascii_graphic() && b.is_ascii_graphic()) {
+        cell
+    } else {
+        cell.trim()
+    }
+}
+
 /// Quotes text from a file for an error message, truncated to 40 characters.
 fn quoted(text: &str) -> String {
     const CHARS_MAX: usize = 40;

@@ -8,7 +8,7 @@ mod input;
 pub use input::InputFile;
 
 use crate::external;
-use crate::file::{self, FileError, GROUP_ROWS, Layout};
+use crate::file::{self, Effort, FileError, GROUP_ROWS, Layout};
 use crate::row_batch::dictionary_of;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int32Type, Int64Type, TimestampMicrosecondType};
@@ -47,7 +47,13 @@ pub fn merge<R: ChunkReader + Clone + 'static>(
     let (mut sorted, mut count) = (SortedRows::open(layout, files)?, 0);
     let group_rows = if table == external::TABLE { external::GROUP_ROWS } else { GROUP_ROWS };
     let schema = Arc::clone(&sorted.stored_schema);
-    let mut to = file::new_batch_writer(to, schema, layout.increasing_columns, group_rows)?;
+    let mut to = file::new_batch_writer(
+        to,
+        schema,
+        layout.increasing_columns,
+        group_rows,
+        Effort::Thorough,
+    )?;
     while let Some(rows) = sorted.next_rows()? {
         if is_cancelled() {
             return Err(FileError::Cancelled);
@@ -339,7 +345,8 @@ mod tests {
         let fees = Decimal128Array::from(fees.to_vec()).with_data_type(file::decimal_type());
         let columns = [old.0.columns(), &[Arc::new(fees) as ArrayRef]].concat();
         let with_fee = file::arrow_schema(&SchemaDescriptor::new(schema.clone())).unwrap();
-        let mut to = file::new_batch_writer(Vec::new(), schema, &[], GROUP_ROWS).unwrap();
+        let mut to =
+            file::new_batch_writer(Vec::new(), schema, &[], GROUP_ROWS, Effort::Fast).unwrap();
         to.write(&RecordBatch::try_new(with_fee, columns).unwrap()).unwrap();
         to.into_inner().unwrap().into()
     }

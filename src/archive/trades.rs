@@ -5,7 +5,7 @@ mod columns;
 pub use columns::{TradeColumns, TradeRun, TradeValues};
 
 use crate::export::TextBuilder;
-use crate::file::{self, ColumnType, FileError, Layout, decimal_type, time_type};
+use crate::file::{self, ColumnType, Effort, FileError, Layout, decimal_type, time_type};
 use crate::row_batch::RowBatch;
 use crate::scan::{Scanner, Selection};
 use arrow_array::{
@@ -24,6 +24,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub const TABLE: &str = "trades";
 /// The table that holds CSV copies of the `trades` files.
 pub const CSV_TABLE: &str = "trades_csv";
+
+/// The rows per call to the Parquet writer, which needs about 100 bytes for each.
+const WRITE_ROWS: usize = 8_192;
 
 pub(crate) const LAYOUT: Layout = Layout {
     row_name: "trade",
@@ -108,8 +111,11 @@ pub fn write(trades: &[TableTrade]) -> Result<Vec<u8>, FileError> {
 }
 
 pub fn write_runs(runs: &[TradeRun]) -> Result<Vec<u8>, FileError> {
-    let mut out = new_writer()?;
-    out.write(&to_batch(runs)?)?;
+    let mut out = new_writer(Effort::Fast)?;
+    let all = to_batch(runs)?;
+    for start in (0..all.num_rows()).step_by(WRITE_ROWS) {
+        out.write(&all.slice(start, WRITE_ROWS.min(all.num_rows() - start)))?;
+    }
     Ok(out.into_inner()?)
 }
 
@@ -140,7 +146,7 @@ pub fn filter<R: ChunkReader + Clone + 'static>(
     file: R,
     mut remove: impl FnMut(&mut TradeRun),
 ) -> Result<(Vec<u8>, u64), FileError> {
-    let (mut input, mut out, mut rows) = (Scanner::open(file)?, new_writer()?, 0);
+    let (mut input, mut out, mut rows) = (Scanner::open(file)?, new_writer(Effort::Thorough)?, 0);
     input.ensure_known_columns(TABLE)?;
     while let Some(mut runs) = input.trades(&Selection::everything())? {
         runs.iter_mut().for_each(&mut remove);
@@ -180,12 +186,13 @@ pub(crate) fn runs_of(rows: &RowBatch) -> Result<Vec<TradeRun>, FileError> {
     Ok(runs)
 }
 
-fn new_writer() -> Result<ArrowWriter<Vec<u8>>, FileError> {
+fn new_writer(effort: Effort) -> Result<ArrowWriter<Vec<u8>>, FileError> {
     file::new_batch_writer(
         Vec::new(),
         LAYOUT.schema()?,
         LAYOUT.increasing_columns,
         file::GROUP_ROWS,
+        effort,
     )
 }
 

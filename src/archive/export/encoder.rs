@@ -2,7 +2,7 @@
 
 use super::compression::{Compression, Compressor};
 use super::{ExportFormat, ExportOptions, ExportRow, Numbers, columns, text};
-use crate::file::{self, FileError};
+use crate::file::{self, Effort, FileError, GROUP_ROWS};
 use arrow_array::RecordBatch;
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{Schema, SchemaRef};
@@ -48,8 +48,13 @@ impl Encoder {
             ExportFormat::Parquet => {
                 let stored = ArrowSchemaConverter::new().schema_root("row").convert(&schema)?;
                 let (stored, increasing) = (stored.root_schema_ptr(), ["id", "time"]);
-                let mut writer =
-                    file::new_batch_writer(Vec::new(), stored, &increasing, file::GROUP_ROWS)?;
+                let mut writer = file::new_batch_writer(
+                    Vec::new(),
+                    stored,
+                    &increasing,
+                    GROUP_ROWS,
+                    Effort::Fast,
+                )?;
                 writer
                     .append_key_value_metadata(KeyValue::new(HEADER_KEY.into(), header.to_owned()));
                 Target::Parquet(Box::new(writer))

@@ -478,7 +478,7 @@ pub(super) fn parse_buyer_maker(cell: &str) -> Option<Taker> {
 }
 
 fn taker_for_word<const N: usize>(cell: &str, names: [(&[&str], Taker); N]) -> Option<Taker> {
-    let cell = cell.trim();
+    let cell = super::trimmed(cell);
     let mut names = names.into_iter();
     names.find(|(words, _)| words.iter().any(|it| it.eq_ignore_ascii_case(cell))).map(|it| it.1)
 }

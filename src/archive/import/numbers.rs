@@ -117,9 +117,13 @@ impl ExactDecimal {
     }
 
     /// Parses the common case quickly: up to 19 characters, all digits except for one decimal separator.
+    #[inline]
     fn read_plain(text: &str, sign: DecimalSign) -> Option<Self> {
+        if !(1..=19).contains(&text.len()) {
+            return None;
+        }
         let (mut digits, mut scale) = (0_u64, None);
-        for (at, byte) in text.bytes().enumerate().filter(|_| text.len() <= 19) {
+        for (at, byte) in text.bytes().enumerate() {
             match byte {
                 b'0'..=b'9' => digits = digits * 10 + u64::from(byte - b'0'),
                 _ if byte == sign.char() as u8 && scale.is_none() && at > 0 => {
@@ -128,9 +132,7 @@ impl ExactDecimal {
                 _ => return None,
             }
         }
-        (1..=19)
-            .contains(&text.len())
-            .then(|| Self { digits: digits.into(), scale: scale.unwrap_or(0) as u32 })
+        Some(Self { digits: digits.into(), scale: scale.unwrap_or(0) as u32 })
     }
 
     fn read_any(text: &str, sign: DecimalSign, is_amount: bool) -> Result<Self, NumberError> {
@@ -190,11 +192,19 @@ impl ExactDecimal {
 
     /// Returns the value in units of 10^-`scale`, or `None` on overflow. Finer digits are truncated, as for live
     /// trades.
+    #[inline]
     pub fn in_units(self, scale: u32) -> Option<i128> {
         match self.scale.checked_sub(scale) {
             Some(0) => Some(self.digits),
             Some(finer) => Some(POWERS_OF_TEN.get(finer as usize).map_or(0, |by| self.digits / by)),
-            None => self.digits.checked_mul(*POWERS_OF_TEN.get((scale - self.scale) as usize)?),
+            None => {
+                let factor = *POWERS_OF_TEN.get((scale - self.scale) as usize)?;
+                match (i64::try_from(self.digits), i64::try_from(factor)) {
+                    // This product cannot overflow, and the check costs more than the multiplication.
+                    (Ok(digits), Ok(factor)) => Some(i128::from(digits) * i128::from(factor)),
+                    _ => self.digits.checked_mul(factor),
+                }
+            }
         }
     }
 

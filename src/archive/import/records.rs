@@ -50,7 +50,8 @@ impl<'a> Records<'a> {
         }
         let line = self.record.position().map_or(0, csv::Position::line);
         let bytes = self.record.as_slice().trim_ascii_end();
-        let spans_lines = bytes.contains(&b'\n') || bytes.contains(&b'\r');
+        // Without an early exit, the compiler checks many bytes at once.
+        let spans_lines = bytes.iter().fold(false, |found, it| found | matches!(it, b'\n' | b'\r'));
         if spans_lines && self.has_rows_inside_quotes() {
             return Err(ImportError::for_whole_file(format!(
                 "line {line} opens a quote that swallows the rows below it"

@@ -8,7 +8,7 @@ use super::numbers::{DecimalSign, ExactDecimal};
 use super::records::Records;
 use super::source::VenueName;
 use super::times::{TimeError, TimeParser, TimestampUnit};
-use super::{ImportError, ImportOptions, candle_interval, instrument, quoted, text};
+use super::{ImportError, ImportOptions, candle_interval, instrument, quoted, text, trimmed};
 use crate::trades::venue_name;
 use cryptorun_core::types::symbol::Symbol;
 use serde::Serialize;
@@ -248,7 +248,7 @@ impl<'a> ImportTable<'a> {
 
     /// Reads the cells of the next row and returns its line number, or `None` at the end.
     fn read_cells(&mut self) -> Result<Option<u64>, ImportError> {
-        let set = |to: &mut String, cell: &str| cell.trim().clone_into(to);
+        let set = |to: &mut String, cell: &str| trimmed(cell).clone_into(to);
         match &mut self.input {
             Input::Parquet { table, row } => {
                 let Some(cells) = table.next()? else { return Ok(None) };
@@ -290,14 +290,15 @@ impl<'a> ImportTable<'a> {
 
     /// Returns the current row's source, from its cells, the import options and the file name.
     pub(super) fn source(&mut self) -> Result<Source, ImportError> {
-        let cell = |role: ColumnRole| self.cells[role as usize].as_deref().unwrap_or("");
-        let (venue, symbol) = (cell(ColumnRole::Venue), cell(ColumnRole::Symbol));
+        let cells =
+            [ColumnRole::Venue, ColumnRole::Symbol].map(|it| self.cells[it as usize].as_deref());
+        // Absent cells are not compared: on some processors, `memcmp` is very slow for the address of an empty string.
         if let Some((of, source)) = &self.last_source
-            && of[0] == venue
-            && of[1] == symbol
+            && cells.iter().zip(of).all(|(cell, last)| cell.is_none_or(|it| it == last))
         {
             return Ok(source.clone());
         }
+        let [venue, symbol] = cells.map(Option::unwrap_or_default);
         let of = [venue.to_owned(), symbol.to_owned()];
         let venue = match (&self.options.venue, venue) {
             (Some(given), "") => given.clone(),

@@ -4,9 +4,9 @@
 //! and so on. A local time needs a zone, and `01/02/2026` needs the order of day and month. If the file does not
 //! provide them, the user must.
 
-use super::ImportOptions;
 use super::columns::RowKind;
 use super::numbers::{DecimalSign, ExactDecimal, NumberError};
+use super::{ImportOptions, trimmed};
 use crate::InvalidOption;
 use cryptorun_core::types::time::WallTime;
 use jiff::Timestamp;
@@ -195,7 +195,7 @@ impl TimeParser {
     }
 
     pub fn read(&mut self, text: &str) -> Result<u64, TimeError> {
-        let text = text.trim();
+        let text = trimmed(text);
         let number = match ExactDecimal::read(text, DecimalSign::Point) {
             Err(NumberError::Malformed) => ExactDecimal::read(text, DecimalSign::Comma),
             read => read,

@@ -42,18 +42,17 @@ struct CachedPart {
 }
 
 impl FileCache {
-    /// Appends the selected candles of a file to `to`, from memory or by calling `read`.
+    /// Returns at least the selected candles of a file, from memory or by calling `read`.
     pub fn read(
         &self,
         file: &DataFile,
         interval: Interval,
         selection: &Selection,
-        to: &mut Vec<TableCandle>,
         read: impl FnOnce(&Selection) -> Result<Vec<TableCandle>, FileError>,
-    ) -> Result<(), FileError> {
+    ) -> Result<Arc<Vec<TableCandle>>, FileError> {
         let (key, times) = ((file.hash, interval), &selection.times);
         let wanted = times.start.max(file.first_us)..times.end.min(file.last_us.saturating_add(1));
-        let rows = match (self.find(key, &wanted), cached_unit(interval, selection)) {
+        Ok(match (self.find(key, &wanted), cached_unit(interval, selection)) {
             (Some(rows), _) => rows,
             (None, Some(unit)) => {
                 let times = unit.floor(wanted.start)..unit.ceil(wanted.end);
@@ -61,12 +60,8 @@ impl FileCache {
                 self.insert(CachedPart { key, times, rows: Arc::clone(&rows) });
                 rows
             }
-            (None, None) => return read(selection).map(|rows| to.extend(rows)),
-        };
-        let by_source = rows.chunk_by(TableCandle::has_same_source);
-        let selected = by_source.filter(|it| selection.has_source(&it[0].venue, &it[0].symbol));
-        to.extend(selected.flatten().filter(|it| times.contains(&it.open_us)).cloned());
-        Ok(())
+            (None, None) => Arc::new(read(selection)?),
+        })
     }
 
     /// Returns the covers of a scope's `spans`. A source's cover stays the same `Arc` until its spans change.
@@ -109,6 +104,19 @@ impl FileCache {
             size -= size_of(&dropped);
         }
     }
+}
+
+/// Returns the selected candles of several files by source, and within a source in the order of the files.
+pub fn select(files: &[Arc<Vec<TableCandle>>], selection: &Selection) -> Vec<TableCandle> {
+    let runs = files.iter().flat_map(|rows| rows.chunk_by(TableCandle::has_same_source));
+    let mut runs: Vec<_> =
+        runs.filter(|it| selection.has_source(&it[0].venue, &it[0].symbol)).collect();
+    // Ordering the runs spares a later sort from moving the rows, which are large.
+    runs.sort_by_key(|it| (&it[0].venue, &it[0].symbol));
+    let rows = || runs.iter().copied().flatten().filter(|it| selection.times.contains(&it.open_us));
+    let mut selected = Vec::with_capacity(rows().count());
+    selected.extend(rows().cloned());
+    selected
 }
 
 /// Returns the unit to which a read's times are widened for the cache, or `None` if its rows should not be cached.

@@ -1,7 +1,7 @@
 //! A read snapshot of a cold scope's tables at fixed versions.
 
 use super::QueryError;
-use super::cache::{ExternalCovers, FileCache};
+use super::cache::{self, ExternalCovers, FileCache};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore};
@@ -143,11 +143,12 @@ impl TableSnapshot {
         interval: Interval,
         selection: &Selection,
     ) -> Result<Vec<TableCandle>, QueryError> {
-        let mut candles = Vec::new();
+        let mut parts = Vec::new();
         for file in self.files(interval.table(), selection)? {
             let read = |it: &Selection| self.scan(interval.table(), &file)?.candles(interval, it);
-            self.cache.read(&file, interval, selection, &mut candles, read)?;
+            parts.push(self.cache.read(&file, interval, selection, read)?);
         }
+        let mut candles = cache::select(&parts, selection);
         series::keep_latest_revisions(&mut candles);
         Ok(candles)
     }
@@ -158,13 +159,14 @@ impl TableSnapshot {
         interval: Interval,
         selection: &Selection,
     ) -> Result<Vec<TableCandle>, QueryError> {
-        let mut candles = Vec::new();
+        let mut parts = Vec::new();
         for file in self.files(EXTERNAL, selection)? {
             let read = |it: &Selection| {
                 external::read(self.copier.folder.open_file(EXTERNAL, &file)?, interval, it)
             };
-            self.cache.read(&file, interval, selection, &mut candles, read)?;
+            parts.push(self.cache.read(&file, interval, selection, read)?);
         }
+        let mut candles = cache::select(&parts, selection);
         candles.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()).then(a.origin.cmp(&b.origin)));
         candles.dedup_by(|a, b| {
             (a.open_us, a.origin) == (b.open_us, b.origin) && a.has_same_source(b)

@@ -1,7 +1,7 @@
 //! Turns batches of rows into the response of a read API route.
 //!
-//! Rows are read and encoded on blocking threads, one batch at a time, as the client consumes them. A stalled client
-//! holds one batch and no thread. An error after the first batch aborts the response, so it never looks complete.
+//! Rows are read and encoded on blocking threads, one batch at a time, just ahead of the client. A stalled client
+//! holds a few batches and no thread. An error after the first batch aborts the response, so it never looks complete.
 
 use crate::api::{ApiResult, WorkerApi, with_headers};
 use crate::query::QueryError;
@@ -15,7 +15,9 @@ use cryptorun_archive::export::{
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::quality::Quality;
+use futures_util::TryFutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use tokio::sync::mpsc;
 
 pub(in crate::api) fn export_options(
     format: ExportFormat,
@@ -37,22 +39,40 @@ impl WorkerApi {
         batches: Batches,
     ) -> ApiResult<Response> {
         let encoder = Encoder::new::<R>(options, &header_of(origin)).map_err(QueryError::from)?;
-        let state = (self.clone(), batches, Some(encoder));
-        let bytes = stream::try_unfold(state, |(api, mut batches, encoder)| async move {
-            let Some(mut encoder) = encoder else { return Ok(None) };
-            let rows = batches.try_next().await?;
-            let encode = move || match rows {
-                Some(rows) => Ok((encoder.encode(&rows)?, Some(encoder))),
-                None => Ok((encoder.finish()?, None)),
-            };
-            let (bytes, encoder) = api.run_on_read_pool(encode).await?;
-            Ok::<_, QueryError>(Some((bytes, (api, batches, encoder))))
+        let (to, mut from) = mpsc::channel(1);
+        let api = self.clone();
+        // The task works on the next batch while the connection sends this one.
+        drop(self.platform.spawn.spawn(
+            "response",
+            Box::pin(async move {
+                let end = api.send_encoded(batches, encoder, &to).await;
+                drop(to.send(end.map(|()| None)).await);
+            }),
+        ));
+        // Only an explicit end completes the response, so a task that dies aborts it.
+        let mut bytes = stream::poll_fn(move |context| {
+            from.poll_recv(context).map(|it| it.unwrap_or(Err(QueryError::Stopped)).transpose())
         });
-        let mut bytes = bytes.boxed();
         let first = bytes.try_next().await?;
         let rest = bytes.inspect_err(|error| tracing::warn!(%error, "a response was aborted"));
         let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
         Ok(with_origin(with_encoding(options, body), origin))
+    }
+
+    async fn send_encoded(
+        &self,
+        mut batches: Batches,
+        mut encoder: Encoder,
+        to: &mpsc::Sender<Result<Option<Vec<u8>>, QueryError>>,
+    ) -> Result<(), QueryError> {
+        let send = |bytes| to.send(Ok(Some(bytes))).map_err(|_| QueryError::Stopped);
+        while let Some(rows) = batches.try_next().await? {
+            let bytes;
+            (bytes, encoder) =
+                self.run_on_read_pool(move || Ok((encoder.encode(&rows)?, encoder))).await?;
+            send(bytes).await?;
+        }
+        send(self.run_on_read_pool(move || Ok(encoder.finish()?)).await?).await
     }
 }
 

@@ -221,6 +221,24 @@ async fn stepwise_rebuild_never_marks_a_partial_candle_complete() {
 }
 
 #[tokio::test]
+async fn a_file_larger_than_the_budget_does_not_cut_every_step_to_a_minute() {
+    let (east, _west, writer, _follower) = two_regions().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    // The first file spans an hour, and the others lie within it.
+    let inner = [600, 1_200, 1_800];
+    let large = group_with_ids((10..3_600).filter(|id| !inner.contains(id)));
+    for group in [large].into_iter().chain(inner.map(|id| group_with_ids([id]))) {
+        holder.run_job(ImportJob::Batch(batch(1, group))).await.unwrap();
+    }
+    let mut steps = 1;
+    while holder.run_job(ImportJob::Rebuild).await.unwrap().has_more {
+        steps += 1;
+    }
+    assert!(steps <= 3, "{steps} steps");
+    assert_eq!(trades(&east, 0).len(), 3_590);
+}
+
+#[tokio::test]
 async fn a_revert_finds_its_rows_after_compaction() {
     let (east, _, writer, _) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };

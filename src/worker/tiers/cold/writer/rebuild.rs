@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Instant;
 
-/// Row budget for one step. A day with more trades is rebuilt in parts.
+/// Row budget for one step. A day with more trades is rebuilt in parts, which end where a file begins.
 const ROWS_PER_STEP: u64 = if cfg!(test) { 200 } else { 2_000_000 };
 const DAYS_PER_STEP: usize = 100;
 const MINUTE_US: u64 = 60_000_000;
@@ -167,6 +167,7 @@ impl RebuildStep {
                 |it: &IdSet| Some(it.ranges().find(|it| it.last >= minute)?.first.max(minute));
             stale.values().filter_map(first).min()
         };
+        let stale_sources = Selection::of_sources(stale.keys());
         let (mut days, mut rows, mut next) = (Vec::new(), 0, first_from(0));
         while let Some(first) = next.filter(|_| rows < ROWS_PER_STEP && days.len() < DAYS_PER_STEP)
         {
@@ -174,7 +175,10 @@ impl RebuildStep {
             let day = start..start + Interval::Day.micros();
             let mut times = first * MINUTE_US..day.end;
             let mut trade_files = store.files_during(TRADES, latest, &times)?;
-            for file in &trade_files {
+            trade_files.retain(|file| stale_sources.may_be_in_file(file));
+            // A file that began earlier does not count: a compacted one would cut every step to a single minute.
+            let first_us = times.start;
+            for file in trade_files.iter().filter(|file| file.first_us >= first_us) {
                 if rows >= ROWS_PER_STEP {
                     let cut = Interval::Minute.floor(file.first_us).max(times.start + MINUTE_US);
                     times.end = times.end.min(cut);
