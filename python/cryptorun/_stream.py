@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any, Self
 
 from ._arguments import EPOCH, format_time, parse_span
-from ._errors import Refused
+from ._errors import Error, Refused
 from ._events import Candle, Delivered, Number, Trade, parse_candle, parse_trade
 from ._https import NETWORK_ERRORS, Query
 from ._regions import PAUSE_SECONDS, Attempt, Regions, Worker, log
@@ -47,7 +47,12 @@ class Stream:
         return self
 
     def __next__(self) -> Trade | Candle:
-        return next(self._events)
+        try:
+            return next(self._events)
+        except (Error, KeyboardInterrupt):
+            # An exception ends a generator. A new one continues from the same position, if the caller asks again.
+            self._events = self._follow()
+            raise
 
     def __enter__(self) -> Self:
         return self

@@ -3,6 +3,7 @@
 import json
 import os
 import statistics
+import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -122,14 +123,13 @@ def watch(world: Demo, stop: Event) -> list[str]:
     return problems + sorted(epochs)[1:]
 
 
-def large_import(world: Demo, rows: int) -> None:
-    write_trades(world.folder / "trades.csv", rows)
+def large_import(world: Demo, file: Path, rows: int) -> None:
     stalled, stop = Worker(world, REGIONS[0]).open("trades", since="1970-01-01", format="arrow"), Event()
     with ThreadPoolExecutor() as pool:
         problems = pool.submit(watch, world, stop)
         try:
             print(f"import and export of {rows} rows, beside a stalled reader", flush=True)
-            command(world, "cold", "import", "trades.csv", "--source", "binance.com:LARGE/USDT")
+            command(world, "cold", "import", str(file), "--source", "binance.com:LARGE/USDT")
             command(world, "cold", "export", "--symbol", "LARGE/USDT")
         finally:
             stop.set()
@@ -139,6 +139,13 @@ def large_import(world: Demo, rows: int) -> None:
 
 
 def run(program: Path, large_rows: int) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        # Writing this file stalls the disk for seconds, which a running cluster would rightly report.
+        write_trades(Path(folder, "large.csv"), large_rows)
+        measure(program, Path(folder, "large.csv"), large_rows)
+
+
+def measure(program: Path, large_file: Path, large_rows: int) -> None:
     with demo(program, "--no-history", "--rtt=1/1/1") as world:
         os.environ.update(world.identity("ana"))
         market, meter = cryptorun.connect(region=REGIONS[0]), Meter(world)
@@ -150,5 +157,5 @@ def run(program: Path, large_rows: int) -> None:
         compare_import(world, meter, "import of 3 million rows", ["B1/USDT", "B2/USDT", "B3/USDT"])
         write_trades(world.folder / "trades.csv", ROWS, is_quoted=True)
         compare_import(world, meter, "the same with every cell quoted", ["Q/USDT"])
-        large_import(world, large_rows)
+        large_import(world, large_file, large_rows)
         compare_candle_reads(world, meter, market)
