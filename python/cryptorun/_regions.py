@@ -18,6 +18,7 @@ SILENCE_SECONDS = 10.0
 PAUSE_SECONDS = 0.5
 # Problems of the request itself, which every region would report.
 FINAL_PROBLEMS = {"malformed_query", "malformed_symbol", "malformed_time", "unknown_interval", "unknown_factor"}
+UNKNOWN_SOURCE = {"unknown_symbol", "unknown_venue"}
 
 
 @dataclass(frozen=True)
@@ -60,6 +61,9 @@ class Regions:
                 except (*NETWORK_ERRORS, Degraded, Refused, StaleData) as error:
                     if isinstance(error, Refused) and error.name in FINAL_PROBLEMS:
                         raise
+                    if isinstance(error, Refused) and error.name in UNKNOWN_SOURCE and self._is_starting(worker):
+                        failures[worker.address] = Refused(503, "not_ready", "it has not selected any pair yet")
+                        continue
                     log.info("the worker at %s cannot serve a request: %s", worker.address, error)
                     failures[worker.address] = error
                 else:
@@ -86,6 +90,14 @@ class Regions:
     def demote(self, worker: Worker) -> None:
         """Makes a worker that has failed the last one to be tried."""
         self._workers = sorted(self._workers, key=lambda it: it == worker)
+
+    def _is_starting(self, worker: Worker) -> bool:
+        """Returns whether a worker has no source at all, as in the first seconds of `cryptorun start`."""
+        try:
+            with self.https.get(worker.address, "/v1/data/coverage", {}, SILENCE_SECONDS) as response:
+                return not json.load(response)
+        except (*NETWORK_ERRORS, Refused):
+            return False
 
     def _list_workers(self, failures: dict[str, Exception]) -> None:
         """Asks the nodes for the workers. The known workers are kept if no node lists any."""
