@@ -299,6 +299,7 @@ async fn batches_overlap_and_resume_with_the_first_that_failed() {
     let import = async move |RawQuery(query): RawQuery, body: Bytes| {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if query.unwrap().contains("batch=2") && !has_failed.swap(true, Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_secs(5)).await;
             return Err(problem(StatusCode::CONFLICT, "not_the_writer"));
         }
         let new = decode(&body).unwrap()[0].trades.len() as u64;
