@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import cryptorun
-from world import REPOSITORY, demo
+from world import REPOSITORY, demo, wait_for
 
 
 @pytest.fixture(scope="session")
@@ -14,6 +14,9 @@ def world():
     program = Path(os.environ.get("CRYPTORUN_PROGRAM", REPOSITORY / "target/release/cryptorun"))
     with demo(program, "--fast", "--app", "--pairs=4") as running:
         running.configure(lambda config: config["scopes"]["warm/global"].update(mode="auto"))
+        # The demo only warns if it cannot import its history, and these tests need it. Stored rows are not added twice.
+        wait_for("complete coverage", lambda: running.attempt("data", "coverage").returncode == 0, 120)
+        running.run("cold", "import", str(running.data / "simulated-history.csv"))
         yield running
 
 

@@ -59,8 +59,8 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
         return len(latest) == len(PAIRS)
 
     def change(config):
-        scope = config["market"]["scopes"]["cold/global"]
-        scope["quotes"] = not scope.get("quotes")
+        config["scopes"]["warm/global"].update(mode="approve")
+        config["people"]["service:reports"] = {"grants": [{"role": "reader"}]}
 
     with ThreadPoolExecutor() as pool:
         following, reading = pool.submit(follow), pool.submit(read)
