@@ -25,8 +25,8 @@ pub const BYTES_MAX: usize = 8 << 20;
 /// How far in the future an imported row's time may be before the row is rejected.
 pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 
-/// The layouts of a batch of trades. Layout 2 is that of candles.
-const ROW_LAYOUT: u8 = 1;
+/// The first byte of a batch of trades names its layout. Layout 2 is that of candles.
+pub const ROW_LAYOUT: u8 = 1;
 const COLUMN_LAYOUT: u8 = 3;
 const ROW_BYTES: usize = 8 + 8 + 16 + 16 + 1;
 /// The lowest synthetic id, which is an id derived from the time of a trade that has no venue id. All venue ids are
