@@ -264,7 +264,7 @@ async fn submit_batch(
     );
     let detail = audit_detail(api, scope, id, &content);
     let record = async || audit(api, peer, scope, "import", detail).await;
-    let order = BatchOrder { number: q.batch, after: q.after };
+    let order = BatchOrder { import: id, number: q.batch, after: q.after };
     let submitted = replica.copier.submit_in_order(&handle.sink, &api.session, job, order, record);
     let rows = submitted.await?.rows;
     let new: u64 = rows.iter().map(|it| it.new).sum();

@@ -60,7 +60,8 @@ async fn batches_in_flight_are_stored_in_order_and_none_after_a_refused_one() {
     let east = lab.site(EAST);
     let send = async |number: u64, group| {
         let (sink, session) = (&east.handle(&cold()).sink, &east.shared.session);
-        let order = BatchOrder { number: Some(number), after: number.checked_sub(1) };
+        let order =
+            BatchOrder { import: "I-1", number: Some(number), after: number.checked_sub(1) };
         let job = open_import(group);
         let sent = east.tables().copier.submit_in_order(sink, session, job, order, async || Ok(()));
         sent.await.map(|it| (it.rows[0].new, it.rows[0].known))

@@ -127,7 +127,9 @@ impl ImportJob {
 
 /// A batch's place among those of its import, for a client that has several in flight.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct BatchOrder {
+pub struct BatchOrder<'a> {
+    /// The import's id. The job does not have it while the cluster version tracks no imports.
+    pub import: &'a str,
     pub number: Option<u64>,
     /// The number of the batch that this worker must have written last.
     pub after: Option<u64>,
@@ -219,10 +221,7 @@ impl ImportQueue {
     }
 
     fn record_job(&self, id: &str, at: WallTime) {
-        let mut active = lock(&self.recently_active);
-        active.retain(|it| it.0 != id);
-        active.push_front((id.to_owned(), at));
-        active.truncate(REMEMBERED_IMPORTS_MAX);
+        remember(&mut lock(&self.recently_active), id, at);
     }
 
     /// Waits until `number` is the last batch of the import `id` that was written.
@@ -236,11 +235,7 @@ impl ImportQueue {
     }
 
     fn record_batch(&self, id: &str, number: u64) {
-        self.last_batches.send_modify(|all| {
-            all.retain(|it| it.0 != id);
-            all.push_front((id.to_owned(), number));
-            all.truncate(REMEMBERED_IMPORTS_MAX);
-        });
+        self.last_batches.send_modify(|all| remember(all, id, number));
     }
 
     /// Runs `audit`, unless this user's import or revert already has an audit entry.
@@ -261,6 +256,13 @@ impl ImportQueue {
     }
 }
 
+/// Sets an import's value in a list of the most recent imports.
+fn remember<T>(recent: &mut VecDeque<(String, T)>, id: &str, value: T) {
+    recent.retain(|it| it.0 != id);
+    recent.push_front((id.to_owned(), value));
+    recent.truncate(REMEMBERED_IMPORTS_MAX);
+}
+
 impl Copier {
     /// Submits a job to the writer, and returns once a second region has the result. `audit` runs before any change.
     pub async fn submit(
@@ -279,12 +281,11 @@ impl Copier {
         sink: &Sink,
         session: &SessionState,
         work: ImportJob,
-        order: BatchOrder,
+        order: BatchOrder<'_>,
         audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
     ) -> Result<ImportJobResult, BatchImportError> {
-        let id = work.note().map(|it| it.id.clone()).unwrap_or_default();
         if let Some(number) = order.after {
-            self.imports.wait_for_batch(&id, number).await?;
+            self.imports.wait_for_batch(order.import, number).await?;
         }
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
@@ -314,7 +315,7 @@ impl Copier {
                 Err(_) => return Err(BatchImportError::NotWriter),
             }
         };
-        order.number.into_iter().for_each(|number| self.imports.record_batch(&id, number));
+        order.number.into_iter().for_each(|number| self.imports.record_batch(order.import, number));
         let (end, mut views) = (sink.view().end.seq, sink.watch());
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         while !is_dry && last_replicated_seq(sink, session) < end {
