@@ -2,7 +2,7 @@
 
 mod columns;
 
-pub use columns::{TradeColumns, TradeRun, TradeValues};
+pub use columns::{TradeColumns, TradeRun, TradeValues, id_spans};
 
 use crate::export::TextBuilder;
 use crate::file::{self, ColumnType, Effort, FileError, Layout, decimal_type, time_type};

@@ -4,7 +4,7 @@
 
 use super::batch::{Group, ROWS_MAX, synthetic_id_at};
 use super::source::VenueName;
-use crate::trades::{TableTrade, TradeColumns};
+use crate::trades::{TableTrade, TradeColumns, id_spans};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
@@ -123,9 +123,8 @@ impl IdRuns {
     pub fn add(&mut self, group: &Group) {
         let runs = self.0.entry(group.source()).or_default();
         let mut times_us = group.trades.times_us().iter().copied();
-        for run in group.trades.ids().chunk_by(|a, b| a + 1 == *b) {
-            let ids = IdSpan { first: run[0], last: run[run.len() - 1] };
-            let times = times_us.by_ref().take(run.len());
+        for ids in id_spans(group.trades.ids()) {
+            let times = times_us.by_ref().take((ids.last - ids.first) as usize + 1);
             let (first_us, last_us) =
                 times.fold((u64::MAX, 0), |(a, b), it| (a.min(it), b.max(it)));
             runs.push(IdRun { ids, first_us, last_us });
@@ -293,7 +292,7 @@ fn sort_and_deduplicate(
             return Err(CollectError::SameId { source_name: source.to_owned(), id });
         }
     }
-    if trades.ids.chunk_by(|a, b| a + 1 == *b).count() > ID_RUNS_MAX {
+    if id_spans(&trades.ids).count() > ID_RUNS_MAX {
         return Err(CollectError::Sparse { source_name: source.to_owned() });
     }
     Ok(trades)

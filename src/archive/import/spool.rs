@@ -9,6 +9,7 @@
 use super::batch::{self, Group};
 use crate::external::{self, CandleGroup};
 use crate::intervals::Interval;
+use crate::trades::id_spans;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::marker::PhantomData;
@@ -232,7 +233,7 @@ impl SpooledGroup for Group {
 
     fn range_count(&self) -> usize {
         match self.synthetic_id_ranges.is_empty() {
-            true => self.trades.ids.chunk_by(|a, b| a + 1 == *b).count(),
+            true => id_spans(&self.trades.ids).count(),
             false => 1,
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{TableTrade, Taker};
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -30,6 +31,12 @@ pub struct TradeColumns {
     pub(crate) prices: Vec<i128>,
     pub(crate) quantities: Vec<i128>,
     pub(crate) takers: Vec<Taker>,
+}
+
+/// Returns the runs of consecutive ids, in their order.
+pub fn id_spans(ids: &[u64]) -> impl Iterator<Item = IdSpan> + '_ {
+    let runs = ids.chunk_by(|a, b| a.checked_add(1) == Some(*b));
+    runs.map(|run| IdSpan { first: run[0], last: run[run.len() - 1] })
 }
 
 impl TradeColumns {

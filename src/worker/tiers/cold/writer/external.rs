@@ -4,7 +4,7 @@
 
 use super::import_jobs::ID_RANGES_MAX;
 use super::removal::Removal;
-use super::steps::{JobOutput, PlannedStep, STEP_TIME, StepResult};
+use super::steps::{BLOCKING_STEP_TIME, JobOutput, PlannedStep, StepResult};
 use super::{TableWriter, WriterError, to_id_spans, write_partitions};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
@@ -29,7 +29,7 @@ use cryptorun_core::wire::ImportedRows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The stored candles of one origin by source and interval, and then by open time.
 type StoredCandles = BTreeMap<(String, Interval), BTreeMap<u64, TableCandle>>;
@@ -130,8 +130,8 @@ impl TableWriter {
         });
         let (mut files, spans) = read.await?;
         files.retain(|file| !checked_files.contains(&file.hash));
-        let work = move |folder: &Folder| {
-            let rewritten = Rewritten::without(folder, files, Some(&note.id), u64::MAX)?;
+        let work = move |folder: &Folder, budget| {
+            let rewritten = Rewritten::without(folder, files, Some(&note.id), u64::MAX, budget)?;
             let released = minutes_of_spans(&spans, |_, _| 0..u64::MAX);
             Ok(CandleRevertStep { note, checked_files, released, rewritten })
         };
@@ -147,7 +147,9 @@ impl TableWriter {
     ) -> Result<VersionEntry, WriterError> {
         let spans = self.versions().run_query(|store| store.external_spans(u64::MAX)).await?;
         let released = minutes_of_spans(&spans, |_, span| 0..span.interval.ceil(before_us));
-        let remove = move |folder: &Folder| Rewritten::without(folder, files, None, before_us);
+        let remove = move |folder: &Folder| {
+            Rewritten::without(folder, files, None, before_us, BLOCKING_STEP_TIME)
+        };
         let Rewritten { replaced, remainders, .. } = self.run_blocking(remove).await??;
         let notes =
             VersionNotes { released: to_id_spans(released), corrects: true, ..Default::default() };
@@ -220,10 +222,11 @@ impl Rewritten {
         files: Vec<DataFile>,
         import: Option<&str>,
         before_us: u64,
+        budget: Duration,
     ) -> Result<Self, WriterError> {
         let (mut done, begun) = (Self::default(), Instant::now());
         for file in files {
-            if !done.checked.is_empty() && begun.elapsed() > STEP_TIME {
+            if !done.checked.is_empty() && begun.elapsed() > budget {
                 return Ok(Self { has_more: true, ..done });
             }
             done.checked.push(file.hash);

@@ -4,7 +4,7 @@
 //! and only once the table is proven to have all of their live trades.
 
 use super::datasets::{write_longer_candles, write_minute_candles};
-use super::steps::{JobOutput, PlannedStep, STEP_TIME, StepResult};
+use super::steps::{JobOutput, PlannedStep, StepResult};
 use super::{TableWriter, WriterError, contains, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
@@ -20,14 +20,14 @@ use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::series::{self, MinuteSum};
-use cryptorun_archive::trades::TradeRun;
+use cryptorun_archive::trades::{TradeRun, id_spans};
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Row budget for one step. A day with more trades is rebuilt in parts, which end where a file begins.
 const ROWS_PER_STEP: u64 = if cfg!(test) { 200 } else { 2_000_000 };
@@ -46,6 +46,12 @@ struct StaleDay {
     trade_files: Vec<DataFile>,
     minute_candle_files: Vec<DataFile>,
     longer_candle_files: Vec<DataFile>,
+}
+
+impl StaleDay {
+    fn date(&self) -> String {
+        partition_date(WallTime(self.times.start / 1000))
+    }
 }
 
 struct RebuildStep {
@@ -87,6 +93,8 @@ struct Rebuilt {
     /// The changes to `candles` and to `candles_by_interval`.
     changes: [TableChange; 2],
     minutes: IdsBySource,
+    /// The dates that the step reached within its time budget.
+    dates: BTreeSet<String>,
     has_more: bool,
 }
 
@@ -109,21 +117,27 @@ impl TableWriter {
             RebuildStep::plan(store, boundaries, proofs, now_us, has_taker_volume)
         };
         let Some(step) = self.versions().run_query(plan).await? else { return Ok(None) };
-        let dates = step.days.iter().map(|day| partition_date(WallTime(day.times.start / 1000)));
+        let dates = step.days.iter().map(StaleDay::date);
         let partitions =
             dates.flat_map(|date| [TRADES, CANDLES, INTERVALS].map(|it| (it, date.clone())));
-        Ok(Some(PlannedStep::new(partitions.collect(), move |folder| step.run(folder))))
+        Ok(Some(PlannedStep::new(partitions.collect(), move |folder, budget| {
+            step.run(folder, budget)
+        })))
     }
 }
 
 #[async_trait]
 impl StepResult for Rebuilt {
+    fn depends_on(&self, date: &str) -> bool {
+        self.dates.contains(date)
+    }
+
     async fn commit(
         self: Box<Self>,
         writer: &mut TableWriter,
         token: Token,
     ) -> Result<JobOutput, WriterError> {
-        let Self { changes, minutes: rebuilt, has_more } = *self;
+        let Self { changes, minutes: rebuilt, has_more, .. } = *self;
         if let Some(writing) = &mut writer.writing {
             writing.boundary_minutes.retain(|source, minutes| {
                 rebuilt.get(source).into_iter().for_each(|done| *minutes = minutes.without(done));
@@ -220,12 +234,13 @@ impl RebuildStep {
     }
 
     /// Rebuilds days until the time budget is spent.
-    fn run(&self, folder: &Folder) -> Result<Rebuilt, WriterError> {
+    fn run(&self, folder: &Folder, budget: Duration) -> Result<Rebuilt, WriterError> {
         let (mut rebuilt, begun) = (Rebuilt::default(), Instant::now());
         for day in &self.days {
-            if rebuilt.minutes.values().any(|it| !it.is_empty()) && begun.elapsed() > STEP_TIME {
+            if rebuilt.minutes.values().any(|it| !it.is_empty()) && begun.elapsed() > budget {
                 return Ok(Rebuilt { has_more: true, ..rebuilt });
             }
+            rebuilt.dates.insert(day.date());
             let waiting = self.rebuild(folder, day, &mut rebuilt.changes)?;
             for (source, minutes) in &day.stale_minutes {
                 let done = waiting.get(source).map_or(minutes.clone(), |it| minutes.without(it));
@@ -451,9 +466,8 @@ impl RebuildStep {
                     has_imported: false,
                 });
             rows.clone().skip(1).for_each(|row| summed.sum.add(trades.row(row)));
-            for consecutive in trades.ids()[rows].chunk_by(|a, b| a + 1 == *b) {
-                let ids =
-                    IdRange { first: consecutive[0], last: consecutive[consecutive.len() - 1] };
+            for span in id_spans(&trades.ids()[rows]) {
+                let ids = IdRange { first: span.first, last: span.last };
                 summed.has_live |= !imported.is_some_and(|it| it.contains_all(ids));
                 summed.has_imported |= imported.is_some_and(|it| it.contains_any(ids));
             }

@@ -6,7 +6,7 @@
 use super::import_jobs::stale_minutes;
 use super::neighbours::{add_minutes_of, all_trade_files, neighbour_ids};
 use super::repairs::write_remainder;
-use super::steps::{JobOutput, PlannedStep, STEP_TIME, StepResult};
+use super::steps::{JobOutput, PlannedStep, StepResult};
 use super::{TableWriter, WriterError, to_id_spans};
 use crate::ingest::model::IdRange;
 use crate::tiers::cold::TRADES;
@@ -16,12 +16,12 @@ use crate::tiers::cold::versions::IdsBySource;
 use async_trait::async_trait;
 use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::{self, TradeRun};
+use cryptorun_archive::trades::{self, TradeRun, id_spans};
 use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A removal in progress.
 #[derive(Clone, Default)]
@@ -109,9 +109,9 @@ impl TableWriter {
                 && !removal.checked_files.contains(&file.hash)
         };
         let candidates: Vec<DataFile> = all_files.iter().filter(is_candidate).cloned().collect();
-        let work = move |folder: &Folder| {
+        let work = move |folder: &Folder, budget| {
             let mut step = RemovalStep { removal, note, ..RemovalStep::default() };
-            step.remove_from_files(folder, candidates)?;
+            step.remove_from_files(folder, candidates, budget)?;
             let neighbours = neighbour_ids(&step.ids, &stored_ids);
             step.stale_minutes = add_minutes_of(folder, all_files, neighbours, step.stale_minutes)?;
             Ok(step)
@@ -161,10 +161,11 @@ impl RemovalStep {
         &mut self,
         folder: &Folder,
         files: Vec<DataFile>,
+        budget: Duration,
     ) -> Result<(), WriterError> {
         let begun = Instant::now();
         for (index, file) in files.into_iter().enumerate() {
-            self.has_more = index > 0 && begun.elapsed() > STEP_TIME;
+            self.has_more = index > 0 && begun.elapsed() > budget;
             if self.has_more {
                 break;
             }
@@ -184,29 +185,29 @@ impl RemovalStep {
             for run in runs {
                 let source = run.source();
                 let Some(ids) = ids.get(&source) else { continue };
-                let found: Vec<_> = run.trades.iter().filter(|it| ids.contains(it.id)).collect();
+                let found = run.trades.iter().filter(|it| ids.contains(it.id));
+                let (found, times_us): (Vec<_>, Vec<_>) = found.map(|it| (it.id, it.at_us)).unzip();
                 if found.is_empty() {
                     continue;
                 }
                 count += found.len() as u64;
                 *self.removed_rows_by_source.entry(source.clone()).or_default() +=
                     found.len() as u64;
-                let stale = stale_minutes(found.iter().map(|it| it.at_us));
+                let stale = stale_minutes(times_us.into_iter());
                 self.stale_minutes.entry(source.clone()).or_default().insert_all(&stale);
                 // Record only real trade ids here. The time-based ids of rows without a trade id are removed as whole
                 // ranges in the last step.
                 let released = self.ids.entry(source).or_default();
-                for consecutive in found.chunk_by(|a, b| a.id + 1 == b.id) {
-                    let (first, last) = (consecutive[0].id, consecutive[consecutive.len() - 1].id);
-                    if !is_synthetic_id(first) {
-                        released.insert_range(IdRange { first, last });
-                    }
+                for span in id_spans(&found).filter(|it| !is_synthetic_id(it.first)) {
+                    released.insert_range(IdRange { first: span.first, last: span.last });
                 }
             }
         }
         if count > 0 && count < file.rows {
             let remove = |run: &mut TradeRun| {
-                if let Some(ids) = ids.get(&run.source()) {
+                if let Some(ids) = ids.get(&run.source())
+                    && run.trades.ids().iter().any(|id| ids.contains(*id))
+                {
                     run.trades.edit(|rows| rows.retain(|it| !ids.contains(it.id)));
                 }
             };

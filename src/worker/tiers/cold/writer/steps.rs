@@ -15,13 +15,16 @@ use async_trait::async_trait;
 use cryptorun_archive::version::ImportNote;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-/// The time budget for one step, which limits how long other imports wait and how much work a failover loses.
-pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
+/// The time budget for one step, which limits how long other imports wait and how much work a failover loses. Each step
+/// also costs a commit and its copies, so a much shorter one makes a long job slower.
+const STEP_TIME: Duration = Duration::from_secs(1);
+/// The time budget for work that the writer waits for.
+pub(super) const BLOCKING_STEP_TIME: Duration = Duration::from_millis(250);
 
 /// The versions to write for an import job, and the job's reply.
 pub(super) type JobOutput = (Vec<VersionEntry>, ImportJobResult);
@@ -36,26 +39,34 @@ pub(super) enum LongJob {
 
 /// The name of a table and the date of one of its partitions.
 pub(super) type Partition = (&'static str, String);
+type FilesByPartition = BTreeMap<Partition, Vec<Hash>>;
 type WorkResult = Result<Box<dyn StepResult>, WriterError>;
+/// Does a step's file work within a time budget.
+type Work = Box<dyn FnOnce(&Folder, Duration) -> WorkResult + Send>;
 
 pub(super) struct PlannedStep {
-    /// The partitions on whose files the result depends.
+    /// The partitions on whose files the result may depend.
     partitions: BTreeSet<Partition>,
-    work: Box<dyn FnOnce(&Folder) -> WorkResult + Send>,
+    work: Work,
 }
 
 impl PlannedStep {
     pub fn new<R: StepResult + 'static>(
         partitions: BTreeSet<Partition>,
-        work: impl FnOnce(&Folder) -> Result<R, WriterError> + Send + 'static,
+        work: impl FnOnce(&Folder, Duration) -> Result<R, WriterError> + Send + 'static,
     ) -> Self {
-        Self { partitions, work: Box::new(|folder| Ok(Box::new(work(folder)?))) }
+        Self { partitions, work: Box::new(|folder, budget| Ok(Box::new(work(folder, budget)?))) }
     }
 }
 
 /// The result of a step whose files are written.
 #[async_trait]
 pub(super) trait StepResult: Send {
+    /// Returns whether the result depends on the planned partitions of a date.
+    fn depends_on(&self, _date: &str) -> bool {
+        true
+    }
+
     /// Builds the step's versions, and updates the writer's state.
     async fn commit(
         self: Box<Self>,
@@ -68,8 +79,7 @@ pub(super) struct RunningStep {
     job: LongJob,
     /// `None` for work that no client waits for.
     answer: Option<ImportResultSender>,
-    partitions: BTreeSet<Partition>,
-    files_read: Vec<Hash>,
+    planned_files: FilesByPartition,
     done: oneshot::Receiver<WorkResult>,
     /// Whether the writer was woken for other work, which had to wait.
     has_deferred_work: bool,
@@ -93,7 +103,11 @@ impl TableWriter {
         job: LongJob,
         answer: Option<ImportResultSender>,
     ) -> Option<FinishedJob> {
-        let (PlannedStep { partitions, work }, files_read) = match self.plan_step(&job).await {
+        let plan = async {
+            let Some(step) = self.plan_step(&job).await? else { return Ok(None) };
+            Ok(Some((step.work, self.files_of(step.partitions).await?)))
+        };
+        let (work, planned_files) = match plan.await {
             Ok(Some(planned)) => planned,
             unplanned => {
                 return Some(FinishedJob { output: unplanned.map(|_| Default::default()), answer });
@@ -101,17 +115,11 @@ impl TableWriter {
         };
         let (copier, (reply, done)) = (Arc::clone(&self.copier), oneshot::channel());
         drop(self.versions().spawn_blocking("import step", move || {
-            drop(reply.send(work(&copier.folder)));
+            drop(reply.send(work(&copier.folder, STEP_TIME)));
             copier.imports.work_available.notify_one();
         }));
-        self.running_step = Some(RunningStep {
-            job,
-            answer,
-            partitions,
-            files_read,
-            done,
-            has_deferred_work: false,
-        });
+        self.running_step =
+            Some(RunningStep { job, answer, planned_files, done, has_deferred_work: false });
         None
     }
 
@@ -132,11 +140,15 @@ impl TableWriter {
         if step.has_deferred_work || self.copier.imports.has_waiting_job() {
             self.copier.imports.work_available.notify_one();
         }
+        let mut read = step.planned_files;
+        read.retain(|(_, date), _| result.as_ref().map_or(true, |it| it.depends_on(date)));
         let commit = async {
-            let result = match self.files_of(&step.partitions).await? == step.files_read {
+            let result = match self.files_of(read.keys().cloned().collect()).await? == read {
                 true => result?,
                 false => match self.plan_step(&step.job).await? {
-                    Some((again, _)) => self.run_blocking(again.work).await??,
+                    Some(PlannedStep { work, .. }) => {
+                        self.run_blocking(move |folder| work(folder, BLOCKING_STEP_TIME)).await??
+                    }
                     None => return Ok(Default::default()),
                 },
             };
@@ -145,29 +157,24 @@ impl TableWriter {
         Some(FinishedJob { output: commit.await, answer: step.answer })
     }
 
-    /// Returns a job's next step, with the files that its partitions have now.
-    async fn plan_step(
-        &self,
-        job: &LongJob,
-    ) -> Result<Option<(PlannedStep, Vec<Hash>)>, BatchImportError> {
-        let planned = match job {
+    async fn plan_step(&self, job: &LongJob) -> Result<Option<PlannedStep>, BatchImportError> {
+        Ok(match job {
             LongJob::Revert(note) => self.plan_revert(ImportNote::clone(note)).await?,
             LongJob::RemoveReplaced => Some(self.plan_removal_of_replaced().await?),
             LongJob::Rebuild => self.plan_rebuild().await?,
-        };
-        let Some(step) = planned else { return Ok(None) };
-        let files = self.files_of(&step.partitions).await?;
-        Ok(Some((step, files)))
+        })
     }
 
-    async fn files_of(&self, partitions: &BTreeSet<Partition>) -> Result<Vec<Hash>, WriterError> {
-        let partitions = partitions.clone();
+    async fn files_of(
+        &self,
+        partitions: BTreeSet<Partition>,
+    ) -> Result<FilesByPartition, WriterError> {
         let read = move |store: &mut VersionStore| {
-            let mut hashes = Vec::new();
-            for (table, date) in partitions {
-                hashes.extend(store.live_files_of(table, &date)?.iter().map(|it| it.file.hash));
-            }
-            Ok::<_, StoreError>(hashes)
+            let list = |(table, date): Partition| {
+                let files = store.live_files_of(table, &date)?;
+                Ok(((table, date), files.iter().map(|it| it.file.hash).collect()))
+            };
+            partitions.into_iter().map(list).collect::<Result<_, StoreError>>()
         };
         Ok(self.versions().run_query(read).await?)
     }
