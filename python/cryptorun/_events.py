@@ -73,7 +73,8 @@ class Delivered:
 
     def __init__(self) -> None:
         self._ids: dict[Source, list[IdRange]] = {}
-        self._candles: dict[int, None] = {}
+        # The hashes of each candle's delivered states, in their order.
+        self._candles: dict[tuple[str, str, datetime], list[int]] = {}
 
     def add(self, event: Trade | Candle) -> bool:
         """Records an event, and returns whether it is new."""
@@ -101,9 +102,11 @@ class Delivered:
         return True
 
     def _add_candle(self, candle: Candle) -> bool:
-        if hash(candle) in self._candles:
+        states = self._candles.setdefault((candle.venue, candle.symbol, candle.time), [])
+        # A candle can lose its proof and regain it. Any other earlier state is a repeat by a region that is behind.
+        if hash(candle) in (states[-1:] if candle.complete else states):
             return False
-        self._candles[hash(candle)] = None
+        states.append(hash(candle))
         if len(self._candles) > CANDLES_MAX:
-            self._candles = dict.fromkeys(list(self._candles)[CANDLES_MAX // 2 :])
+            self._candles = dict(list(self._candles.items())[CANDLES_MAX // 2 :])
         return True

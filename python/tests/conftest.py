@@ -1,6 +1,7 @@
 """Starts the cluster that the tests share. `CRYPTORUN_PROGRAM` names another binary than the release build."""
 
 import os
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ def world():
         running.configure(lambda config: config["scopes"]["warm/global"].update(mode="auto"))
         # The demo only warns if it cannot import its history, and these tests need it. Stored rows are not added twice.
         wait_for("complete coverage", lambda: running.attempt("data", "coverage").returncode == 0, 120)
+        running.ready_at = datetime.now(UTC)
         running.run("cold", "import", str(running.data / "simulated-history.csv"))
         yield running
 

@@ -79,3 +79,13 @@ def test_repeated_trades_are_recognized_in_any_order():
     numbers = [5, 6, 9, 6, 3, 8, 5, 4, 9, 12]
     assert [it for it in numbers if delivered.add(trade(it))] == [5, 6, 9, 3, 8, 4, 12]
     assert [(before.second, after.second) for _, before, after in delivered.holes()] == [(6, 8), (9, 12)]
+
+
+def test_a_candle_comes_again_only_if_it_is_new_or_regains_its_proof():
+    def candle(quality):
+        values = [1.0] * 7
+        return cryptorun.Candle("kraken", "BTC/USD", "1m", NOON, *values, 3, quality == "proven", quality, "", "trades")
+
+    delivered = Delivered()
+    sent = ["provisional", "proven", "provisional", "proven", "unknown", "proven", "proven"]
+    assert [it for it in sent if delivered.add(candle(it))] == ["provisional", "proven", "unknown", "proven"]

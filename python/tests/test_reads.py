@@ -3,6 +3,7 @@
 import gzip
 import io
 import json
+import shutil
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
@@ -96,6 +97,15 @@ def test_errors_have_their_own_types(market, act_as):
     with pytest.raises(cryptorun.Refused) as refused:
         cryptorun.connect().candles(PAIRS)
     assert refused.value.status == 403
+
+
+def test_a_worker_with_a_revoked_certificate_is_not_read(world, market, tmp_path, monkeypatch):
+    authority = shutil.copytree(world.data / "pki/authority", tmp_path / "ca")
+    world.run("pki", "revoke", str(authority), str(world.data / "pki/worker-us-east-1/cert.pem"))
+    assert market.candles(PAIRS).region == "us-east-1"
+    monkeypatch.setenv("CRYPTORUN_CRL", str(authority / "crl.pem"))
+    with cryptorun.connect(region="us-east-1") as careful:
+        assert careful.candles(PAIRS).region != "us-east-1"
 
 
 def test_the_examples_and_the_manual_run(world, market):

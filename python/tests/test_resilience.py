@@ -1,11 +1,13 @@
 """A reader, a stream and a lease while the cluster changes. These tests run last, because they move the scopes."""
 
+import json
 import signal
 import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from threading import Event
 
 import pytest
@@ -15,6 +17,32 @@ from world import SCOPE, example, wait_for
 
 EAST, WEST, EUROPE = "us-east-1", "us-west-2", "eu-west-1"
 PAIRS = ["BTC/USD", "ETH/USD"]
+MINUTE = timedelta(minutes=1)
+
+
+def minute_of(instant):
+    return instant.replace(second=0, microsecond=0)
+
+
+@pytest.mark.parametrize("is_reset", [False, True], ids=["hole", "reset"])
+def test_a_stream_reads_the_trades_that_its_worker_did_not_send(market, is_reset):
+    withheld = []
+
+    def with_a_gap(messages):
+        trades = (it for it in messages if it.get("event") == "trade")
+        yield from islice(trades, 3)
+        withheld.extend(json.loads(it["data"])["id"] for it in islice(trades, 5))
+        if is_reset:
+            yield {"event": "reset"}
+            yield from trades
+        yield next(trades)
+        raise ConnectionError
+
+    with market.stream("BTC/USD", venues="kraken", events="trades") as stream:
+        stream._messages = with_a_gap(stream._messages)
+        ids = [it.id for it in islice(stream, 20)]
+    assert len(withheld) == 5 and set(withheld) < set(ids)
+    assert len(set(ids)) == 20
 
 
 def test_a_lease_is_held_in_one_region_and_ends_with_its_program(world, act_as):
@@ -75,14 +103,15 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
             world.configure(change)
             world.run("lab", "kill", f"worker-{stream.region}")
             end = datetime.now(UTC)
-            last_minute = max(end - timedelta(minutes=1), begun).replace(second=0, microsecond=0)
-            query = {"venues": "kraken", "since": begun.replace(second=0, microsecond=0), "exact": True}
+            # The minute in which the cluster began to record lacks its first trades, and never becomes complete.
+            since = minute_of(max(begun, world.ready_at + MINUTE))
+            query = {"venues": "kraken", "since": since, "until": max(minute_of(end), since + MINUTE), "exact": True}
 
             def proven_candles():
-                rows = market.candles(PAIRS, until=last_minute + timedelta(minutes=1), **query).to_arrow().to_pylist()
+                rows = market.candles(PAIRS, **query).to_arrow().to_pylist()
                 return all(it["complete"] for it in rows) and rows
 
-            candles = wait_for("proven candles", proven_candles, 120)
+            candles = wait_for("proven candles", proven_candles, 180)
             time.sleep(3)
             settled = datetime.now(UTC)
             wait_for("the last events", lambda: has_caught_up(settled))
@@ -92,7 +121,12 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
         reading.result()
 
     assert len(regions) > 1
-    assert [event for event, count in Counter(events).items() if count > 1] == []
+    last_sent = {}
+    for candle in (it for it in events if isinstance(it, cryptorun.Candle)):
+        assert last_sent.get((candle.symbol, candle.time)) != candle
+        last_sent[candle.symbol, candle.time] = candle
+    # Only a candle that regains its proof may come again.
+    assert [it for it, count in Counter(events).items() if count > 1 and not getattr(it, "complete", False)] == []
     for symbol in PAIRS:
         trades = {it.id: it for it in events if isinstance(it, cryptorun.Trade) and it.symbol == symbol}
         stored = market.trades(symbol, venues="kraken", since=begun, until=end, exact=True).to_arrow().to_pylist()
@@ -100,7 +134,6 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
         ids = sorted(it["id"] for it in stored)
         assert len(ids) > 20 and ids == list(range(ids[0], ids[-1] + 1))
         assert [trades.get(it["id"]) for it in stored] == [cryptorun.Trade(**it) for it in stored]
-    last_sent = {(it.symbol, it.time): it for it in events if isinstance(it, cryptorun.Candle)}
     for row in candles:
         sent = last_sent[row["symbol"], row["time"]]
         assert (sent.close, sent.volume, sent.trades) == (row["close"], row["volume"], row["trades"])
