@@ -3,7 +3,7 @@
 import http.client
 import json
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import pyarrow
 
@@ -70,7 +70,7 @@ class Result:
         """Returns a data frame whose text columns are categorical. It needs the package `polars`."""
         import polars
 
-        return polars.DataFrame(self._table)
+        return cast(polars.DataFrame, polars.from_arrow(self._table, rechunk=False))
 
 
 class ResponseFile:
