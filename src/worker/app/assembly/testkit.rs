@@ -250,6 +250,8 @@ impl TestWorkers {
             spawn: Arc::new(TokioSpawn),
             disk: Arc::new(disk.clone()),
         };
+        // Without modification times, the cleaner would take a file that awaits its commit for an old stray one.
+        disk.set_clock(Arc::clone(&platform.clock));
         let edge =
             Arc::new(FakeConnections { workers: self.clone(), region, peers: Mutex::default() });
         let located = Arc::clone(&edge);
