@@ -4,6 +4,7 @@
 
 Each program runs `commands` against a demo of its own. New fields are compatible. A missing field, a field
 that became null, a list that became empty and any other exit code must be listed in `differences.toml`.
+The new program must also import into each release that has history tables.
 """
 
 import json
@@ -17,12 +18,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from world import demo
+from world import check, demo
 
 RELEASED = Path(__file__).resolve().parent
 COMMITS = (RELEASED / "commits").read_text().split()
 # Long enough for a closed candle and a table version.
 HISTORY_SECONDS = 80
+# More than two batches.
+IMPORTED_ROWS = 250_000
 KINDS = {"int": "number", "float": "number"}
 
 Result = subprocess.CompletedProcess[str]
@@ -45,8 +48,22 @@ def main(*programs: str) -> int:
     for program in released:
         commit = program[-7:]
         problems += compare(commit, answers(program, commands(commit)), today)
+        if any(" cold import " in it.typed for it in commands(commit)):
+            check_import(new, program)
     print(*problems, f"{len(today)} commands, {len(released)} releases, {len(problems)} problems", sep="\n")
     return 1 if problems else 0
+
+
+def check_import(new: str, released: str) -> None:
+    """Imports a file twice with the new program, into a released cluster."""
+    with demo(Path(released), "--rtt=5/9/10") as world:
+        file = world.folder / "OLDUSD.csv"
+        rows = (f"{number + 1},{1_690_000_000 + number // 10},5.8,1\n" for number in range(IMPORTED_ROWS))
+        file.write_text("id,time,price,quantity\n" + "".join(rows))
+        command = [new, "cold", "import", str(file), "--source", "example", "-o", "json"]
+        for count in ("new", "known"):
+            (source,) = json.loads(subprocess.check_output(command, env=world.identity("ana"), timeout=300))["sources"]
+            check(f"{released[-7:]} reports every imported row as {count}", source[count] == IMPORTED_ROWS, source)
 
 
 def commands(commit: str) -> list[Command]:
