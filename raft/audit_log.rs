@@ -162,7 +162,7 @@ impl AuditLog {
         };
         let mut entries = Vec::new();
         while entries.len() < max {
-            let wanted = INDEX_STRIDE as usize + max - entries.len();
+            let wanted = (max - entries.len()).saturating_add(INDEX_STRIDE as usize);
             let bytes = wanted.saturating_mul(ENTRY_BYTES).min(READ_BYTES_MAX);
             let records = self.log.read(at, bytes).map_err(io::Error::other)?;
             let Some(end) = records.last().map(|record| record.next) else { break };
