@@ -2,6 +2,7 @@
 //!
 //! Exit codes are listed in `docs/cli.md`.
 
+mod init;
 mod manual;
 mod roles;
 
@@ -63,6 +64,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    if init::is_process_one() {
+        return init::run();
+    }
     // Processes that `start` or the demo runs must not outlive it.
     if let Err(error) = cryptorun_platform::supervisor::die_with_parent() {
         eprintln!("error: {error}");

@@ -25,6 +25,7 @@ pub mod net;
 pub mod pem;
 #[cfg(feature = "server")]
 pub mod pki;
+pub mod processes;
 pub mod random;
 #[cfg(feature = "server")]
 pub mod segments;

@@ -8,6 +8,7 @@
 use super::{map_io_error, processes};
 use clap::Args;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
+use cryptorun_platform::processes::reap;
 use cryptorun_view::failure::Failure;
 use rustix::process::{Pid, Signal, WaitStatus, kill_process_group};
 use serde::{Deserialize, Serialize};
@@ -94,7 +95,7 @@ impl Guard {
     /// still be running, so all remaining descendants of this process are killed too.
     pub async fn finish(mut self, report: Option<ProgramExit>) {
         drop(self.process.kill().await);
-        while report.is_none() && processes::reap(|_, _| ()) {
+        while report.is_none() && reap(|_, _| ()) {
             processes::kill_children();
             tokio::time::sleep(KILL_INTERVAL).await;
         }
@@ -172,7 +173,7 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Progra
     };
     let (mut ending, mut grace_ends, mut has_wrapper) = (None, None, true);
     loop {
-        let remains = processes::reap(|pid, status| {
+        let remains = reap(|pid, status| {
             ending = ending.or((pid == program).then(|| ProgramExit::of(status)));
         });
         let now = SystemClock.boot();

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use rustix::io::Errno;
-use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use rustix::process::{self, Pid, Signal};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -78,18 +78,6 @@ pub fn report_start_failure(name: &OsStr, error: &io::Error) -> u8 {
 /// Makes this process the parent of every descendant whose own parent exits.
 pub fn adopt_orphans() -> io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
-}
-
-/// Collects the children that have exited. Returns whether any child remains.
-pub fn reap(mut exited: impl FnMut(Pid, WaitStatus)) -> bool {
-    loop {
-        match process::wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, status))) => exited(pid, status),
-            Ok(None) => return true,
-            Err(Errno::INTR) => {}
-            Err(_) => return false,
-        }
-    }
 }
 
 /// Kills this process's children. After [`adopt_orphans`], their children become this process's children, so repeated

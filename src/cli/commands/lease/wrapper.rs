@@ -8,18 +8,18 @@ use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::backoff::Backoff;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::processes::{Signals, listen_for_signals};
 use cryptorun_platform::random::OsRandom;
 use cryptorun_view::args::{ClientArgs, parse_span};
 use cryptorun_view::client::credentials;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
+use futures_util::StreamExt;
 use rustix::process::Signal;
 use std::ffi::OsString;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Upper limit of `--grace`. A switchover waits for the program to stop, and is rolled back if that takes 30 s.
 const GRACE_MAX: Duration = Duration::from_secs(25);
@@ -81,7 +81,7 @@ struct Wrapper {
     args: Run,
     region: String,
     candidate: Candidate,
-    signals: SelectAll<BoxStream<'static, Signal>>,
+    signals: Signals,
 }
 
 pub async fn run(args: Run, client: &ClientArgs) -> Result<u8, Failure> {
@@ -92,7 +92,8 @@ pub async fn run(args: Run, client: &ClientArgs) -> Result<u8, Failure> {
     }
     let (endpoints, tls) = credentials(client)?;
     processes::adopt_orphans().map_err(map_io_error("supervise a program"))?;
-    let signals = signals().map_err(map_io_error("listen for signals"))?;
+    let signals = listen_for_signals(STOP_SIGNALS.into_iter().chain(FORWARD_ONLY_SIGNALS))
+        .map_err(map_io_error("listen for signals"))?;
     let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;
     let mut wrapper = Wrapper { args, region: tls.id().region, candidate, signals };
     let code = if wrapper.args.once { wrapper.run_once().await } else { wrapper.run().await };
@@ -285,19 +286,9 @@ impl RunOutcome {
     }
 }
 
-fn signals() -> io::Result<SelectAll<BoxStream<'static, Signal>>> {
-    let listen = |wanted: Signal| {
-        let mut listener = signal(SignalKind::from_raw(wanted.as_raw()))?;
-        Ok(stream::poll_fn(move |context| listener.poll_recv(context))
-            .map(move |()| wanted)
-            .boxed())
-    };
-    STOP_SIGNALS.into_iter().chain(FORWARD_ONLY_SIGNALS).map(listen).collect()
-}
-
 /// Waits for a signal that stops `lease run`. Other signals are ignored, because there is no running program to forward
 /// them to.
-async fn stop_signal(signals: &mut SelectAll<BoxStream<'static, Signal>>) {
+async fn stop_signal(signals: &mut Signals) {
     while signals.next().await.is_some_and(|signal| !STOP_SIGNALS.contains(&signal)) {}
 }
 
