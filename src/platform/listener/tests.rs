@@ -333,7 +333,7 @@ fn exposed_key_is_rejected_with_its_path_and_mode() {
     let pki = TestPki::new();
     let folder = pki.write("n1", &pki.leaf(&id(IdentityClass::Node, "n1")));
     let key = folder.join("key.pem");
-    for mode in [0o640, 0o604, 0o660] {
+    for mode in [0o644, 0o604, 0o660] {
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode)).unwrap();
         let error = TlsStore::load(TlsFiles::in_folder(&folder)).err().unwrap().to_string();
         assert!(error.contains(&key.display().to_string()), "{error}");

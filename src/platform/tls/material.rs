@@ -28,7 +28,10 @@ use super::{Expect, Mismatch, Protocol, RefusedHandshakes, TlsFiles, explain};
 pub enum TlsError {
     #[error(transparent)]
     File(#[from] PemError),
-    #[error("private key {path} may be read by others (mode {mode:04o}): run chmod 600 {path}")]
+    #[error(
+        "private key {path} may be read by others (mode {mode:04o}): run chmod 600 {path}, or mount its \
+         Secret with defaultMode: 0440"
+    )]
     KeyMode { path: PathBuf, mode: u32 },
     #[error(
         "private key {path} is encrypted, and a service cannot prompt for a password: run openssl pkey \
@@ -332,11 +335,17 @@ fn read_crls(
     Ok(blocks.crls)
 }
 
+/// Returns whether a key's mode gives access to others. A group may read a key that root owns, because only root can
+/// have chosen that group. Kubernetes mounts a Secret in this way for a pod that does not run as root.
+fn is_key_exposed(owner: u32, mode: u32) -> bool {
+    mode & if owner == 0 { 0o037 } else { 0o077 } != 0
+}
+
 fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
     let meta = std::fs::metadata(path)
         .map_err(|source| PemError::Unreadable { path: path.to_owned(), source })?;
     let mode = meta.permissions().mode() & 0o7777;
-    if mode & 0o077 != 0 {
+    if is_key_exposed(meta.uid(), mode) {
         return Err(TlsError::KeyMode { path: path.to_owned(), mode });
     }
     let blocks = PemBlocks::read(path)?;
@@ -403,4 +412,19 @@ fn order_chain(
     }
     ordered.extend(rest);
     ordered
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_key_exposed;
+
+    #[test]
+    fn a_group_may_read_only_a_key_that_root_owns() {
+        for (owner, mode) in [(0, 0o440), (0, 0o640), (0, 0o600), (1000, 0o400), (1000, 0o600)] {
+            assert!(!is_key_exposed(owner, mode), "{owner} {mode:o}");
+        }
+        for (owner, mode) in [(0, 0o444), (0, 0o660), (0, 0o602), (1000, 0o440), (1000, 0o604)] {
+            assert!(is_key_exposed(owner, mode), "{owner} {mode:o}");
+        }
+    }
 }
