@@ -87,9 +87,16 @@ def find(name: str | os.PathLike[str]) -> Path:
     raise ConfigurationError(f"unknown context '{name}'; known: {', '.join(sorted(known)) or 'none'}")
 
 
+def lasting_path(path: Path) -> Path:
+    """Resolves links, except those into the folder that Kubernetes deletes when a mounted Secret changes."""
+    real = path.resolve()
+    outer = Path(*(part for part in real.parts if not part.startswith("..")))
+    return outer if outer.resolve() == real else real
+
+
 def read(path: Path, endpoints: list[str] | None = None) -> Context:
     # A context may link to a bundle, whose paths are relative to its own folder.
-    path = path.resolve()
+    path = lasting_path(path)
     try:
         content = yaml.safe_load(path.read_bytes())
         files = [path.parent / Path(content[key]).expanduser() for key in ("ca", "cert", "key")]

@@ -89,3 +89,11 @@ def test_a_candle_comes_again_only_if_it_is_new_or_regains_its_proof():
     delivered = Delivered()
     sent = ["provisional", "proven", "provisional", "proven", "unknown", "proven", "proven"]
     assert [it for it in sent if delivered.add(candle(it))] == ["provisional", "proven", "unknown", "proven"]
+
+
+def test_a_context_in_a_mounted_secret_outlives_its_rotation(tmp_path):
+    (tmp_path / "..first").mkdir()
+    (tmp_path / "..first/context.yaml").write_text("{endpoints: [a:1], ca: ca.pem, cert: cert.pem, key: key.pem}")
+    (tmp_path / "..data").symlink_to("..first")
+    (tmp_path / "context.yaml").symlink_to("..data/context.yaml")
+    assert resolve(tmp_path).key == tmp_path.resolve() / "key.pem"

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Connection and output options.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ClientArgs {
-    /// Named context to use instead of the current one
+    /// Context to use instead of the current one: its name, or the path of a bundle
     #[arg(
         long,
         global = true,

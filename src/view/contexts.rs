@@ -9,6 +9,7 @@ use crate::failure::{Failure, settings_failure};
 use cryptorun_platform::disk::private;
 use cryptorun_platform::settings::Reader;
 use serde::Serialize;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 /// The name of the context file in a user bundle, the folder of credentials that `deploy render` writes for a user.
@@ -34,10 +35,10 @@ pub struct ContextFile {
 /// # Errors
 /// The bundle is unreadable, or the configuration folder is not writable.
 pub fn add_from_bundle(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
-    let file = if bundle.is_dir() { bundle.join(BUNDLE_FILE) } else { bundle.to_owned() };
+    let file = context_file_of(bundle);
     let name = name.unwrap_or(read(&file)?.name);
     let (target, path) =
-        (file.canonicalize().map_err(cannot_write(&file))?, new_context_path(&name)?);
+        (lasting_path(&file).map_err(cannot_write(&file))?, new_context_path(&name)?);
     let temporary = path.with_extension("new");
     drop(std::fs::remove_file(&temporary));
     let linked = std::os::unix::fs::symlink(target, &temporary);
@@ -72,7 +73,10 @@ pub fn resolve(given: &ClientArgs) -> Result<ClientArgs, Failure> {
         let signing_key = given.signing_key.clone().filter(|_| !is_mixed);
         return Ok(ClientArgs { signing_key, ..given.clone() });
     };
-    let profile = read(&existing_context_path(&name)?)?;
+    let profile = read(&match name.contains('/') {
+        true => context_file_of(&crate::signing::expand_home(Path::new(&name))),
+        false => existing_context_path(&name)?,
+    })?;
     let is_kept = |variable: &str, value: &str| {
         !value.is_empty() && (named.is_none() || std::env::var(variable).as_deref() != Ok(value))
     };
@@ -117,7 +121,7 @@ pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
 }
 
 pub fn read(path: &Path) -> Result<ContextFile, Failure> {
-    let real = path.canonicalize().unwrap_or_else(|_| path.read_link().unwrap_or(path.to_owned()));
+    let real = lasting_path(path).unwrap_or_else(|_| path.read_link().unwrap_or(path.to_owned()));
     let base = real.parent().unwrap_or(Path::new(""));
     let profile = Reader::open(&real).map_err(settings_failure)?.build(|r| {
         let [ca, cert, key] =
@@ -169,6 +173,19 @@ pub fn existing_context_path(name: &str) -> Result<PathBuf, Failure> {
         return Err(Failure::usage(format!("unknown context '{name}'; known: {known}")));
     }
     Ok(user_config_folder()?.join("contexts").join(format!("{name}.yaml")))
+}
+
+fn context_file_of(bundle: &Path) -> PathBuf {
+    if bundle.is_dir() { bundle.join(BUNDLE_FILE) } else { bundle.to_owned() }
+}
+
+/// Resolves a path's links, except those inside a Kubernetes volume. They lead to a folder such as `..2026_01_31…`,
+/// which is deleted when the Secret changes.
+fn lasting_path(path: &Path) -> std::io::Result<PathBuf> {
+    let real = path.canonicalize()?;
+    let is_lasting = |part: &&OsStr| !part.as_encoded_bytes().starts_with(b"..");
+    let outer: PathBuf = real.iter().filter(is_lasting).collect();
+    Ok(if outer.canonicalize().is_ok_and(|it| it == real) { outer } else { real })
 }
 
 /// Checks a new context's name, creates the folder and returns the file's path.
