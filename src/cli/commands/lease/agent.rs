@@ -1,6 +1,6 @@
 //! `lease agent`: holds a lease, or observes which region holds it, on behalf of long-running local programs.
 
-use super::endpoint::{HeldTokenAndDeadline, LeaseResponder, ListenAddress, Listener};
+use super::endpoint::{self, HeldTokenAndDeadline, LeaseResponder, ListenAddress, Listener};
 use super::map_io_error;
 use clap::Args;
 use cryptorun_client::api::{ApiError, Client};
@@ -16,9 +16,11 @@ use cryptorun_view::args::{ClientArgs, parse_region, parse_span};
 use cryptorun_view::client::credentials;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::text::list;
+use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// Allowed range of `--max-validity`. A switchover waits for the agent's last response to expire, and is rolled back if
 /// that takes 30 s.
@@ -33,6 +35,9 @@ pub struct Agent {
     /// Loopback address or path of a Unix socket
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7420")]
     listen: ListenAddress,
+    /// Also serve /live and /ready on this port of all addresses, for Kubernetes or a load balancer
+    #[arg(long, value_name = "PORT")]
+    probe_port: Option<NonZeroU16>,
     /// Follow an application scope instead of holding it
     #[arg(long)]
     follow: bool,
@@ -61,7 +66,12 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
         .map_err(map_io_error("listen on the address of --listen"))?;
     let responder =
         LeaseResponder::new(args.scope.clone(), args.max_validity, Arc::new(SystemClock));
-    let server = tokio::spawn(listener.serve(Arc::clone(&responder)));
+    let mut servers = JoinSet::new();
+    servers.spawn(listener.serve(Arc::clone(&responder)));
+    if let Some(port) = args.probe_port {
+        let server = endpoint::serve_probes(port.get(), Arc::clone(&responder));
+        servers.spawn(server.map_err(map_io_error("listen on the port of --probe-port"))?);
+    }
     let ended = if follows {
         tokio::spawn(Arc::clone(&tls).watch(shutdown.token()));
         let region = args.region.clone().unwrap_or_else(|| tls.id().region.into());
@@ -73,7 +83,7 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
         candidate.leave().await;
         ended
     };
-    server.abort();
+    servers.abort_all();
     if let ListenAddress::Unix(path) = &args.listen {
         drop(std::fs::remove_file(path));
     }

@@ -1,4 +1,4 @@
-//! The agent's local HTTP endpoint: `GET /lease`, and `GET /watch` with one JSON object per line.
+//! The agent's local HTTP endpoint: `GET /lease`, `GET /watch` with one JSON object per line, and the probes.
 //!
 //! Invariant: [`LeaseResponder::withdraw`] returns only after every response given to a client has expired.
 
@@ -15,7 +15,7 @@ use cryptorun_platform::clock::{BootTime, Clock};
 use serde::Serialize;
 use std::convert::Infallible;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -113,16 +113,27 @@ impl Listener {
 
     pub async fn serve(self, responder: Arc<LeaseResponder>) -> io::Result<()> {
         let lease = async |State(it): State<Arc<LeaseResponder>>| axum::Json(it.respond());
-        let routes = Router::new()
+        let routes = probe_routes()
             .route("/lease", get(lease))
             .route("/watch", get(watch))
-            .fallback(async || (StatusCode::NOT_FOUND, "the routes are /lease and /watch\n"))
+            .fallback(async || {
+                (StatusCode::NOT_FOUND, "the routes are /lease, /watch, /ready and /live\n")
+            })
             .with_state(responder);
         match self {
             Self::Tcp(listener) => axum::serve(listener, routes).await,
             Self::Unix(listener) => axum::serve(listener, routes).await,
         }
     }
+}
+
+/// Binds a port on all addresses, and returns a server of only the probes, which reveal no token and grant no time.
+pub fn serve_probes(
+    port: u16,
+    responder: Arc<LeaseResponder>,
+) -> io::Result<impl Future<Output = io::Result<()>>> {
+    let listener = cryptorun_platform::listener::listen((Ipv6Addr::UNSPECIFIED, port).into())?;
+    Ok(axum::serve(listener, probe_routes().with_state(responder)).into_future())
 }
 
 impl LeaseResponder {
@@ -156,6 +167,11 @@ impl LeaseResponder {
         self.clock.boot() - self.state.borrow().last_request_at
     }
 
+    /// Returns whether the lease is held now. A probe is no client, so it does not hide a program that has died.
+    fn is_held(&self) -> bool {
+        self.state.borrow().held_lease.is_some_and(|held| self.clock.boot() < held.until)
+    }
+
     fn respond(&self) -> LeaseResponse {
         let mut answer =
             LeaseResponse { scope: self.scope.clone(), held: false, token: None, valid_for_ms: 0 };
@@ -174,6 +190,14 @@ impl LeaseResponder {
         });
         answer
     }
+}
+
+fn probe_routes() -> Router<Arc<LeaseResponder>> {
+    let ready = async |State(it): State<Arc<LeaseResponder>>| match it.is_held() {
+        true => (StatusCode::OK, format!("holding {}\n", it.scope)),
+        false => (StatusCode::SERVICE_UNAVAILABLE, format!("not holding {}\n", it.scope)),
+    };
+    Router::new().route("/live", get(async || "live\n")).route("/ready", get(ready))
 }
 
 async fn watch(State(responder): State<Arc<LeaseResponder>>) -> impl IntoResponse {
@@ -212,6 +236,21 @@ mod tests {
         responder.withdraw().await;
         assert_eq!(clock.boot() - begun, Duration::from_secs(3));
         assert_eq!((responder.respond().held, responder.respond().token), (false, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn readiness_ends_with_the_lease_and_is_no_request() {
+        let clock = Arc::new(TokioClock::new(WallTime(0)));
+        let responder =
+            LeaseResponder::new("app/a".parse().unwrap(), Duration::from_secs(2), clock.clone());
+        assert!(!responder.is_held());
+        let until = clock.boot() + Duration::from_secs(3);
+        responder.set_lease(Some(HeldTokenAndDeadline { token: 7, until }));
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(responder.is_held());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(!responder.is_held());
+        assert_eq!(responder.time_since_last_request(), Duration::from_secs(3));
     }
 
     #[test]
