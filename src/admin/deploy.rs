@@ -1,12 +1,13 @@
 //! `cryptorun deploy`: turns one deployment file into a bundle for each host and each user.
 //!
-//! It only writes files; scp or Ansible copies them. The CA key stays in the output folder.
+//! It only writes files; scp, Ansible or Helm installs them. The CA key stays in the output folder.
 
 mod alertmanager;
 mod bundles;
 mod certificates;
 mod departure;
 pub mod file;
+mod kubernetes;
 mod settings;
 mod state;
 

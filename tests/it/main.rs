@@ -6,6 +6,7 @@ mod bad_input;
 mod deploy;
 mod deployment_folder;
 mod given_files;
+mod kubernetes;
 mod layers;
 mod manual;
 mod pki;

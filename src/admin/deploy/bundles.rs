@@ -2,8 +2,10 @@
 
 use super::alertmanager::Alertmanager;
 use super::file::{Deployment, HostEntry, PROMETHEUS, User};
+use super::kubernetes::{self, CHART_FOLDER};
 use super::settings::{
-    self, DATA_FOLDER, ProcessSettings, RenderedSettings, is_plain_path, ordered_mapping,
+    self, DATA_FOLDER, HostSettings, ProcessSettings, RenderedSettings, is_plain_path,
+    ordered_mapping,
 };
 use super::state::RenderState;
 use super::{DeployError, file_error};
@@ -145,28 +147,6 @@ impl<'a> Bundles<'a> {
         self.write_public(self.out.join(".gitignore"), "# This folder holds private keys.\n*\n")?;
         self.write_if_changed(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
         self.copy_data_sources(self.out)?;
-        for (host, processes) in deployment.read_hosts.iter().zip(&rendered.hosts) {
-            let folder = self.host_folder(&host.region);
-            self.write_if_changed(folder.join("install"), INSTALL_SCRIPT, 0o755)?;
-            self.copy_data_sources(&folder)?;
-            for (ProcessSettings { role, yaml, data }, unit) in processes.iter().zip(SYSTEMD_UNITS)
-            {
-                self.write_public(folder.join(format!("{role}.yaml")), yaml)?;
-                if !is_plain_path(data) {
-                    continue;
-                }
-                let unit = match data == &Path::new(DATA_FOLDER).join(role) {
-                    true => unit.to_owned(),
-                    false => {
-                        let data = data.display();
-                        let mounted =
-                            format!("RequiresMountsFor={data}\n\n[Service]\nReadWritePaths={data}");
-                        unit.replace("\n[Service]", &mounted)
-                    }
-                };
-                self.write_public(folder.join(format!("cryptorun-{role}.service")), &unit)?;
-            }
-        }
         for user in deployment.read_users.iter().filter(|user| user.name != PROMETHEUS) {
             self.write_context(&self.user_folder(&user.name), &user.name.replace(':', "-"), None)?;
         }
@@ -176,7 +156,43 @@ impl<'a> Bundles<'a> {
         }
         let folder = self.user_folder(PROMETHEUS);
         self.write_public(folder.join("alerts.yaml"), ALERTING_RULES)?;
-        self.write_public(folder.join("prometheus.yaml"), &prometheus_config(deployment))
+        self.write_public(folder.join("prometheus.yaml"), &prometheus_config(deployment))?;
+        // The hosts come last, because a region's Secrets include the contexts of services.
+        for (host, settings) in deployment.read_hosts.iter().zip(&rendered.hosts) {
+            self.write_host(&self.host_folder(&host.region), settings)?;
+        }
+        match rendered.hosts.iter().any(|host| host.values.is_some()) {
+            true => kubernetes::write_chart_and_services(self),
+            false => Ok(()),
+        }
+    }
+
+    fn write_host(&mut self, folder: &Path, host: &HostSettings) -> Result<(), DeployError> {
+        self.copy_data_sources(folder)?;
+        for ProcessSettings { role, yaml, .. } in &host.processes {
+            self.write_public(folder.join(format!("{role}.yaml")), yaml)?;
+        }
+        if let Some(values) = &host.values {
+            let settings = host.processes.each_ref().map(|it| it.yaml.as_str());
+            return kubernetes::write_region(self, folder, values, settings);
+        }
+        self.write_if_changed(folder.join("install"), INSTALL_SCRIPT, 0o755)?;
+        for (ProcessSettings { role, data, .. }, unit) in host.processes.iter().zip(SYSTEMD_UNITS) {
+            if !is_plain_path(data) {
+                continue;
+            }
+            let unit = match data == &Path::new(DATA_FOLDER).join(role) {
+                true => unit.to_owned(),
+                false => {
+                    let data = data.display();
+                    let mounted =
+                        format!("RequiresMountsFor={data}\n\n[Service]\nReadWritePaths={data}");
+                    unit.replace("\n[Service]", &mounted)
+                }
+            };
+            self.write_public(folder.join(format!("cryptorun-{role}.service")), &unit)?;
+        }
+        Ok(())
     }
 
     /// Returns one line for each bundle that changed, which tells the operator what to do with the bundle.
@@ -184,10 +200,17 @@ impl<'a> Bundles<'a> {
         let is_signed = self.deployment.signed_approvals;
         let has_changed =
             |path: &Path| self.changed_files.iter().any(|file| file.starts_with(path));
-        let mut steps: Vec<(PathBuf, String)> = Vec::new();
+        let (mut steps, mut outdated) = (Vec::new(), Vec::new());
+        let mut on_kubernetes = BTreeSet::new();
         for host in &self.deployment.read_hosts {
-            let step = format!("copy to {} and run its `install` as root", host.address);
-            steps.push((self.host_folder(&host.region), step));
+            let folder = self.host_folder(&host.region);
+            let mut step = format!("copy to {} and run its `install` as root", host.address);
+            if self.deployment.is_on_kubernetes(host) {
+                on_kubernetes.insert(host.region.as_str());
+                step = kubernetes::helm_command(self.out, &folder, &host.region);
+                outdated.extend(has_changed(&self.out.join(CHART_FOLDER)).then(|| folder.clone()));
+            }
+            steps.push((folder, step));
         }
         let mut invitations = Vec::new();
         for User { name, .. } in &self.deployment.read_users {
@@ -212,9 +235,16 @@ impl<'a> Bundles<'a> {
             steps.push((folder, step));
         }
         for (service, region) in self.deployment.service_regions() {
-            let step =
-                format!("copy to the host of {service} in {region}, for `cryptorun context add`");
-            steps.push((self.candidate_folder(&service, region), step));
+            let folder = self.candidate_folder(&service, region);
+            let step = match on_kubernetes.contains(region) {
+                true => kubernetes::kubectl_command(&folder, region),
+                false => {
+                    format!(
+                        "copy to the host of {service} in {region}, for `cryptorun context add`"
+                    )
+                }
+            };
+            steps.push((folder, step));
         }
         let cluster = self.out.join("cluster.yaml");
         let command = match is_first {
@@ -222,7 +252,7 @@ impl<'a> Bundles<'a> {
             false => format!("cryptorun config apply {}", cluster.display()),
         };
         steps.push((cluster, command));
-        steps.retain(|(path, _)| has_changed(path));
+        steps.retain(|(path, _)| has_changed(path) || outdated.contains(path));
         // The user's own CA returns certificates directly to the users, so this folder never learns of them.
         let is_managed = self.deployment.certificates.own_ca.is_none();
         steps.extend(invitations.into_iter().filter(|(path, _)| is_managed || has_changed(path)));

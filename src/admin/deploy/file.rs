@@ -20,7 +20,7 @@ pub const DEFAULT_BASE_PORT: u16 = 7400;
 pub const WORKER_PORT_OFFSET: u16 = 10;
 pub const BASE_PORTS: std::ops::RangeInclusive<u16> = 1024..=65_500;
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
-const ROLES: [&str; 4] = ["reader", "operator", "approver", "admin"];
+const ROLES: [&str; 5] = ["reader", "operator", "approver", "admin", "backup"];
 /// Keys that are copied unchanged to `cluster.yaml`, whose reader validates them.
 const CLUSTER_KEYS: [&str; 4] = ["rtt", "limits", "notify", "traffic"];
 
@@ -59,11 +59,13 @@ pub struct HostEntry {
     pub overrides: Overrides,
 }
 
-/// Keys to merge into `node.yaml` and `worker.yaml`.
+/// Keys to merge into `node.yaml`, `worker.yaml` and the Helm chart's values.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Overrides {
     pub node: Mapping,
     pub worker: Mapping,
+    /// Present if the regions run on Kubernetes.
+    pub kubernetes: Option<Mapping>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -129,6 +131,10 @@ impl Deployment {
                 certificates,
             })
         })
+    }
+
+    pub fn is_on_kubernetes(&self, host: &HostEntry) -> bool {
+        self.overrides.kubernetes.is_some() || host.overrides.kubernetes.is_some()
     }
 
     /// Returns a (service, region) pair for each service that may hold an application scope, and each region in which
@@ -323,7 +329,8 @@ fn certificates(r: &Reader, file: &Path) -> CertificateSettings {
 }
 
 fn overrides(r: &Reader) -> Overrides {
-    Overrides { node: read_mapping(r, "node"), worker: read_mapping(r, "worker") }
+    let kubernetes = raw_value(r, "kubernetes").map(|_| read_mapping(r, "kubernetes"));
+    Overrides { node: read_mapping(r, "node"), worker: read_mapping(r, "worker"), kubernetes }
 }
 
 fn name_problem(name: &str) -> Option<String> {

@@ -3,6 +3,7 @@
 //! Each generated file is validated by the same parser that the node or worker uses to load the file.
 
 use super::file::{APP_SCOPE_PREFIX, Deployment, HostEntry};
+use super::kubernetes;
 use super::state::RenderState;
 use cryptorun_control::settings::{cluster_of, node_of, read_sources, sources_beside};
 use cryptorun_core::model::config::edit::format_duration;
@@ -20,8 +21,15 @@ const HEADER: &str =
 
 pub struct RenderedSettings {
     pub cluster: String,
-    /// The node and worker settings of each host, in the deployment's host order.
-    pub hosts: Vec<[ProcessSettings; 2]>,
+    /// In the deployment's host order.
+    pub hosts: Vec<HostSettings>,
+}
+
+pub struct HostSettings {
+    /// The node and the worker.
+    pub processes: [ProcessSettings; 2],
+    /// The Helm chart's values, if the region runs on Kubernetes.
+    pub values: Option<Mapping>,
 }
 
 pub struct ProcessSettings {
@@ -47,17 +55,20 @@ pub fn render(
         return Err(SettingsProblems::whole_file(&path.display().to_string(), reason).into());
     }
     let of_host = |host: &HostEntry| {
-        let (common, own) = (&deployment.overrides, &host.overrides);
+        let values =
+            deployment.is_on_kubernetes(host).then(|| kubernetes::values(deployment, host));
+        let (common, own, values) = (&deployment.overrides, &host.overrides, values.transpose()?);
         let node = merged(node(deployment, state, host), [&common.node, &own.node]);
         let worker = merged(worker(deployment, host), [&common.worker, &own.worker]);
         let node_data =
             node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
         let parsed = read_worker_from(reader(path, &worker), path);
         let worker_data = parsed.map_err(|it| prefix_problem_keys("worker", it))?.data;
-        Ok([
+        let processes = [
             process_settings("node", &node, node_data, host, path)?,
             process_settings("worker", &worker, worker_data, host, path)?,
-        ])
+        ];
+        Ok(HostSettings { processes, values })
     };
     let hosts =
         deployment.read_hosts.iter().map(of_host).collect::<Result<_, SettingsProblems>>()?;
@@ -155,7 +166,7 @@ fn node(deployment: &Deployment, state: &RenderState, host: &HostEntry) -> Mappi
         let (raft, api) = (peer.endpoint(peer.base_port + 1), peer.endpoint(peer.base_port));
         json!({ "node": state.node(&peer.region), "region": peer.region, "raft": raft, "api": api })
     });
-    let [api, raft, health] = listeners(host, host.base_port);
+    let [api, raft, health] = listeners(deployment, host, host.base_port);
     ordered_mapping([
         ("node", json!(state.node(&host.region))),
         ("region", json!(host.region)),
@@ -170,7 +181,7 @@ fn node(deployment: &Deployment, state: &RenderState, host: &HostEntry) -> Mappi
 fn worker(deployment: &Deployment, host: &HostEntry) -> Mapping {
     let control =
         [host].into_iter().chain(other_hosts(deployment, host)).map(|it| it.endpoint(it.base_port));
-    let [api, data, health] = listeners(host, host.worker_port());
+    let [api, data, health] = listeners(deployment, host, host.worker_port());
     ordered_mapping([
         ("region", json!(host.region)),
         ("data", json!(format!("{DATA_FOLDER}/worker"))),
@@ -194,8 +205,12 @@ fn other_hosts<'a>(
 /// Returns the listen addresses for three consecutive ports.
 ///
 /// The last is the health port, which is plain HTTP and stays on loopback. A host with a loopback address binds only
-/// that address, so that several hosts can share one machine.
-fn listeners(host: &HostEntry, port: u16) -> [String; 3] {
+/// that address, so that several hosts can share one machine. A pod binds all addresses, because the kubelet probes it
+/// from outside.
+fn listeners(deployment: &Deployment, host: &HostEntry, port: u16) -> [String; 3] {
+    if deployment.is_on_kubernetes(host) {
+        return [0, 1, 2].map(|offset| format!("[::]:{}", port + offset));
+    }
     let any = match host.address.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => return [0, 1, 2].map(|offset| host.endpoint(port + offset)),
         Ok(IpAddr::V4(_)) => "0.0.0.0",
@@ -213,7 +228,7 @@ fn tls(deployment: &Deployment, role: &str) -> serde_json::Value {
     files
 }
 
-fn merged<const N: usize>(mut keys: Mapping, overrides: [&Mapping; N]) -> Mapping {
+pub fn merged<const N: usize>(mut keys: Mapping, overrides: [&Mapping; N]) -> Mapping {
     for (key, value) in overrides.into_iter().flatten() {
         match (keys.get_mut(key), value) {
             (Some(Value::Mapping(inner)), Value::Mapping(more)) => {

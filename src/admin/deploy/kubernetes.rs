@@ -1,0 +1,190 @@
+//! The Helm chart, and the values and Secrets of the regions that run on Kubernetes.
+
+use super::bundles::Bundles;
+use super::file::{Deployment, HostEntry, PROMETHEUS, User};
+use super::settings::{merged, ordered_mapping, to_yaml};
+use super::{DeployError, file_error};
+use cryptorun_control::settings::sources_beside;
+use cryptorun_platform::identity::IdentityClass;
+use cryptorun_platform::pem::decode_text;
+use cryptorun_platform::settings::{Reader, SettingsProblems};
+use cryptorun_view::args::shell_quote;
+use cryptorun_view::contexts::BUNDLE_FILE;
+use serde_json::json;
+use serde_yaml_ng::{Mapping, Value};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+macro_rules! chart_files {
+    ($($name:literal),*) => {
+        [$(($name, include_str!(concat!("../../../packaging/chart/", $name)))),*]
+    };
+}
+
+const CHART: [(&str, &str); 11] = chart_files![
+    "Chart.yaml",
+    "values.yaml",
+    "values.schema.json",
+    "alerts.yaml",
+    "templates/_helpers.tpl",
+    "templates/backup.yaml",
+    "templates/disruption-budget.yaml",
+    "templates/prometheus.yaml",
+    "templates/service.yaml",
+    "templates/settings.yaml",
+    "templates/statefulsets.yaml"
+];
+pub const CHART_FOLDER: &str = "chart";
+/// A region's values, and the values that hold its keys.
+const VALUES_FILE: &str = "values.yaml";
+const SECRETS_FILE: &str = "secrets.yaml";
+/// The manifest of a service's Secret, for the pods of the user's own programs.
+const SERVICE_SECRET_FILE: &str = "secret.yaml";
+/// The settings that the chart's volumes and ports depend on.
+const FIXED_SETTINGS: [&str; 3] = ["data", "tls", "listen"];
+
+/// The files of a Secret, by name.
+type SecretFiles = BTreeMap<&'static str, String>;
+
+/// Returns the chart's values for a region, without its settings files and keys.
+pub fn values(deployment: &Deployment, host: &HostEntry) -> Result<Mapping, SettingsProblems> {
+    let refuse = |reason: &str| {
+        let reason = format!("{} runs on Kubernetes, so {reason}", host.region);
+        Err(SettingsProblems::whole_file(&deployment.path.display().to_string(), reason))
+    };
+    let (common, own) = (&deployment.overrides, &host.overrides);
+    let node = merged(common.node.clone(), [&own.node]);
+    let worker = merged(common.worker.clone(), [&own.worker]);
+    for (role, keys) in [("node", &node), ("worker", &worker)] {
+        if let Some(key) = FIXED_SETTINGS.iter().find(|key| keys.contains_key(**key)) {
+            return refuse(&format!("the chart sets `{role}.{key}`; remove that key"));
+        }
+    }
+    let destination = |key| worker.get("backup")?.get(key).filter(|it| !it.is_null());
+    let (folder, has_bucket) = (destination("folder"), destination("s3").is_some());
+    let has_backup = folder.is_some() || has_bucket;
+    let targets = |port: fn(&HostEntry) -> u16| -> Vec<String> {
+        deployment.read_hosts.iter().map(|host| host.endpoint(port(host))).collect()
+    };
+    let targets = json!({ "node": targets(|host| host.base_port), "worker": targets(HostEntry::worker_port) });
+    let derived = ordered_mapping([
+        ("region", json!(host.region)),
+        ("basePort", json!(host.base_port)),
+        ("backup", json!({ "enabled": has_backup, "folder": folder.and_then(Value::as_str) })),
+        ("prometheus", json!({ "targets": targets })),
+    ]);
+    let given = common.kubernetes.iter().chain(&own.kubernetes);
+    let values = given.fold(derived, |values, more| merged(values, [more]));
+    let is_text = |it: Option<&Value>| it.and_then(Value::as_str).is_some_and(|it| !it.is_empty());
+    let claim = values.get("backup").and_then(|it| it.get("claim"));
+    if !is_text(values.get("image")) {
+        refuse("`kubernetes.image` must name the image in your registry")
+    } else if !is_enabled(&values, "backup") {
+        Ok(values)
+    } else if backup_service(deployment).is_none() {
+        refuse("its backups need a service with that role; add `service:backup: backup` to `users`")
+    } else if folder.is_some() && !is_text(claim) {
+        refuse("`kubernetes.backup.claim` must name the volume claim for `worker.backup.folder`")
+    } else if folder.and_then(Value::as_str).is_some_and(|it| !it.starts_with('/')) {
+        refuse("`worker.backup.folder` must be an absolute path")
+    } else {
+        Ok(values)
+    }
+}
+
+/// Writes a region's values. Its keys follow once all of their certificates exist.
+pub fn write_region(
+    bundles: &mut Bundles<'_>,
+    folder: &Path,
+    values: &Mapping,
+    [node, worker]: [&str; 2],
+) -> Result<(), DeployError> {
+    let deployment = bundles.deployment;
+    // A ConfigMap holds UTF-8, and the user's file may be UTF-16.
+    let sources = sources_beside(&deployment.path).map(|path| Reader::open(&path)).transpose()?;
+    let sources = sources.and_then(|it| Some(to_yaml(it.raw()?.as_mapping()?)));
+    let settings = ordered_mapping([
+        ("node", json!({ "settings": node })),
+        ("worker", json!({ "settings": worker })),
+        ("dataSources", json!(sources)),
+    ]);
+    bundles
+        .write_public(folder.join(VALUES_FILE), &to_yaml(&merged(values.clone(), [&settings])))?;
+
+    let mut owners: Vec<(&str, PathBuf, PathBuf)> =
+        ["node", "worker"].map(|role| (role, folder.to_owned(), folder.join(role))).into();
+    let backup = backup_service(deployment).map(|user| ("backup", user.name.as_str()));
+    for (name, user) in backup.into_iter().chain([("prometheus", PROMETHEUS)]) {
+        let bundle = bundles.user_folder(user);
+        owners.extend(is_enabled(values, name).then(|| (name, bundle.clone(), bundle)));
+    }
+    let mut secrets = BTreeMap::new();
+    for (name, bundle, keys) in owners {
+        let Some(files) = secret_files(&bundle, &keys)? else { return Ok(()) };
+        secrets.insert(name, files);
+    }
+    let secrets = to_yaml(&ordered_mapping([("secrets", json!(secrets))]));
+    bundles.write_if_changed(folder.join(SECRETS_FILE), &secrets, 0o600)
+}
+
+/// Writes the chart, and a Secret into the bundle of each service.
+pub fn write_chart_and_services(bundles: &mut Bundles<'_>) -> Result<(), DeployError> {
+    for (name, text) in CHART {
+        bundles.write_public(bundles.out.join(CHART_FOLDER).join(name), text)?;
+    }
+    for identity in bundles.identities.clone() {
+        if identity.id.class != IdentityClass::Service {
+            continue;
+        }
+        let Some(files) = secret_files(&identity.bundle, &identity.folder)? else { continue };
+        let name = identity.id.id.to_lowercase().replace(['_', '.'], "-");
+        let secret = ordered_mapping([
+            ("apiVersion", json!("v1")),
+            ("kind", json!("Secret")),
+            ("metadata", json!({ "name": format!("cryptorun-{}", name.trim_end_matches('-')) })),
+            ("stringData", json!(files)),
+        ]);
+        let path = identity.bundle.join(SERVICE_SECRET_FILE);
+        bundles.write_if_changed(path, &to_yaml(&secret), 0o600)?;
+    }
+    Ok(())
+}
+
+/// Returns the command that installs or updates a region from its bundle.
+pub fn helm_command(out: &Path, bundle: &Path, region: &str) -> String {
+    let [chart, values, secrets] =
+        [out.join(CHART_FOLDER), bundle.join(VALUES_FILE), bundle.join(SECRETS_FILE)]
+            .map(|path| shell_quote(&path.to_string_lossy()));
+    format!(
+        "helm upgrade --install cryptorun {chart} --kube-context {region} -f {values} -f {secrets}"
+    )
+}
+
+/// Returns the command that installs or updates a service's Secret in a region.
+pub fn kubectl_command(bundle: &Path, region: &str) -> String {
+    let path = bundle.join(SERVICE_SECRET_FILE);
+    format!("kubectl --context {region} apply -f {}", shell_quote(&path.to_string_lossy()))
+}
+
+fn is_enabled(values: &Mapping, feature: &str) -> bool {
+    values.get(feature).and_then(|it| it.get("enabled")?.as_bool()).unwrap_or(false)
+}
+
+fn backup_service(deployment: &Deployment) -> Option<&User> {
+    deployment.read_users.iter().find(|it| it.role == "backup" && it.name.starts_with("service:"))
+}
+
+/// Reads an identity's files. Returns `None` while its certificate or key is missing.
+fn secret_files(bundle: &Path, keys: &Path) -> Result<Option<SecretFiles>, DeployError> {
+    let own = ["cert.pem", "key.pem"].map(|name| (name, keys.join(name)));
+    if own.iter().any(|(_, path)| !path.exists()) {
+        return Ok(None);
+    }
+    let shared = ["ca.pem", "crl.pem", BUNDLE_FILE].map(|name| (name, bundle.join(name)));
+    let present = own.into_iter().chain(shared).filter(|(_, path)| path.exists());
+    present.map(|(name, path)| Ok((name, read_text(&path)?))).collect::<Result<_, _>>().map(Some)
+}
+
+fn read_text(path: &Path) -> Result<String, DeployError> {
+    std::fs::read(path).map(|bytes| decode_text(&bytes)).map_err(file_error(path))
+}
