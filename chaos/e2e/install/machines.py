@@ -5,6 +5,7 @@ import re
 import select
 import subprocess
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
 BRIDGE_ADDRESS = "10.0.0.1"
@@ -81,7 +82,7 @@ class Terminal:
 class Machines:
     """Must be created in a private network, mount and process namespace."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, booted: Iterable[str] = ADDRESSES) -> None:
         self.folder = folder
         self.pids: dict[str, int] = {}
         shell(f"cp -r '{SHIMS}' '{folder}/bin'")
@@ -89,7 +90,7 @@ class Machines:
         (folder / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
         shell(f"mount --bind '{folder}/hosts' /etc/hosts; ip link set lo up")
         shell(f"ip link add lan type bridge; ip address add {BRIDGE_ADDRESS}/16 dev lan; ip link set lan up")
-        for name in ADDRESSES:
+        for name in booted:
             self._boot(name)
 
     def _boot(self, name: str) -> None:
@@ -138,9 +139,9 @@ class Machines:
         environment = {"PATH": f"{self.folder}/bin:/usr/sbin:/usr/bin", "MACHINES": str(self.folder), "NO_COLOR": "1"}
         return ["timeout", str(COMMAND_TIMEOUT_S), f"{self.folder}/bin/ssh", name, command], environment | variables
 
-    def check(self, name: str, command: str) -> str:
+    def check(self, name: str, command: str, variables: dict[str, str] | None = None) -> str:
         """Runs a command that must succeed, and returns its output."""
-        code, output = self.run(name, command)
+        code, output = self.run(name, command, variables)
         if code != 0:
             raise Failure(f"{name}$ {command}\nexit {code}: {output[-3000:]}")
         return output

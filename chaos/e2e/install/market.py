@@ -13,9 +13,9 @@ from typing import Any
 from machines import BRIDGE_ADDRESS, Failure
 
 WEBSOCKET, REST, CONTROL, PAGER = (f"{BRIDGE_ADDRESS}:{port}" for port in range(9001, 9005))
-VENUE_SETTINGS = (
-    f'worker: {{ venues: {{ kraken: {{ ws: "ws://{WEBSOCKET}/v2", rest: "http://{REST}", clients: 3 }} }} }}\n'
-)
+VENUES = f'venues: {{ kraken: {{ ws: "ws://{WEBSOCKET}/v2", rest: "http://{REST}", clients: 3 }} }}'
+VENUE_SETTINGS = f"worker: {{ {VENUES} }}\n"
+PAGER_SETTINGS = f'notify: {{ drivers: {{ pager: {{ webhook: "http://{PAGER}/" }} }} }}\n'
 MINUTE_MS = 60_000
 
 

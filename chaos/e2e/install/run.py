@@ -174,8 +174,7 @@ class Scenario:
         """Returns the time from which the added symbol is stored."""
         before = self.processes()
         alts = "  warm/alts: { symbols: [C003/USD] }\n"
-        pager = f'notify: {{ drivers: {{ pager: {{ webhook: "http://{market.PAGER}/" }} }} }}\n'
-        added = f"ETH/USD, C002/USD]\n{pager}scopes:\n  warm/global: {{}}\n  cold/global: {{}}\n{alts}"
+        added = f"ETH/USD, C002/USD]\n{market.PAGER_SETTINGS}scopes:\n  warm/global: {{}}\n  cold/global: {{}}\n{alts}"
         self.change_market({"BTC/USD", "ETH/USD", "C002/USD", "C003/USD"}, "ETH/USD]\n", added)
         since = time.time()
         self.change_market({"BTC/USD", "C002/USD", "C003/USD"}, "ETH/USD, ", "")
@@ -243,7 +242,7 @@ class Scenario:
 def in_namespaces(scenario: Callable[[Path, Path], None]) -> int:
     """Runs a scenario with its folder and the package, and returns the exit code."""
     if os.getpid() != 1:
-        isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        isolate = ["unshare", "--net", "--mount", "--pid", "--uts", "--ipc", "--fork", "--kill-child", "--mount-proc"]
         os.execvp("unshare", [*isolate, sys.executable, "-B", *sys.argv])
     folder = Path(tempfile.mkdtemp(prefix="cryptorun-install-", dir="/tmp"))
     try:

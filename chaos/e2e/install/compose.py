@@ -1,0 +1,71 @@
+"""Follows "One machine" in docs/kubernetes.md with a real Docker daemon and simulated venues.
+
+    python3 chaos/e2e/install/compose.py target/packages/cryptorun_*.deb
+
+It needs the same as kubernetes.py, and has the same isolation.
+"""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from kubelet import TOOLS, protect_host, write_runtime
+from machines import Machines, shell
+from manual import DOCS, Operator
+from run import check, eventually, in_namespaces
+
+COMPOSE = "docker compose --file packaging/compose.yaml"
+
+
+def start_docker(folder: Path) -> None:
+    """Starts a daemon without networks of its own, whose socket is docker.sock in the folder."""
+    protect_host()
+    (folder / "bin/runc").symlink_to(write_runtime(folder))
+    (folder / "bin/docker").symlink_to(TOOLS / "debian/usr/bin/docker")
+    settings = {
+        "hosts": [f"unix://{folder}/docker.sock"],
+        "data-root": f"{folder}/docker",
+        "deprecated-key-path": f"{folder}/key.json",
+        "bridge": "none",
+        "iptables": False,
+    }
+    (folder / "daemon.json").write_text(json.dumps(settings))
+    path = f"{folder}/bin:{TOOLS}/debian/usr/sbin:{TOOLS}/debian/usr/bin:/usr/sbin:/usr/bin"
+    with (folder / "dockerd.log").open("w") as log:
+        subprocess.Popen(["dockerd", "--config-file", folder / "daemon.json"], env={"PATH": path}, stderr=log)
+
+
+def run(folder: Path, package: Path) -> None:
+    machines = Machines(folder, ["desk"])
+    start_docker(folder)
+    variables = {"DOCKER_HOST": f"unix://{folder}/docker.sock", "CRYPTORUN_OPTIONS": "--simulated --top 5"}
+
+    def desk(command: str) -> str:
+        return machines.check("desk", command, variables)
+
+    desk(f"mkdir -p target .docker/cli-plugins; ln -s '{package.parent}' target/packages")
+    desk(f"ln -s '{DOCS.parent}/packaging' .; ln -s '{TOOLS}/conda/bin/docker-compose' .docker/cli-plugins")
+    desk("until docker version; do sleep 1; done")
+    Operator(machines).follow("kubernetes.md", "One machine", False, **variables)
+
+    shell(f"dpkg-deb --extract '{package}' '{folder}/package'")
+    desk(f"{COMPOSE} cp cryptorun:/var/lib/cryptorun/simulated/deploy/users/admin {folder}/admin")
+    scan = [f"{folder}/package/usr/bin/cryptorun", "warm", "scan", "--context", f"{folder}/admin"]
+
+    def problems() -> str:
+        result = subprocess.run(scan, capture_output=True, text=True, check=False, env={"PATH": os.defpath})
+        return "" if "BTC/USD" in result.stdout else f"{result.stdout}{result.stderr} has no BTC/USD"
+
+    eventually("a copy of the bundle reads from outside the container", 60, problems)
+    desk(f"{COMPOSE} stop")
+    states = desk("docker ps --all --format '{{.Status}}'")
+    check("it stops in order", "Exited (0)" in states and "stopped; the data" in desk(f"{COMPOSE} logs"), states)
+    desk(f"{COMPOSE} down; {COMPOSE} up --detach")
+    eventually("a new container serves the same cluster", 60, problems)
+    desk(f"{COMPOSE} down")
+
+
+if __name__ == "__main__":
+    sys.exit(in_namespaces(run))

@@ -1,0 +1,35 @@
+# A program that runs in one region at a time, with `lease run` as its image's entry point (docs/kubernetes.md).
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: scanner
+spec:
+  # Further replicas would stand by in the same region.
+  replicas: 1
+  selector:
+    matchLabels: { app: scanner }
+  template:
+    metadata:
+      labels: { app: scanner }
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 65532
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: scanner
+          image: localhost/scanner:1
+          env:
+            - { name: CRYPTORUN_CONTEXT, value: /run/cryptorun }
+          resources:
+            requests: { cpu: 10m, memory: 32Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: identity, mountPath: /run/cryptorun, readOnly: true }
+      volumes:
+        - name: identity
+          secret: { secretName: cryptorun-scanner, defaultMode: 0440 }
