@@ -24,6 +24,9 @@ node:
     requests: { cpu: 250m, memory: 256Mi }
   env: []
   envFrom: []
+  # For further files, such as a pager's key.
+  volumes: []
+  volumeMounts: []
   podAnnotations: {}
   # As `pod` above, and applied after it.
   pod: {}
@@ -32,7 +35,7 @@ node:
   # Written by `deploy render`.
   settings: ""
 
-# The same keys. `env`, `envFrom` and `pod` also apply to the backup job.
+# The same keys. The environment, the volumes and `pod` also apply to the backup job.
 worker:
   storage: 100Gi
   storageClass: ""
@@ -40,6 +43,8 @@ worker:
     requests: { cpu: "1", memory: 1536Mi }
   env: []
   envFrom: []
+  volumes: []
+  volumeMounts: []
   podAnnotations: {}
   pod: {}
   maintenanceImage: ""

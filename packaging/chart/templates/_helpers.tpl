@@ -37,6 +37,9 @@ volumeMounts:
   - { name: data, mountPath: /var/lib/cryptorun }
   - { name: settings, mountPath: /etc/cryptorun, readOnly: true }
   - { name: tmp, mountPath: /tmp }
+  {{- range $process.volumeMounts }}
+  - {{ toJson . }}
+  {{- end }}
   {{- if and .backups .root.Values.backup.folder }}
   - { name: backups, mountPath: {{ .root.Values.backup.folder | quote }} }
   {{- end }}
@@ -62,6 +65,9 @@ volumeMounts:
           items: [{ key: crl.pem, path: crl.pem }]
 - name: tmp
   emptyDir: {}
+{{- range (get .root.Values .role).volumes }}
+- {{ toJson . }}
+{{- end }}
 {{- if and .backups .root.Values.backup.folder }}
 - name: backups
   persistentVolumeClaim:

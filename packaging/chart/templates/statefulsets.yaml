@@ -27,10 +27,12 @@ spec:
         checksum/settings: {{ print $process.settings (ternary $.Values.dataSources "" (eq $role "worker")) | sha256sum }}
         {{- with $process.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      {{- include "cryptorun.pod" $arguments | nindent 6 }}
+      {{- $pod := include "cryptorun.pod" $arguments | fromYaml }}
       {{- if $process.maintenanceImage }}
-      terminationGracePeriodSeconds: 1
+      {{- /* As process 1, `sleep` ignores SIGTERM. */}}
+      {{- $_ := set $pod "terminationGracePeriodSeconds" 1 }}
       {{- end }}
+      {{- toYaml $pod | nindent 6 }}
       containers:
         - name: {{ $role }}
           {{- if $process.maintenanceImage }}
