@@ -4,7 +4,7 @@
 
 Each program runs `commands` against a demo of its own. New fields are compatible. A missing field, a field
 that became null, a list that became empty and any other exit code must be listed in `differences.toml`.
-The new program must also import into each release that has history tables.
+The new program must also import into each release whose imports have ids.
 """
 
 import json
@@ -48,7 +48,7 @@ def main(*programs: str) -> int:
     for program in released:
         commit = program[-7:]
         problems += compare(commit, answers(program, commands(commit)), today)
-        if any(" cold import " in it.typed for it in commands(commit)):
+        if any(it.typed.endswith(" cold imports") for it in commands(commit)):
             check_import(new, program)
     print(*problems, f"{len(today)} commands, {len(released)} releases, {len(problems)} problems", sep="\n")
     return 1 if problems else 0
