@@ -183,6 +183,19 @@ class Scenario:
         endings = re.findall(r" vacant .*", self.desk("cryptorun audit list --subject warm/global"))
         check("each stopped worker released its lease", [("released" in it) for it in endings] == [True] * 2, endings)
 
+    def kill_pods(self) -> None:
+        """Deletes the writer's pods by force, so that their successors may start beside them, and then kills them."""
+        self.cluster.kubectl("us-east-1", "delete pod cryptorun-node-0 cryptorun-worker-0 --force --grace-period 0")
+        time.sleep(5)
+        self.settle()
+        before = self.containers()
+        for pid, fields in processes().items():
+            settings = Path(f"/proc/{pid}/root/etc/cryptorun").glob("[nw]*.yaml")
+            if fields["NSpid"].split()[-1] == "1" and any("\nregion: us-east-1" in it.read_text() for it in settings):
+                os.kill(pid, signal.SIGKILL)
+        eventually("two killed containers restart", 60, lambda: len(set(self.containers()) - set(before)) != 2)
+        self.settle()
+
     def is_leader(self, host: str) -> bool:
         return bool(market.get(f"https://{host}:7400/health", self.bundle)["leader"])
 
@@ -213,6 +226,7 @@ class Scenario:
         self.restart()
         self.rotate()
         self.delete_pods()
+        self.kill_pods()
         self.evict()
         self.operator.follow(PAGE, "Backups")
         minutes = market.whole_minutes(started, time.time() + 60)
@@ -224,6 +238,7 @@ class Scenario:
 
         self.operator.follow(PAGE, "Work on a stopped process's files")
         check("the cluster's state was copied out", self.machines.path("desk", "cluster.backup").stat().st_size > 0)
+        check("the worker runs again", market.get(f"https://{HOSTS['us-east-1']}:7410/health", self.bundle)["scopes"])
         self.cluster.kubectl("eu-west-1", "scale statefulset cryptorun-node cryptorun-worker --replicas 0")
         eventually("a region without pods does page", 180, lambda: not any(it["urgent"] for it in self.notices))
         eventually("and so do the alerting rules", 180, lambda: not query(PAGES))
