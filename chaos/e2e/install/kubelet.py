@@ -210,6 +210,8 @@ class Cluster:
             "protectKernelDefaults": True,
             "cgroupsPerQOS": False,
             "enforceNodeAllocatable": [],
+            # After a forced deletion the kubelet may try to resize the pod, and crashes because it has no cgroup.
+            "featureGates": {"InPlacePodVerticalScaling": False},
             "oomScoreAdj": 0,
             "failSwapOn": False,
             "makeIPTablesUtilChains": False,
