@@ -5,12 +5,11 @@
 //! process of the container.
 
 use cryptorun_admin::process::{EXIT_CANNOT_START, fail};
-use cryptorun_platform::processes::{listen_for_signals, reap};
+use cryptorun_platform::processes::{exit_code, listen_for_signals, own_command, reap};
 use futures_util::StreamExt;
 use rustix::process::{Pid, Signal, WaitStatus, getpid, kill_process};
 use std::io::{self, IsTerminal};
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 const FORWARDED_SIGNALS: [Signal; 4] = [Signal::TERM, Signal::HUP, Signal::USR1, Signal::USR2];
 /// A terminal sends these to the child itself, and a second copy would stop it without draining.
@@ -24,10 +23,7 @@ pub fn is_process_one() -> bool {
 pub fn run() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
     match runtime.and_then(|runtime| runtime.block_on(supervise())) {
-        Ok(status) => {
-            let code = status.exit_status().or(status.terminating_signal().map(|it| 128 + it));
-            code.and_then(|it| u8::try_from(it).ok()).unwrap_or(u8::MAX).into()
-        }
+        Ok(status) => exit_code(status).into(),
         Err(error) => fail(&error, EXIT_CANNOT_START),
     }
 }
@@ -38,10 +34,7 @@ async fn supervise() -> io::Result<WaitStatus> {
         wanted.extend(TERMINAL_SIGNALS);
     }
     let mut signals = listen_for_signals(wanted)?;
-    let mut arguments = std::env::args_os();
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
-    let child = Pid::from_child(&command.spawn()?);
+    let child = Pid::from_child(&own_command().spawn()?);
     loop {
         let mut ending = None;
         reap(|pid, status| ending = ending.or((pid == child).then_some(status)));

@@ -4,6 +4,7 @@ use clap::Args;
 use cryptorun_admin::process::{EXIT_CANNOT_START, EXIT_USAGE, fail, runtime};
 use cryptorun_control::settings::read_node;
 use cryptorun_platform::Platform;
+use cryptorun_platform::processes::own_command;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::systemd;
 use cryptorun_platform::telemetry::{self, LogFormat};
@@ -11,7 +12,7 @@ use cryptorun_worker::app::run::WorkerStopReason;
 use cryptorun_worker::app::settings::read_worker;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 /// The options of `node` and `worker`.
 #[derive(Clone, Debug, Args)]
@@ -85,9 +86,5 @@ pub fn run_worker(args: &RoleArgs) -> ExitCode {
 fn reexecute_program() -> std::io::Error {
     systemd::reloading();
     telemetry::flush();
-    // If an upgrade has replaced the executable, re-execute the running version through `/proc/self/exe`.
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let mut arguments = std::env::args_os();
-    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
+    own_command().exec()
 }

@@ -4,6 +4,8 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
 use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub type Signals = SelectAll<BoxStream<'static, Signal>>;
@@ -17,6 +19,27 @@ pub fn listen_for_signals(wanted: impl IntoIterator<Item = Signal>) -> io::Resul
             .boxed())
     };
     wanted.into_iter().map(listen).collect()
+}
+
+/// Returns a command that runs this program again with the same arguments.
+pub fn own_command() -> Command {
+    // If an upgrade has replaced the executable, `/proc/self/exe` is still the running version.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut arguments = std::env::args_os();
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+    command
+}
+
+/// Returns the exit code that a shell gives for a process that ended with `status`.
+pub fn exit_code(status: WaitStatus) -> u8 {
+    let own = || status.exit_status().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX);
+    status.terminating_signal().map_or_else(own, exit_code_of_signal)
+}
+
+/// Returns the exit code that a shell gives for a process that `signal` ended.
+pub fn exit_code_of_signal(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
 /// Collects the children that have exited. Returns whether any child remains.

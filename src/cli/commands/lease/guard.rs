@@ -8,7 +8,7 @@
 use super::{map_io_error, processes};
 use clap::Args;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
-use cryptorun_platform::processes::reap;
+use cryptorun_platform::processes::{exit_code, exit_code_of_signal, reap};
 use cryptorun_view::failure::Failure;
 use rustix::process::{Pid, Signal, WaitStatus, kill_process_group};
 use serde::{Deserialize, Serialize};
@@ -105,17 +105,15 @@ impl Guard {
 impl ProgramExit {
     /// Returns the exit code that a shell would give.
     pub fn code(self) -> u8 {
-        let of_signal = |signal: i32| u8::try_from(128 + signal).unwrap_or(u8::MAX);
         match self {
             Self::Exited(code) => code,
-            Self::Signalled(signal) => of_signal(signal),
-            Self::Expired => of_signal(Signal::KILL.as_raw()),
+            Self::Signalled(signal) => exit_code_of_signal(signal),
+            Self::Expired => exit_code_of_signal(Signal::KILL.as_raw()),
         }
     }
 
     fn of(status: WaitStatus) -> Self {
-        let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
-        status.terminating_signal().map_or(Self::Exited(code.unwrap_or(u8::MAX)), Self::Signalled)
+        status.terminating_signal().map_or(Self::Exited(exit_code(status)), Self::Signalled)
     }
 }
 
