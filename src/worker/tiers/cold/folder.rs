@@ -38,6 +38,9 @@ pub struct Folder {
     pub(super) staging_dir: PathBuf,
     /// Counter for unique temporary file names: a cancelled compaction may still be writing when the next starts.
     next_temp_id: AtomicU64,
+    /// The data files that were written again while they existed, until a version needs them. They keep their old
+    /// modification time, which therefore does not protect them from a cleanup.
+    reused: Mutex<BTreeSet<String>>,
 }
 
 impl Folder {
@@ -79,7 +82,13 @@ impl Folder {
                 disk.remove(&left)?;
             }
         }
-        Ok(Self { storage, disk, staging_dir, next_temp_id: AtomicU64::new(0) })
+        Ok(Self {
+            storage,
+            disk,
+            staging_dir,
+            next_temp_id: AtomicU64::new(0),
+            reused: Mutex::default(),
+        })
     }
 
     /// Writes staged files through `disk`, which must be backed by the host's file system.
@@ -315,16 +324,22 @@ impl Folder {
         needed: &BTreeSet<String>,
         before: WallTime,
     ) -> io::Result<Vec<DataFile>> {
+        let prefix = format!("{table}/");
+        lock(&self.reused)
+            .retain(|name| name.strip_prefix(&prefix).is_none_or(|path| !needed.contains(path)));
         let found =
             self.storage.list(table)?.into_iter().filter(|found| found.modified_at < before);
-        let files = found.filter_map(|found| {
-            DataFile::from_path(found.name.strip_prefix(table)?.strip_prefix('/')?)
-        });
+        let files =
+            found.filter_map(|found| DataFile::from_path(found.name.strip_prefix(&prefix)?));
         Ok(files.filter(|file| !needed.contains(&file.path())).collect())
     }
 
+    /// Deletes a data file, unless it was written again for a version that is not committed yet.
     pub fn remove(&self, table: &str, file: &DataFile) -> io::Result<()> {
-        self.storage.remove(&data_file_name(table, file))
+        let name = data_file_name(table, file);
+        // The lock is held during the deletion, so that a writer either protects the file or finds it absent.
+        let reused = lock(&self.reused);
+        if reused.contains(&name) { Ok(()) } else { self.storage.remove(&name) }
     }
 
     /// Returns the lengths of a table's log entries, by version.
@@ -391,6 +406,7 @@ impl Folder {
             if self.storage.create(staged, &name)? {
                 return Ok(());
             }
+            lock(&self.reused).insert(name.clone());
             if self.verify_file(table, file)? {
                 return self.disk.remove(staged);
             }
@@ -644,6 +660,23 @@ mod tests {
             assert!(unreferenced(&[short.path()], u64::MAX).is_empty());
             folder.remove("trades", &short).unwrap();
             assert!(!folder.has_file("trades", &short).unwrap());
+        });
+    }
+
+    #[test]
+    fn cleanup_keeps_an_expired_file_that_is_written_again() {
+        on_each_storage(|folder| {
+            let (one, ever) = (file(b"one"), WallTime(u64::MAX));
+            folder.put("trades", &one, b"one").unwrap();
+            let expired = folder.unreferenced_files("trades", &BTreeSet::new(), ever).unwrap();
+            folder.put_all(&[("trades".to_owned(), one.clone(), Bytes::from("one"))]).unwrap();
+            folder.remove("trades", &expired[0]).unwrap();
+            assert!(folder.verify_file("trades", &one).unwrap());
+
+            // A version needs the file, and expires later.
+            folder.unreferenced_files("trades", &BTreeSet::from([one.path()]), ever).unwrap();
+            folder.remove("trades", &expired[0]).unwrap();
+            assert!(!folder.has_file("trades", &one).unwrap());
         });
     }
 
