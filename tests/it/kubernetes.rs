@@ -75,18 +75,27 @@ fn one_region_can_run_on_kubernetes_beside_hosts() {
 fn settings_that_the_chart_cannot_run_are_refused_with_the_remedy() {
     let site = DeploymentFolder::new();
     site.append("deploy.yaml", "kubernetes: {}\nnode: { data: /data }\n");
-    site.edit("deploy.yaml", "worker: {", "worker: { backup: { folder: /backups },");
+    site.append("deploy.yaml", "scopes: { app/scan: { services: [Worker, a_b, a.b] } }\n");
+    site.edit("deploy.yaml", "worker: {", "worker: { backup: { folder: backups },");
     for (refusal, old, new) in [
         ("`node.data`", "node: { data: /data }", ""),
-        ("`kubernetes.image`", "kubernetes: {}", IMAGE),
+        ("rename the service Worker", "Worker, ", ""),
+        ("rename the service a_b", "a_b, ", ""),
+        (
+            "`kubernetes.image`",
+            "kubernetes: {}",
+            &IMAGE.replace(" }", ", node: { storag: 1Gi, pod: { any: 1 } } }"),
+        ),
+        ("kubernetes.node.storag", "storag:", "storage:"),
         ("service:backup", "  ana: admin\n", "  ana: admin\n  service:backup: backup\n"),
         ("`kubernetes.backup.claim`", "{ image:", "{ backup: { claim: backups }, image:"),
+        ("absolute path", "folder: backups", "folder: /backups"),
     ] {
         let output = site.run_expecting(2, "deploy render");
         assert!(output.contains(refusal) && !site.path("deploy").exists(), "{output}");
         site.edit("deploy.yaml", old, new);
     }
-    site.run_ok("deploy render");
+    assert!(!site.run_ok("deploy render").contains("services/backup"));
     let secrets = yaml(&site, &format!("{EAST_BUNDLE}/secrets.yaml"));
     let context = site.read("deploy/services/backup/context.yaml");
     assert_eq!(secrets["secrets"]["backup"]["context.yaml"], context);

@@ -37,6 +37,8 @@ pub struct Bundles<'a> {
     pub identities: Vec<Identity>,
     /// The folders of the users who have no valid certificate, and whose keys this run may not create.
     pub keyless: BTreeSet<PathBuf>,
+    /// The bundles of the services whose keys are among the chart's Secrets.
+    pub installed_by_chart: BTreeSet<PathBuf>,
     /// The files that this run has written.
     changed_files: BTreeSet<PathBuf>,
 }
@@ -66,8 +68,15 @@ impl<'a> Bundles<'a> {
         state: &RenderState,
         out: &'a Path,
     ) -> Result<Self, DeployError> {
-        let (keyless, changed_files) = Default::default();
-        let mut bundles = Self { deployment, out, identities: Vec::new(), keyless, changed_files };
+        let (keyless, installed_by_chart, changed_files) = Default::default();
+        let mut bundles = Self {
+            deployment,
+            out,
+            identities: Vec::new(),
+            keyless,
+            installed_by_chart,
+            changed_files,
+        };
         let id = |class, region: &str, name: &str| {
             let domain = &deployment.certificates.trust_domain;
             SpiffeId::new(domain, &deployment.cluster, class, region, name).map_err(PkiError::from)
@@ -200,17 +209,19 @@ impl<'a> Bundles<'a> {
         let is_signed = self.deployment.signed_approvals;
         let has_changed =
             |path: &Path| self.changed_files.iter().any(|file| file.starts_with(path));
-        let (mut steps, mut outdated) = (Vec::new(), Vec::new());
-        let mut on_kubernetes = BTreeSet::new();
-        for host in &self.deployment.read_hosts {
-            let folder = self.host_folder(&host.region);
-            let mut step = format!("copy to {} and run its `install` as root", host.address);
-            if self.deployment.is_on_kubernetes(host) {
-                on_kubernetes.insert(host.region.as_str());
-                step = kubernetes::helm_command(self.out, &folder, &host.region);
-                outdated.extend(has_changed(&self.out.join(CHART_FOLDER)).then(|| folder.clone()));
+        let hosts = &self.deployment.read_hosts;
+        let on_kubernetes = hosts.iter().filter(|host| self.deployment.is_on_kubernetes(host));
+        let on_kubernetes: Vec<&str> = on_kubernetes.map(|host| host.region.as_str()).collect();
+        let mut steps = Vec::new();
+        for HostEntry { region, address, .. } in hosts {
+            let folder = self.host_folder(region);
+            if !on_kubernetes.contains(&region.as_str()) {
+                let step = format!("copy to {address} and run its `install` as root");
+                steps.extend(has_changed(&folder).then_some((folder, step)));
+            } else if has_changed(&folder) || has_changed(&self.out.join(CHART_FOLDER)) {
+                let step = kubernetes::helm_command(self.out, &folder, region);
+                steps.push((folder, step));
             }
-            steps.push((folder, step));
         }
         let mut invitations = Vec::new();
         for User { name, .. } in &self.deployment.read_users {
@@ -220,6 +231,7 @@ impl<'a> Bundles<'a> {
                     invitations.push((folder, self.invitation_step(name)));
                     continue;
                 }
+                _ if on_kubernetes.len() == hosts.len() && self.installed_by_chart.contains(&folder) => continue,
                 PROMETHEUS if self.deployment.alertmanagers.is_empty() => {
                     "copy to your Prometheus server; its alerts reach nobody until `alertmanager` is set".to_owned()
                 }
@@ -232,11 +244,11 @@ impl<'a> Bundles<'a> {
                 }
                 _ => format!("give to {name}, for `cryptorun context add`"),
             };
-            steps.push((folder, step));
+            steps.extend(has_changed(&folder).then_some((folder, step)));
         }
         for (service, region) in self.deployment.service_regions() {
             let folder = self.candidate_folder(&service, region);
-            let step = match on_kubernetes.contains(region) {
+            let step = match on_kubernetes.contains(&region) {
                 true => kubernetes::kubectl_command(&folder, region),
                 false => {
                     format!(
@@ -244,15 +256,14 @@ impl<'a> Bundles<'a> {
                     )
                 }
             };
-            steps.push((folder, step));
+            steps.extend(has_changed(&folder).then_some((folder, step)));
         }
         let cluster = self.out.join("cluster.yaml");
         let command = match is_first {
             true => format!("cryptorun cluster init --config {} --wait", cluster.display()),
             false => format!("cryptorun config apply {}", cluster.display()),
         };
-        steps.push((cluster, command));
-        steps.retain(|(path, _)| has_changed(path) || outdated.contains(path));
+        steps.extend(has_changed(&cluster).then_some((cluster, command)));
         // The user's own CA returns certificates directly to the users, so this folder never learns of them.
         let is_managed = self.deployment.certificates.own_ca.is_none();
         steps.extend(invitations.into_iter().filter(|(path, _)| is_managed || has_changed(path)));
@@ -327,12 +338,13 @@ impl<'a> Bundles<'a> {
 
 /// Returns the Prometheus settings. They scrape the mutual TLS API ports, so the health ports can stay on loopback.
 fn prometheus_config(deployment: &Deployment) -> String {
-    let job = |role: &str, port: fn(&HostEntry) -> u16| {
+    let [nodes, workers] = deployment.scrape_targets();
+    let job = |role: &str, targets: Vec<String>| {
         json!({
             "job_name": format!("cryptorun-{role}"),
             "scheme": "https",
             "tls_config": { "ca_file": "ca.pem", "cert_file": "cert.pem", "key_file": "key.pem" },
-            "static_configs": [{ "targets": deployment.read_hosts.iter().map(|host| host.endpoint(port(host))).collect::<Vec<_>>() }],
+            "static_configs": [{ "targets": targets }],
         })
     };
     let receivers: Vec<_> = deployment.alertmanagers.iter().map(Alertmanager::config).collect();
@@ -341,9 +353,6 @@ fn prometheus_config(deployment: &Deployment) -> String {
         ("global", json!({ "scrape_interval": "15s", "evaluation_interval": "15s" })),
         ("rule_files", json!(["alerts.yaml"])),
         ("alerting", json!(alerting)),
-        (
-            "scrape_configs",
-            json!([job("node", |host| host.base_port), job("worker", HostEntry::worker_port)]),
-        ),
+        ("scrape_configs", json!([job("node", nodes), job("worker", workers)])),
     ]))
 }

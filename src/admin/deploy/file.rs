@@ -137,6 +137,13 @@ impl Deployment {
         self.overrides.kubernetes.is_some() || host.overrides.kubernetes.is_some()
     }
 
+    /// Returns the API addresses of all nodes and of all workers.
+    pub fn scrape_targets(&self) -> [Vec<String>; 2] {
+        let nodes = self.read_hosts.iter().map(|host| host.endpoint(host.base_port));
+        let workers = self.read_hosts.iter().map(|host| host.endpoint(host.worker_port()));
+        [nodes.collect(), workers.collect()]
+    }
+
     /// Returns a (service, region) pair for each service that may hold an application scope, and each region in which
     /// the service may do so.
     pub fn service_regions(&self) -> BTreeSet<(String, &str)> {
@@ -330,6 +337,9 @@ fn certificates(r: &Reader, file: &Path) -> CertificateSettings {
 
 fn overrides(r: &Reader) -> Overrides {
     let kubernetes = raw_value(r, "kubernetes").map(|_| read_mapping(r, "kubernetes"));
+    if r.is_mapping("kubernetes") {
+        super::kubernetes::request_known_values(&r.map("kubernetes"));
+    }
     Overrides { node: read_mapping(r, "node"), worker: read_mapping(r, "worker"), kubernetes }
 }
 

@@ -10,9 +10,10 @@ use cryptorun_platform::pem::decode_text;
 use cryptorun_platform::settings::{Reader, SettingsProblems};
 use cryptorun_view::args::shell_quote;
 use cryptorun_view::contexts::BUNDLE_FILE;
+use cryptorun_worker::app::backup::Destination;
 use serde_json::json;
 use serde_yaml_ng::{Mapping, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 macro_rules! chart_files {
@@ -35,6 +36,7 @@ const CHART: [(&str, &str); 11] = chart_files![
     "templates/statefulsets.yaml"
 ];
 pub const CHART_FOLDER: &str = "chart";
+const SCHEMA_FILE: &str = "values.schema.json";
 /// A region's values, and the values that hold its keys.
 const VALUES_FILE: &str = "values.yaml";
 const SECRETS_FILE: &str = "secrets.yaml";
@@ -46,37 +48,65 @@ const FIXED_SETTINGS: [&str; 3] = ["data", "tls", "listen"];
 /// The files of a Secret, by name.
 type SecretFiles = BTreeMap<&'static str, String>;
 
+/// Asks `r` for every key in the chart's schema, so that it reports any other key as unknown.
+pub fn request_known_values(r: &Reader) {
+    fn request(r: &Reader, part: &serde_json::Value, schema: &serde_json::Value) {
+        for (key, inner) in part["properties"].as_object().into_iter().flatten() {
+            let shared =
+                inner["$ref"].as_str().and_then(|it| schema.pointer(it.strip_prefix('#')?));
+            let inner = shared.unwrap_or(inner);
+            if r.has(key) && inner["properties"].is_object() {
+                request(&r.map(key), inner, schema);
+            }
+        }
+    }
+    let schema = CHART.iter().find(|(name, _)| *name == SCHEMA_FILE);
+    let schema = schema.and_then(|(_, text)| serde_json::from_str(text).ok()).unwrap_or_default();
+    request(r, &schema, &schema);
+}
+
 /// Returns the chart's values for a region, without its settings files and keys.
-pub fn values(deployment: &Deployment, host: &HostEntry) -> Result<Mapping, SettingsProblems> {
+pub fn values(
+    deployment: &Deployment,
+    host: &HostEntry,
+    backup: Option<&Destination>,
+) -> Result<Mapping, SettingsProblems> {
     let refuse = |reason: &str| {
         let reason = format!("{} runs on Kubernetes, so {reason}", host.region);
         Err(SettingsProblems::whole_file(&deployment.path.display().to_string(), reason))
     };
     let (common, own) = (&deployment.overrides, &host.overrides);
-    let node = merged(common.node.clone(), [&own.node]);
-    let worker = merged(common.worker.clone(), [&own.worker]);
-    for (role, keys) in [("node", &node), ("worker", &worker)] {
+    for (role, keys) in
+        [common, own].iter().flat_map(|it| [("node", &it.node), ("worker", &it.worker)])
+    {
         if let Some(key) = FIXED_SETTINGS.iter().find(|key| keys.contains_key(**key)) {
             return refuse(&format!("the chart sets `{role}.{key}`; remove that key"));
         }
     }
-    let destination = |key| worker.get("backup")?.get(key).filter(|it| !it.is_null());
-    let (folder, has_bucket) = (destination("folder"), destination("s3").is_some());
-    let has_backup = folder.is_some() || has_bucket;
-    let targets = |port: fn(&HostEntry) -> u16| -> Vec<String> {
-        deployment.read_hosts.iter().map(|host| host.endpoint(port(host))).collect()
+    if let Some(service) = service_with_taken_secret(deployment, host) {
+        return refuse(&format!(
+            "the Secret {} has another owner; rename the service {service}",
+            secret_name(&service)
+        ));
+    }
+    let folder = match backup {
+        Some(Destination::Folder(folder)) => Some(folder),
+        _ => None,
     };
-    let targets = json!({ "node": targets(|host| host.base_port), "worker": targets(HostEntry::worker_port) });
+    let [nodes, workers] = deployment.scrape_targets();
     let derived = ordered_mapping([
         ("region", json!(host.region)),
         ("basePort", json!(host.base_port)),
-        ("backup", json!({ "enabled": has_backup, "folder": folder.and_then(Value::as_str) })),
-        ("prometheus", json!({ "targets": targets })),
+        ("backup", json!({ "enabled": backup.is_some(), "folder": folder })),
+        ("prometheus", json!({ "targets": { "node": nodes, "worker": workers } })),
     ]);
     let given = common.kubernetes.iter().chain(&own.kubernetes);
     let values = given.fold(derived, |values, more| merged(values, [more]));
     let is_text = |it: Option<&Value>| it.and_then(Value::as_str).is_some_and(|it| !it.is_empty());
     let claim = values.get("backup").and_then(|it| it.get("claim"));
+    // The parsed folder has already been resolved against this machine's folder.
+    let written_folder =
+        [own, common].into_iter().find_map(|it| it.worker.get("backup")?.get("folder")?.as_str());
     if !is_text(values.get("image")) {
         refuse("`kubernetes.image` must name the image in your registry")
     } else if !is_enabled(&values, "backup") {
@@ -85,7 +115,7 @@ pub fn values(deployment: &Deployment, host: &HostEntry) -> Result<Mapping, Sett
         refuse("its backups need a service with that role; add `service:backup: backup` to `users`")
     } else if folder.is_some() && !is_text(claim) {
         refuse("`kubernetes.backup.claim` must name the volume claim for `worker.backup.folder`")
-    } else if folder.and_then(Value::as_str).is_some_and(|it| !it.starts_with('/')) {
+    } else if written_folder.is_some_and(|it| !it.starts_with('/')) {
         refuse("`worker.backup.folder` must be an absolute path")
     } else {
         Ok(values)
@@ -116,7 +146,10 @@ pub fn write_region(
     let backup = backup_service(deployment).map(|user| ("backup", user.name.as_str()));
     for (name, user) in backup.into_iter().chain([("prometheus", PROMETHEUS)]) {
         let bundle = bundles.user_folder(user);
-        owners.extend(is_enabled(values, name).then(|| (name, bundle.clone(), bundle)));
+        if is_enabled(values, name) {
+            bundles.installed_by_chart.insert(bundle.clone());
+            owners.push((name, bundle.clone(), bundle));
+        }
     }
     let mut secrets = BTreeMap::new();
     for (name, bundle, keys) in owners {
@@ -137,11 +170,10 @@ pub fn write_chart_and_services(bundles: &mut Bundles<'_>) -> Result<(), DeployE
             continue;
         }
         let Some(files) = secret_files(&identity.bundle, &identity.folder)? else { continue };
-        let name = identity.id.id.to_lowercase().replace(['_', '.'], "-");
         let secret = ordered_mapping([
             ("apiVersion", json!("v1")),
             ("kind", json!("Secret")),
-            ("metadata", json!({ "name": format!("cryptorun-{}", name.trim_end_matches('-')) })),
+            ("metadata", json!({ "name": secret_name(&identity.id.id) })),
             ("stringData", json!(files)),
         ]);
         let path = identity.bundle.join(SERVICE_SECRET_FILE);
@@ -164,6 +196,25 @@ pub fn helm_command(out: &Path, bundle: &Path, region: &str) -> String {
 pub fn kubectl_command(bundle: &Path, region: &str) -> String {
     let path = bundle.join(SERVICE_SECRET_FILE);
     format!("kubectl --context {region} apply -f {}", shell_quote(&path.to_string_lossy()))
+}
+
+fn secret_name(owner: &str) -> String {
+    let name = owner.to_lowercase().replace(['_', '.'], "-");
+    format!("cryptorun-{}", name.trim_end_matches('-'))
+}
+
+/// Returns a service whose Secret would replace one of the chart or of another service in the region.
+fn service_with_taken_secret(deployment: &Deployment, host: &HostEntry) -> Option<String> {
+    let in_chart = |user: &&User| {
+        user.name == PROMETHEUS || backup_service(deployment).is_some_and(|it| it.name == user.name)
+    };
+    let users = deployment.read_users.iter().filter(|user| !in_chart(user));
+    let users = users.filter_map(|user| Some(user.name.strip_prefix("service:")?.to_owned()));
+    let candidates =
+        deployment.service_regions().into_iter().filter(|(_, region)| *region == host.region);
+    let services: BTreeSet<String> = users.chain(candidates.map(|(service, _)| service)).collect();
+    let mut taken = BTreeSet::from(["node", "worker", "backup", "prometheus"].map(secret_name));
+    services.into_iter().find(|service| !taken.insert(secret_name(service)))
 }
 
 fn is_enabled(values: &Mapping, feature: &str) -> bool {

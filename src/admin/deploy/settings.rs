@@ -55,18 +55,18 @@ pub fn render(
         return Err(SettingsProblems::whole_file(&path.display().to_string(), reason).into());
     }
     let of_host = |host: &HostEntry| {
-        let values =
-            deployment.is_on_kubernetes(host).then(|| kubernetes::values(deployment, host));
-        let (common, own, values) = (&deployment.overrides, &host.overrides, values.transpose()?);
+        let (common, own) = (&deployment.overrides, &host.overrides);
         let node = merged(node(deployment, state, host), [&common.node, &own.node]);
         let worker = merged(worker(deployment, host), [&common.worker, &own.worker]);
         let node_data =
             node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
         let parsed = read_worker_from(reader(path, &worker), path);
-        let worker_data = parsed.map_err(|it| prefix_problem_keys("worker", it))?.data;
+        let parsed = parsed.map_err(|it| prefix_problem_keys("worker", it))?;
+        let values = || kubernetes::values(deployment, host, parsed.backup.destination.as_ref());
+        let values = deployment.is_on_kubernetes(host).then(values).transpose()?;
         let processes = [
             process_settings("node", &node, node_data, host, path)?,
-            process_settings("worker", &worker, worker_data, host, path)?,
+            process_settings("worker", &worker, parsed.data, host, path)?,
         ];
         Ok(HostSettings { processes, values })
     };
