@@ -2,13 +2,14 @@
 
     python3 chaos/e2e/install/compose.py target/packages/cryptorun_*.deb
 
-It needs the same as kubernetes.py, and has the same isolation.
+It needs the same as regions.py, and has the same isolation.
 """
 
 import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from kubelet import TOOLS, protect_host, write_runtime
@@ -17,6 +18,7 @@ from manual import DOCS, Operator
 from run import check, eventually, in_namespaces
 
 COMPOSE = "docker compose --file packaging/compose.yaml"
+HOUR_MS = 3_600_000
 
 
 def start_docker(folder: Path) -> None:
@@ -52,18 +54,26 @@ def run(folder: Path, package: Path) -> None:
 
     shell(f"dpkg-deb --extract '{package}' '{folder}/package'")
     desk(f"{COMPOSE} cp cryptorun:/var/lib/cryptorun/simulated/deploy/users/admin {folder}/admin")
-    scan = [f"{folder}/package/usr/bin/cryptorun", "warm", "scan", "--context", f"{folder}/admin"]
+    export = [f"{folder}/package/usr/bin/cryptorun", "cold", "export", "--context", f"{folder}/admin"]
 
-    def problems() -> str:
-        result = subprocess.run(scan, capture_output=True, text=True, check=False, env={"PATH": os.defpath})
-        return "" if "BTC/USD" in result.stdout else f"{result.stdout}{result.stderr} has no BTC/USD"
+    def candles(*options: str) -> list[str]:
+        """Returns the stored hourly candles of one pair, read from outside the container."""
+        command = [*export, "--interval", "1h", "--symbol", "BTC/USD", *options]
+        result = subprocess.run(command, capture_output=True, text=True, check=False, env={"PATH": os.defpath})
+        return [it for it in result.stdout.splitlines() if "BTC/USD" in it]
 
-    eventually("a copy of the bundle reads from outside the container", 60, problems)
+    eventually("a copy of the bundle reads from outside the container", 120, lambda: not candles())
+    # A new cluster would fetch the same candles again, but its tables would not have had them at this time.
+    now_ms = int(time.time() * 1000)
+    then = ("--at", str(now_ms), "--until", str(now_ms - 2 * HOUR_MS))
+    time.sleep(2)
+    stored = candles(*then)
+    check("the tables have candles", stored)
     desk(f"{COMPOSE} stop")
     states = desk("docker ps --all --format '{{.Status}}'")
     check("it stops in order", "Exited (0)" in states and "stopped; the data" in desk(f"{COMPOSE} logs"), states)
     desk(f"{COMPOSE} down; {COMPOSE} up --detach")
-    eventually("a new container serves the same cluster", 60, problems)
+    eventually(f"a new container has the same {len(stored)} candles", 60, lambda: candles(*then) != stored)
     desk(f"{COMPOSE} down")
 
 

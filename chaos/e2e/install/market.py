@@ -43,14 +43,14 @@ def start_pager() -> list[dict[str, Any]]:
     return notices
 
 
-def get(url: str, bundle: Path | None = None) -> Any:
+def get(url: str, bundle: Path | None = None, timeout_s: float = 30) -> Any:
     """Fetches JSON. With a user bundle, Python's default certificate and host name checks apply."""
     context = ssl.create_default_context(cafile=bundle / "ca.pem" if bundle else None)
     if bundle:
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         context.load_cert_chain(bundle / "cert.pem", bundle / "key.pem")
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
-    with opener.open(url, timeout=30) as response:
+    with opener.open(url, timeout=timeout_s) as response:
         return json.load(response)
 
 

@@ -42,6 +42,17 @@ def eventually(name: str, seconds: int, problems: Callable[[], object]) -> None:
     check(name, not found, found)
 
 
+def counts_match(hosts: list[str], bundle: Path, symbol: str, minutes: range) -> None:
+    count = len(market.venue_trades(symbol, minutes))
+    eventually(
+        f"warm/global has all {count} trades of {symbol} once in each of {len(hosts)} regions",
+        240,
+        lambda: [
+            it for host in hosts for it in market.miscounted_minutes(host, bundle, "warm/global", symbol, minutes)
+        ],
+    )
+
+
 class Scenario:
     def __init__(self, folder: Path, package: Path) -> None:
         self.machines = Machines(folder)
@@ -160,16 +171,6 @@ class Scenario:
         eventually(f"every region ingests {sorted(symbols)}", 180, lambda: self.streams_differ(symbols))
         self.operator.follow(SYMBOLS, "Verification")
 
-    def counts_match(self, hosts: list[str], scope: str, symbol: str, minutes: range) -> None:
-        count = len(market.venue_trades(symbol, minutes))
-        eventually(
-            f"{scope} has all {count} trades of {symbol} once in each of {len(hosts)} regions",
-            240,
-            lambda: [
-                it for host in hosts for it in market.miscounted_minutes(host, self.bundle, scope, symbol, minutes)
-            ],
-        )
-
     def symbols_and_scopes(self) -> float:
         """Returns the time from which the added symbol is stored."""
         before = self.processes()
@@ -233,8 +234,8 @@ class Scenario:
         self.change_an_address()
         hosts, ended = [WEST, EUROPE_MOVED, ASIA], time.time() + 60
         time.sleep(65)
-        self.counts_match(hosts, "warm/global", "BTC/USD", market.whole_minutes(started, ended))
-        self.counts_match(hosts, "warm/global", "C002/USD", market.whole_minutes(added, ended))
+        counts_match(hosts, self.bundle, "BTC/USD", market.whole_minutes(started, ended))
+        counts_match(hosts, self.bundle, "C002/USD", market.whole_minutes(added, ended))
         self.desk("until cryptorun data coverage && cryptorun cold verify; do sleep 2; done")
         check("the audit chain verifies", self.desk("cryptorun audit verify"))
 
