@@ -182,7 +182,7 @@ pub(crate) fn read_metadata(file: &impl ChunkReader) -> Result<ArrowReaderMetada
     Ok(ArrowReaderMetadata::try_new(Arc::new(metadata), options)?)
 }
 
-/// Creates a Parquet writer for batches with the [`arrow_schema`] of `schema`. The `increasing` columns are
+/// Creates a Parquet writer for batches with the [`arrow_schema()`] of `schema`. The `increasing` columns are
 /// delta-encoded.
 pub(crate) fn new_batch_writer<W: Write + Send>(
     to: W,
