@@ -142,7 +142,7 @@ async fn approve_failover(world: &World, lost_at: BootTime, delay: Millis) -> Re
 struct ExplainSamples {
     /// The time from the loss of the region until `explain` first suggested a command.
     first_command_after: Option<Millis>,
-    /// The time from the loss of the region until a promotion was first seen running.
+    /// The time from the loss of the region until a promotion was first seen running or finished.
     running_after: Option<Millis>,
     polls: u32,
     polls_with_command: u32,
@@ -157,10 +157,11 @@ async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -
         sleep_until_elapsed(lost_at, Millis::secs(second)).await;
         // Check for a running promotion before calling `explain`, because the promotion may finish during the call.
         if finished.get() || is_promotion_running(world).await {
+            // A failover may begin and end between two polls.
+            found.running_after = found.running_after.or(Some(since(lost_at)));
             if finished.get() {
                 break;
             }
-            found.running_after = found.running_after.or(Some(since(lost_at)));
             continue; // The failover is approved and running.
         }
         let at = since(lost_at);
