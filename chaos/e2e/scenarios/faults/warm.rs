@@ -14,6 +14,7 @@ use std::fs;
 use tokio::time::sleep;
 
 const SYMBOL: &str = "BTC/USD";
+const RESIDENT_REGION: &str = "eu-west-1";
 /// The SQL condition that selects Kraken's candle for one minute. It relies on Kraken having the lowest venue code.
 const ROW_KEY: &str =
     "venue = (SELECT min(venue) FROM candle) AND symbol = 'BTC/USD' AND open_us = ?1";
@@ -129,6 +130,11 @@ pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result {
 
 /// Wipes the holder's disk in the middle of a minute, so that the new disk lacks the first trades of the open candle.
 pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result {
+    // An earlier fault may have moved the scope to the region that has the only copy of `warm/eu`.
+    if trial.holder.name == RESIDENT_REGION {
+        trial.promote_replica("switchover").await?;
+        std::mem::swap(&mut trial.holder, &mut trial.replica);
+    }
     choose_candle(trial).await?;
     trial.edited_candle = None;
     wait_for_second(20..35).await;
