@@ -48,6 +48,9 @@ pub fn export(service: &Service, metrics: &Metrics) {
             export_roster(machine, metrics);
             let mut counted = lock(&counted);
             counted.update_counters(machine, metrics);
+            // An alert pages on the first sample of a diagnosis, and every start or election briefly lacks a quorum.
+            let lost =
+                lost.filter(|it| views::is_quorum_loss_pageable(machine, &partition.region, *it));
             diagnoses(&views::diagnoses(machine, lost), metrics);
         });
     });

@@ -125,6 +125,14 @@ fn concerns_incident(incident: &ActiveIncident, line: &str, open: &[&Promotion])
         || region.is_some_and(|region| line.contains(&format!(" has no standby in {region}:")))
 }
 
+/// Returns whether the node in `region` has been without a quorum for long enough to page operators.
+pub fn is_quorum_loss_pageable(machine: &Machine, region: &RegionName, lasting: Millis) -> bool {
+    /// Longer than a cluster restart takes, however short the configured failure detection time is.
+    const PAGE_AFTER_MIN: Millis = Millis::secs(30);
+    lasting > machine.limits().detection.max(PAGE_AFTER_MIN)
+        && machine.silencing_drain(region).is_none()
+}
+
 /// Returns the state machine's diagnoses, preceded by this node's loss of quorum, which only it can know.
 pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosis> {
     let isolation = quorum_lost.map(|lasting| Diagnosis {

@@ -6,14 +6,14 @@
 //! alerts.
 
 use crate::service::Service;
-use crate::views::diagnoses;
+use crate::views::{diagnoses, is_quorum_loss_pageable};
 use cryptorun_core::controller::incident::incidents;
 use cryptorun_core::machine::notify::incidents::{incident_page, resolution_notice};
 use cryptorun_core::model::incident::{IncidentRecord, OpenIncident};
 use cryptorun_core::model::notify::Notice;
 use cryptorun_core::types::feature::INCIDENTS_SINCE;
 use cryptorun_core::types::name::Name;
-use cryptorun_core::types::time::{Millis, Stamp};
+use cryptorun_core::types::time::Stamp;
 use cryptorun_core::wire::NoticeSent;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,9 +21,6 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for retries, and for repeating the page to a receiver that does not persist alerts.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-/// The minimum time without a quorum before operators are paged. It is longer than a cluster restart takes, however
-/// short the configured failure detection time is.
-const PAGE_AFTER_MIN: Millis = Millis::secs(30);
 const RESOLVE_ATTEMPTS: usize = 10;
 
 pub(super) async fn run(service: &Service) {
@@ -55,8 +52,7 @@ fn confirmed_quorum_loss(service: &Service) -> Option<IncidentRecord> {
     let (local, opened) = (service.local_view(), now(service));
     service.read_machine(|machine, _| {
         let is_due = machine.has_cluster_version(INCIDENTS_SINCE)
-            && lasting > machine.limits().detection.max(PAGE_AFTER_MIN)
-            && machine.silencing_drain(&local.region).is_none();
+            && is_quorum_loss_pageable(machine, &local.region, lasting);
         let found =
             is_due.then(|| incidents(machine, &diagnoses(machine, Some(lasting)), &local))?;
         let opening = OpenIncident::of(found.first()?);

@@ -120,6 +120,18 @@ async fn metrics_include_scopes_and_regions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn quorum_loss_is_exported_as_a_page_only_after_the_detection_time() {
+    let world = World::initialized().await;
+    crate::metrics::export(&world.service, &world.metrics);
+    for (seconds, pages) in [(0, false), (29, false), (600, true)] {
+        world.log.lose_quorum(Some(Millis::secs(seconds)));
+        let (_, page) = text(&world, "/metrics").await;
+        let series = r#"cryptorun_diagnoses{class="isolated_self",severity="page"} 1"#;
+        assert_eq!(page.contains(series), pages, "after {seconds} s:\n{page}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unknown_wait_index_is_400_or_503_without_quorum() {
     let world = World::initialized().await;
     let (status, problem): (u16, Problem) =
