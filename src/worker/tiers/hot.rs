@@ -17,6 +17,7 @@ mod id_deltas;
 mod lag;
 mod link;
 mod liquidity;
+mod listings;
 pub(crate) mod message;
 mod partners;
 mod peer;
@@ -41,11 +42,10 @@ pub use venue_ranking::UNCERTAIN_CLOCK_ERROR_US;
 
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
-use crate::ingest::history::{HistoryError, TradeHistory, VenueHistories};
-use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
+use crate::ingest::history::TradeHistory;
+use crate::ingest::model::{IdRange, Source, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
-use crate::ingest::tickers::Turnovers;
 use crate::replication::access::Access;
 use crate::replication::peers::Regions;
 use crate::replication::server::{DataService, StreamHandler};
@@ -351,22 +351,6 @@ impl HotTier {
         let (recent, now) = (self.recent(), self.now());
         let mut lags = self.lags();
         gained.for_each(|(source, ids)| lags.on_announced(source, *ids, &recent, now));
-    }
-
-    /// Returns the pairs that each venue of the scopes currently lists.
-    pub async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
-        let mut used = self.config.histories.clone();
-        used.retain(|venue, _| self.uses_venue(*venue));
-        VenueHistories(used).pairs().await
-    }
-
-    /// Returns the turnovers of each venue of the scopes that reports them.
-    pub async fn turnovers(&self) -> BTreeMap<VenueId, Turnovers> {
-        let used = self.config.histories.iter().filter(|(venue, _)| self.uses_venue(**venue));
-        let requests = used.map(|(venue, history)| async move {
-            Some((*venue, history.market(*venue, true).await.ok()?.turnovers?.ok()?))
-        });
-        futures_util::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Returns a view of every current source, without its trades.

@@ -317,7 +317,8 @@ impl Folder {
             .map_or(0, |(last, _)| last + 1))
     }
 
-    /// Returns a table's data files that are not in `needed` and were written before `before`.
+    /// Returns a table's data files that are not in `needed` and were written before `before`. The `needed` files
+    /// belong to a version, so they lose the protection that [`Self::remove`] gives to a file written again.
     pub fn unreferenced_files(
         &self,
         table: &str,
