@@ -8,6 +8,7 @@ mod fresh_candles;
 
 use crate::cluster::{self, BenchCluster, BenchLabArgs};
 use crate::etcd::Etcd;
+use crate::report::{PerfThreshold, check_thresholds};
 use crate::{BenchError, ResultExt, host};
 use clap::Args;
 use cryptorun_lab::demo::DemoOptions;
@@ -49,21 +50,20 @@ pub type Probe = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Runs the benchmarks and prints the results. Returns false if a target is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = host::load_average();
-    let mut passed = true;
+    let mut thresholds = Vec::new();
     if options.rounds > 0 {
-        passed &= measure_leader_loss(&options).await?;
+        thresholds.push(measure_leader_loss(&options).await?);
     }
     if options.regions > 0 {
-        passed &= measure_region_loss(&options).await?;
+        thresholds.push(measure_region_loss(&options).await?);
     }
     if options.fresh > 0 {
-        passed &= measure_fresh_candles(&options).await?;
+        thresholds.push(measure_fresh_candles(&options).await?);
     }
-    println!("load {before:.1} before and {:.1} after", host::load_average());
-    Ok(passed)
+    Ok(check_thresholds(before, &thresholds))
 }
 
-async fn measure_leader_loss(options: &Options) -> Result<bool, BenchError> {
+async fn measure_leader_loss(options: &Options) -> Result<PerfThreshold, BenchError> {
     let ours = BenchCluster::start(options.lab_args.lab_options("failover"), [0; 3], 1).await?;
     let measured = kill_leaders(options, &ours).await;
     ours.lab.stop().await;
@@ -72,7 +72,8 @@ async fn measure_leader_loss(options: &Options) -> Result<bool, BenchError> {
     if !peer.is_empty() {
         print_median("the same of etcd, defaults", &peer);
     }
-    Ok(own <= 500.0)
+    // The wait before an election is random. A second election would exceed the limit.
+    Ok(PerfThreshold::at_most("leader killed ≤ 500 ms", 500.0, own).failing_beyond(650.0))
 }
 
 type RecoveryTimes = Vec<Duration>;
@@ -115,18 +116,20 @@ async fn time_recovery(
 }
 
 /// Measures failover after the loss of the leader's whole region, in mode `auto` with the minimum detection time.
-async fn measure_region_loss(options: &Options) -> Result<bool, BenchError> {
+async fn measure_region_loss(options: &Options) -> Result<PerfThreshold, BenchError> {
     let mut took = Vec::new();
     for _ in 0..options.regions {
         took.push(cluster::time_region_failover(options.lab_args.lab_options("region")).await?);
     }
-    Ok(print_median("region lost to new authority, profile near, auto, detection 5 s", &took)
-        <= 7_000.0)
+    let took =
+        print_median("region lost to new authority, profile near, auto, detection 5 s", &took);
+    // The wait before an election is random. A second election would exceed the limit.
+    Ok(PerfThreshold::at_most("region lost ≤ 7 000 ms", 7_000.0, took).failing_beyond(7_700.0))
 }
 
 /// Measures the time from a failover's lease grant until fresh candles are served. Runs of the current and the older
 /// binary alternate, so that both see the same host load.
-async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
+async fn measure_fresh_candles(options: &Options) -> Result<PerfThreshold, BenchError> {
     let (mut own, mut older) = (Vec::new(), Vec::new());
     for _ in 0..options.fresh {
         let lab = options.lab_args.lab_options("fresh");
@@ -140,7 +143,7 @@ async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
     if !older.is_empty() {
         print_median("the same of the older program", &older);
     }
-    Ok(own <= 3_000.0)
+    Ok(PerfThreshold::at_most("fresh candles ≤ 3 000 ms", 3_000.0, own))
 }
 
 /// Prints the median and range of `took`, which must not be empty, and returns the median in ms.

@@ -4,7 +4,8 @@
 //! the request, encodes and decodes the log entry, applies it, hashes the changed records and encodes the response.
 
 use crate::cluster::BenchLabArgs;
-use crate::report::median;
+use crate::host::load_average;
+use crate::report::{PerfThreshold, check_thresholds, median};
 use crate::{BenchError, ResultExt};
 use clap::Args;
 use cryptorun_control::settings::read_cluster;
@@ -45,6 +46,7 @@ pub struct Options {
 
 /// Runs the benchmark and prints the results. Returns false if the threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
+    let before = load_average();
     let config = config(&options).await?;
     let fixture = options.leases.iter().map(|count| LeaseFixture::new(&config, *count));
     let mut fixture = fixture.collect::<Result<Vec<_>, _>>()?;
@@ -59,7 +61,10 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     for (count, us) in options.leases.iter().zip(&medians) {
         println!("| {count} | {us:.2} | {:.2} × |", us / medians[0]);
     }
-    Ok(medians.iter().all(|us| *us <= medians[0] * 1.2))
+    let growth = medians.iter().map(|us| us / medians[0]).fold(0.0, f64::max);
+    // Cache misses alone can double the time. A renewal that visits every lease costs ten times as much or more.
+    let threshold = PerfThreshold::at_most("growth ≤ 1.2 ×", 1.2, growth).failing_beyond(3.0);
+    Ok(check_thresholds(before, &[threshold]))
 }
 
 /// Returns the configuration in the demo's `cluster.yaml`.

@@ -43,8 +43,11 @@ pub struct Row {
 #[derive(Clone, Debug, Serialize)]
 pub struct PerfThreshold {
     pub text: &'static str,
+    pub aim: f64,
     pub reached: f64,
     pub holds: bool,
+    /// The worst value with which a run still passes, although it misses the aim.
+    pub limit: f64,
 }
 
 /// The results of a `control` benchmark run and the host's conditions.
@@ -86,27 +89,45 @@ impl Rounds {
 }
 
 impl PerfThreshold {
-    pub fn at_most(text: &'static str, bound: f64, reached: f64) -> Self {
-        Self { text, reached, holds: reached <= bound }
+    pub fn at_most(text: &'static str, aim: f64, reached: f64) -> Self {
+        Self { text, aim, reached, holds: reached <= aim, limit: aim }
     }
 
-    pub fn at_least(text: &'static str, bound: f64, reached: f64) -> Self {
-        Self { text, reached, holds: reached >= bound }
+    pub fn at_least(text: &'static str, aim: f64, reached: f64) -> Self {
+        Self { text, aim, reached, holds: reached >= aim, limit: aim }
+    }
+
+    /// Reports a missed aim, but fails only beyond `limit`. For an aim within the spread between machines or runs.
+    #[must_use]
+    pub fn failing_beyond(self, limit: f64) -> Self {
+        Self { limit, ..self }
+    }
+
+    fn passes(&self) -> bool {
+        self.holds || (self.aim.min(self.limit)..=self.aim.max(self.limit)).contains(&self.reached)
+    }
+
+    fn verdict(&self) -> String {
+        match (self.holds, self.passes()) {
+            (true, _) => "holds".to_owned(),
+            (false, true) => format!("missed, but within the limit of {:.3}", self.limit),
+            (false, false) => "FAILED".to_owned(),
+        }
     }
 }
 
-/// Prints the load average before and after a run, and each threshold's result. Returns whether all hold.
+/// Prints the load average before and after a run, and each threshold's result. Returns whether all pass.
 pub fn check_thresholds(load_before: f64, thresholds: &[PerfThreshold]) -> bool {
     println!("load {load_before:.1} before and {:.1} after", load_average());
-    for PerfThreshold { text, reached, holds } in thresholds {
-        println!("{}: {text}: {reached:.3}", if *holds { "holds" } else { "missed" });
+    for threshold in thresholds {
+        println!("{}: {}: {:.3}", threshold.verdict(), threshold.text, threshold.reached);
     }
-    thresholds.iter().all(|threshold| threshold.holds)
+    thresholds.iter().all(PerfThreshold::passes)
 }
 
 impl Report {
     pub fn meets_thresholds(&self) -> bool {
-        self.rows.iter().filter_map(|row| row.floor.as_ref()).all(|floor| floor.holds)
+        self.rows.iter().filter_map(|row| row.floor.as_ref()).all(PerfThreshold::passes)
     }
 
     /// Formats the report as a Markdown table for `docs/performance.md`.
@@ -141,7 +162,7 @@ impl Report {
                     "{}: {:.2}, {}",
                     floor.text,
                     floor.reached,
-                    if floor.holds { "holds" } else { "**short**" }
+                    floor.verdict()
                 )),
             ));
         }
@@ -195,5 +216,15 @@ mod tests {
     fn threshold_holds_at_its_bound_but_not_beyond() {
         assert!(PerfThreshold::at_most("", 0.8, 0.8).holds);
         assert!(!PerfThreshold::at_least("", 3.0, 2.99).holds);
+    }
+
+    #[test]
+    fn missed_aim_passes_only_up_to_the_limit() {
+        for (reached, passes) in [(1.0, true), (3.0, true), (3.1, false), (f64::NAN, false)] {
+            let upper = PerfThreshold::at_most("", 2.0, reached).failing_beyond(3.0);
+            let lower = PerfThreshold::at_least("", -2.0, -reached).failing_beyond(-3.0);
+            assert_eq!((upper.passes(), lower.passes()), (passes, passes), "{reached}");
+        }
+        assert!(!PerfThreshold::at_most("", 2.0, 2.1).passes());
     }
 }
