@@ -122,7 +122,7 @@ class Operations(Regions):
         minutes = market.whole_minutes(started, time.time() + 60)
         time.sleep(max(0, minutes.stop / 1000 + 5 - time.time()))
         for symbol in ("BTC/USD", "ETH/USD"):
-            counts_match(list(HOSTS.values()), self.bundle, symbol, minutes)
+            counts_match(list(HOSTS.values()), self.bundle, symbol, minutes, seconds=180)
         self.desk("until cryptorun data coverage && cryptorun cold verify; do sleep 2; done")
         check("the cluster paged nobody", not [it for it in self.notices if it["urgent"]], self.notices)
         check("Prometheus scraped all six processes", len(query("up == 1")) == 6, query("up"))

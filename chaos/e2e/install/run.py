@@ -42,11 +42,11 @@ def eventually(name: str, seconds: int, problems: Callable[[], object]) -> None:
     check(name, not found, found)
 
 
-def counts_match(hosts: list[str], bundle: Path, symbol: str, minutes: range) -> None:
+def counts_match(hosts: list[str], bundle: Path, symbol: str, minutes: range, seconds: int = 240) -> None:
     count = len(market.venue_trades(symbol, minutes))
     eventually(
         f"warm/global has all {count} trades of {symbol} once in each of {len(hosts)} regions",
-        240,
+        seconds,
         lambda: [
             it for host in hosts for it in market.miscounted_minutes(host, bundle, "warm/global", symbol, minutes)
         ],

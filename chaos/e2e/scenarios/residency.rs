@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 const NAME: &str = "residency";
 /// The region that the data must stay in.
-const HOME_REGION: &str = REGIONS[2];
+pub const HOME_REGION: &str = REGIONS[2];
 const OTHER_REGION: &str = REGIONS[0];
 /// The marker to search for: a currency that no venue lists.
 const MARKER: &str = "EUMARK";

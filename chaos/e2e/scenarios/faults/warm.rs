@@ -3,6 +3,7 @@
 use super::{HANG_TIMEOUT, READING_INTERVAL, Trial};
 use crate::candle_check::{MINUTE_MS, unix_minute};
 use crate::reader::CandleClient;
+use crate::residency::HOME_REGION;
 use crate::verdict::check;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::CandleRow;
@@ -14,7 +15,6 @@ use std::fs;
 use tokio::time::sleep;
 
 const SYMBOL: &str = "BTC/USD";
-const RESIDENT_REGION: &str = "eu-west-1";
 /// The SQL condition that selects Kraken's candle for one minute. It relies on Kraken having the lowest venue code.
 const ROW_KEY: &str =
     "venue = (SELECT min(venue) FROM candle) AND symbol = 'BTC/USD' AND open_us = ?1";
@@ -131,7 +131,7 @@ pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result {
 /// Wipes the holder's disk in the middle of a minute, so that the new disk lacks the first trades of the open candle.
 pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result {
     // An earlier fault may have moved the scope to the region that has the only copy of `warm/eu`.
-    if trial.holder.name == RESIDENT_REGION {
+    if trial.holder.name == HOME_REGION {
         trial.promote_replica("switchover").await?;
         std::mem::swap(&mut trial.holder, &mut trial.replica);
     }
