@@ -118,7 +118,11 @@ async fn compare_with_etcd(options: &Options, ours: &BenchCluster) -> Result<Vec
             etcd_clients: Etcd::writers,
             threshold: |clients, ratios| match clients {
                 1 => Some(PerfThreshold::at_most("p50 ≤ 0.8 ×", 0.8, ratios.p50)),
-                64 => Some(PerfThreshold::at_least("op/s ≥ 3 ×", 3.0, ratios.per_second)),
+                // Without shared syncs, 64 clients would commit about as much as one, which is less than etcd's rate.
+                64 => Some(
+                    PerfThreshold::at_least("op/s ≥ 3 ×", 3.0, ratios.per_second)
+                        .failing_beyond(2.0),
+                ),
                 _ => None,
             },
         },
