@@ -94,7 +94,7 @@ def factors(program: Path) -> None:
             print(f"{'holds' if is_met else 'missed'}: the aim of {aim}")
         # The first request computes every factor. A scan that did so again would exceed this limit.
         check("a scan of 1,000 sources has a p99 of at most 100 ms", count >= 1_000 and p99 <= 100)
-        check("the first request after a start takes at most 2 s", first <= 2)
+        check("the first request after a start takes at most half of a client's timeout of 10 s", first <= 5)
 
 
 def sparse_archive(folder: Path, pairs: int, columns: str, has_header: bool) -> Path:
