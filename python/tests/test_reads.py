@@ -8,6 +8,7 @@ import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from urllib.parse import urlencode
 
 import numpy
@@ -16,11 +17,26 @@ import pyarrow.parquet
 import pytest
 
 import cryptorun
-from world import REPOSITORY, example, wait_for
+from world import REGIONS, REPOSITORY, example, wait_for
 
 PAIRS = ["BTC/USD", "ETH/USD"]
 # The end of the reads that are compared, which lies in the demo's history.
 END = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - timedelta(hours=2)
+
+
+@pytest.fixture
+def ranked(act_as):
+    """Waits until the imported history has reached the factors of every region, since a client may choose any."""
+
+    def is_ranked(market):
+        rows = market.factors(venues="kraken").to_pandas()
+        is_usable = rows.quality.isin(["proven", "provisional"]) & rows.rsi.notna() & (rows.staleness < 60_000)
+        return len(rows) == 4 and is_usable.all()
+
+    act_as("ana")
+    for region in REGIONS:
+        with cryptorun.connect(region=region) as market:
+            wait_for(f"factors in {region}", partial(is_ranked, market), 180)
 
 
 def get(world, route, headers=None, **query):
@@ -85,6 +101,11 @@ def test_coverage_has_a_row_for_each_scope_and_source(world, market):
     assert rows.lost_trades.sum() == 0
 
 
+def test_factors_take_filters(ranked, market):
+    assert len(market.factors(PAIRS, venues="kraken", min_turnover=1.5, traded_within="1h", max_staleness="5m")) == 2
+    assert len(market.factors(PAIRS, venues="kraken", min_turnover=1e15)) == 0
+
+
 def test_errors_have_their_own_types(market, act_as):
     with pytest.raises(cryptorun.Refused, match="no data of NONE/USD") as refused:
         market.trades("NONE/USD")
@@ -92,7 +113,6 @@ def test_errors_have_their_own_types(market, act_as):
     with pytest.raises(cryptorun.StaleData) as stale:
         market.candles(PAIRS, max_staleness="0s")
     assert stale.value.staleness > timedelta(0)
-    assert len(market.factors(PAIRS, venues="kraken", min_turnover=1.5, traded_within="1h", max_staleness="5m")) == 2
     act_as("scanner-us-east-1")
     with pytest.raises(cryptorun.Refused) as refused:
         cryptorun.connect().candles(PAIRS)
@@ -108,12 +128,7 @@ def test_a_worker_with_a_revoked_certificate_is_not_read(world, market, tmp_path
         assert careful.candles(PAIRS).region != "us-east-1"
 
 
-def test_the_examples_and_the_manual_run(world, market):
-    def is_ranked():
-        rows = market.factors(venues="kraken").to_pandas()
-        return (rows.quality.isin(["proven", "provisional"]) & rows.rsi.notna() & (rows.staleness < 60_000)).all()
-
-    wait_for("factors", is_ranked, 180)
+def test_the_examples_and_the_manual_run(ranked):
     for arguments, expected in [
         ([REPOSITORY / "examples/scanner.py"], "BTC/USD"),
         ([REPOSITORY / "examples/backtest.py"], "momentum after fees"),

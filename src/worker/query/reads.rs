@@ -38,6 +38,14 @@ pub struct ReadPool {
     file_cache: Arc<FileCache>,
 }
 
+#[cfg(test)]
+impl ReadPool {
+    /// Delays all reads until the permit is dropped.
+    pub(crate) async fn occupy(&self) -> tokio::sync::SemaphorePermit<'_> {
+        self.threads.acquire_many(THREADS_MAX as u32).await.unwrap()
+    }
+}
+
 impl Default for ReadPool {
     fn default() -> Self {
         Self { threads: Arc::new(Semaphore::new(THREADS_MAX)), file_cache: Arc::default() }

@@ -66,6 +66,24 @@ async fn fetched_history_gives_every_factor() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_request_to_an_idle_worker_gets_current_factors() {
+    let market = Market::start().await;
+    let (lab, worker) = (&market.lab, market.lab.site(WEST).shared);
+    let (api, _folder) = api_of(worker.clone());
+    // After a computation of ten seconds, the idle task pauses for several minutes.
+    let occupied = worker.read_pool.occupy().await;
+    api.keep_factors_ready(Default::default());
+    lab.run(10, &[BTC]).await;
+    drop(occupied);
+    lab.run(60, &[BTC]).await;
+    market.fetch(9).await;
+    let (_, text) = get_text(&api, id(IdentityClass::Person, "ana"), "/v1/data/factors").await;
+    let first = serde_json::from_str::<DataFactors>(&text).unwrap().rows.remove(0);
+    assert!(first.rsi.is_some(), "{first:?}");
+    assert_eq!(timeless(&first), timeless(&factors(lab).await));
+}
+
+#[tokio::test(start_paused = true)]
 async fn price_before_the_oldest_minutes_comes_from_longer_candles() {
     let market = Market::start().await;
     let (end, as_of) = (LIVE_US + 2 * MINUTE_US, LIVE_US - 22 * MINUTE_US);

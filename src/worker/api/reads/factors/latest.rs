@@ -20,7 +20,7 @@ use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -30,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After computing the factors, a task pauses for this many times as long as the computation took.
 const PAUSE_FACTOR: u32 = 4;
 const IDLE_PAUSE_FACTOR: u32 = 40;
+/// The longest wait for a computation that an idle task has postponed. It is shorter than a client's timeout.
+const POSTPONED_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub struct FactorSnapshot {
     /// The response metadata, including the log position and table versions that the rows were computed from.
@@ -41,7 +43,13 @@ pub struct FactorSnapshot {
     summary: QualitySummary,
 }
 
-type SnapshotResult = Option<Result<Arc<FactorSnapshot>, Arc<QueryError>>>;
+#[derive(Default)]
+struct Computed {
+    snapshot: Option<Result<Arc<FactorSnapshot>, Arc<QueryError>>>,
+    /// Whether the inputs have changed since, and the task left the snapshot as it was because it was idle.
+    is_postponed: bool,
+}
+
 /// Identifies a task: its scope, and whether it also reads the cold tables.
 type TaskKey = (ScopeId, bool);
 
@@ -50,7 +58,8 @@ pub struct FactorTasks(Mutex<BTreeMap<TaskKey, FactorTask>>);
 
 struct FactorTask {
     requested_at: Option<Instant>,
-    computed: watch::Receiver<SnapshotResult>,
+    computed: watch::Receiver<Computed>,
+    wake: Arc<Notify>,
 }
 
 impl FactorSnapshot {
@@ -64,7 +73,7 @@ impl FactorSnapshot {
 }
 
 impl WorkerApi {
-    /// Computes the factors of every warm scope from now until `stop`, so that no request waits for them.
+    /// Computes the factors of every warm scope from now until `stop`, so that requests rarely wait for them.
     pub fn keep_factors_ready(&self, stop: CancellationToken) {
         for (id, warm) in self.handles.iter().filter(|(id, _)| id.tier == Tier::Warm) {
             let cold = self.handles.get(&ScopeId::new(Tier::Cold, id.group.as_str())).cloned();
@@ -80,16 +89,22 @@ impl WorkerApi {
         scopes: ReadableScopes,
     ) -> Result<Arc<FactorSnapshot>, Arc<QueryError>> {
         let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some());
-        let mut computed = {
+        let (mut computed, wake) = {
             let mut tasks = lock(&self.factor_tasks.0);
             let task = tasks
                 .entry(key.clone())
                 .or_insert_with(|| self.start_factor_task(key, scopes, None));
             task.requested_at = Some(Instant::now());
-            task.computed.clone()
+            (task.computed.clone(), Arc::clone(&task.wake))
         };
-        let computed = computed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
-        computed.unwrap_or_else(|| Err(Arc::new(QueryError::Stopped)))
+        if computed.borrow().is_postponed {
+            wake.notify_one();
+            // After the timeout, the earlier snapshot is served with its age.
+            _ = timeout(POSTPONED_WAIT_MAX, computed.wait_for(|it| !it.is_postponed)).await;
+        }
+        let computed = computed.wait_for(|it| it.snapshot.is_some()).await.ok();
+        let snapshot = computed.and_then(|it| it.snapshot.clone());
+        snapshot.unwrap_or_else(|| Err(Arc::new(QueryError::Stopped)))
     }
 
     /// Starts a task that runs until `stop`, or without that until it is idle.
@@ -99,18 +114,21 @@ impl WorkerApi {
         scopes: ReadableScopes,
         stop: Option<CancellationToken>,
     ) -> FactorTask {
-        let (sender, computed) = watch::channel(None);
-        let task = self.clone().run_factor_task(key, scopes, sender, stop.is_none());
+        let (sender, computed) = watch::channel(Computed::default());
+        let wake = Arc::new(Notify::new());
+        let task =
+            self.clone().run_factor_task(key, scopes, sender, Arc::clone(&wake), stop.is_none());
         let task = stop.unwrap_or_default().run_until_cancelled_owned(task);
         drop(self.platform.spawn.spawn("factors", Box::pin(async { _ = task.await })));
-        FactorTask { requested_at: None, computed }
+        FactorTask { requested_at: None, computed, wake }
     }
 
     async fn run_factor_task(
         self,
         key: TaskKey,
         scopes: ReadableScopes,
-        computed: watch::Sender<SnapshotResult>,
+        computed: watch::Sender<Computed>,
+        wake: Arc<Notify>,
         ends_when_idle: bool,
     ) {
         let (mut changes, mut done, latest) = (scopes.main.sink.watch(), None, Arc::default());
@@ -130,15 +148,22 @@ impl WorkerApi {
         loop {
             let (before, begun) = (inputs(), Instant::now());
             let is_due = begun >= idle_pause_until || !is_idle(&lock(&self.factor_tasks.0));
-            if is_due && done.as_ref() != Some(&before) {
+            let is_outdated = done.as_ref() != Some(&before);
+            if is_due && is_outdated {
                 let snapshot = self.compute_factors(&scopes, Arc::clone(&latest)).await;
                 done = snapshot.is_ok().then_some(before);
-                computed.send_replace(Some(snapshot.map(Arc::new).map_err(Arc::new)));
+                let snapshot = Some(snapshot.map(Arc::new).map_err(Arc::new));
+                computed.send_replace(Computed { snapshot, is_postponed: false });
                 idle_pause_until = begun + begun.elapsed() * IDLE_PAUSE_FACTOR;
                 sleep(begun.elapsed() * PAUSE_FACTOR).await;
+            } else {
+                computed.send_modify(|it| it.is_postponed = is_outdated);
             }
-            if !matches!(timeout(POLL_INTERVAL, changes.changed()).await, Ok(Ok(())) | Err(_)) {
-                return;
+            tokio::select! {
+                biased;
+                changed = changes.changed() => if changed.is_err() { return },
+                () = wake.notified() => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
             let mut tasks = lock(&self.factor_tasks.0);
             if ends_when_idle && is_idle(&tasks) {
