@@ -15,10 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use cryptorun_core::types::time::WallTime;
-use futures_util::future::join_all;
 
 use super::ids::IdSet;
-use super::model::{IdRange, PairStatus, Source, Symbol, Trade, VenueId};
+use super::model::{IdRange, Source, Symbol, Trade, VenueId};
 use super::series::{in_series_of, is_out_of_order, venue_id};
 
 /// The maximum number of pages fetched for one time range. A page holds a thousand trades, so needing more pages for a
@@ -137,11 +136,6 @@ pub trait TradeHistory: Send + Sync + 'static {
     ) -> Result<VenueMarket, HistoryError> {
         Err(HistoryError::Unavailable("this venue has no list of pairs"))
     }
-
-    /// Returns the pairs that each venue currently trades, or the reason why its list is unavailable.
-    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
-        BTreeMap::new()
-    }
 }
 
 /// Routes each request to the trade history of the source's venue.
@@ -200,11 +194,6 @@ impl TradeHistory for VenueHistories {
             HistoryError::Unavailable("the venue is disabled in this region's worker.yaml");
         self.0.get(&venue).ok_or(disabled)?.market(venue, with_turnover).await
     }
-
-    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
-        let requests = self.0.values().map(|history| history.pairs());
-        join_all(requests).await.into_iter().flatten().collect()
-    }
 }
 
 /// One venue's trade history. It shares the REST rate limit with the feed's gap repair.
@@ -249,14 +238,6 @@ impl VenueHistory {
         }
         let known = adapter.loaded_symbols.contains(symbol);
         known.then_some(()).ok_or_else(|| HistoryError::UnknownPair(symbol.clone()))
-    }
-
-    async fn traded_pairs(&self) -> Result<BTreeSet<Symbol>, HistoryError> {
-        let path = self.adapter().venue.pairs_path();
-        let body = self.rest.cached_listing(path).await?.body;
-        let pairs = self.adapter().venue.decode_pairs(&body)?;
-        let trading = pairs.into_iter().filter(|pair| pair.status == PairStatus::Trading);
-        Ok(trading.map(|pair| pair.symbol).collect())
     }
 
     async fn fetch_page(
@@ -435,10 +416,5 @@ impl TradeHistory for VenueHistory {
         let list = self.rest.cached_listing(path).await?.body;
         let pairs = self.adapter().venue.decode_pairs(&list)?;
         Ok(read_market(&self.rest, venue, (pairs, &list), with_turnover).await)
-    }
-
-    async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
-        let venue = self.adapter().venue.capabilities().venue;
-        BTreeMap::from([(venue, self.traded_pairs().await)])
     }
 }

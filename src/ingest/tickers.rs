@@ -15,7 +15,7 @@ use crate::rest::{RestClient, RestResponse};
 use crate::venue::{Channel, DecodeError};
 use serde::Deserialize;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -28,6 +28,13 @@ pub struct VenueMarket {
     pub pairs: BTreeMap<Symbol, PairStatus>,
     /// `None` if it was not requested. It comes from a second response, so it may have other pairs than `pairs`.
     pub turnovers: Option<Result<Turnovers, HistoryError>>,
+}
+
+impl VenueMarket {
+    pub fn into_trading_pairs(self) -> BTreeSet<Symbol> {
+        let pairs = self.pairs.into_iter();
+        pairs.filter_map(|(pair, it)| (it == PairStatus::Trading).then_some(pair)).collect()
+    }
 }
 
 /// Builds a venue's market from its list of pairs, and requests the turnovers if `with_turnover` is set.

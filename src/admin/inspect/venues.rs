@@ -44,11 +44,12 @@ async fn check_venue(network: &NetworkVenues, venue: &VenueSettings) -> Vec<Find
         Ok(opened) => opened,
         Err(error) => return vec![probe.fail(error, "correct its `ws` and `rest` addresses")],
     };
-    let mut pairs = tokio::time::timeout(TIMEOUT, history.pairs()).await.unwrap_or_default();
-    let mut findings = vec![match pairs.remove(&venue.venue) {
-        None => probe.fail("cannot list its pairs: timed out", FIX_HINT),
-        Some(Err(error)) => probe.fail(format!("cannot list its pairs: {error}"), FIX_HINT),
-        Some(Ok(listed)) => {
+    let market = tokio::time::timeout(TIMEOUT, history.market(venue.venue, false)).await;
+    let mut findings = vec![match market {
+        Err(_) => probe.fail("cannot list its pairs: timed out", FIX_HINT),
+        Ok(Err(error)) => probe.fail(format!("cannot list its pairs: {error}"), FIX_HINT),
+        Ok(Ok(market)) => {
+            let listed = market.into_trading_pairs();
             let missing = venue.symbols.iter().filter(|it| !listed.contains(it));
             let missing: Vec<_> = missing.map(|it| it.as_str()).collect();
             let fix = "check the symbols: cryptorun hot pairs";

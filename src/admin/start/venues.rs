@@ -36,9 +36,8 @@ pub async fn check(venues: &[VenueSettings], has_data: bool) -> Result<(), Failu
 async fn list_pairs(network: &NetworkVenues, venue: &VenueSettings) -> Result<(), String> {
     let (events, _received) = mpsc::channel(1);
     let opened = network.open(venue, &Default::default(), events).map_err(|it| it.to_string())?;
-    let answers = tokio::time::timeout(TIMEOUT, opened.history.pairs()).await;
-    match answers.unwrap_or_default().remove(&venue.venue) {
-        Some(answer) => answer.map(drop).map_err(|error| error.to_string()),
-        None => Err(format!("no answer within {} s", TIMEOUT.as_secs())),
+    match tokio::time::timeout(TIMEOUT, opened.history.market(venue.venue, false)).await {
+        Ok(answer) => answer.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {} s", TIMEOUT.as_secs())),
     }
 }

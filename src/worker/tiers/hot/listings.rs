@@ -2,7 +2,7 @@
 
 use super::HotTier;
 use crate::ingest::history::{HistoryError, TradeHistory};
-use crate::ingest::model::{PairStatus, Symbol, VenueId};
+use crate::ingest::model::{Symbol, VenueId};
 use crate::ingest::tickers::{Turnovers, VenueMarket};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,12 +16,10 @@ const TIMED_OUT: &str = "the venue is slow, or its request limit is used up; try
 impl HotTier {
     /// Returns the pairs that each venue of the scopes currently lists.
     pub async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, HistoryError>> {
-        let trading = |market: VenueMarket| {
-            let pairs = market.pairs.into_iter();
-            pairs.filter_map(|(pair, it)| (it == PairStatus::Trading).then_some(pair)).collect()
-        };
         let markets = read_markets(self.used_histories(), false).await.into_iter();
-        markets.map(|(venue, market)| (venue, market.map(trading))).collect()
+        markets
+            .map(|(venue, market)| (venue, market.map(VenueMarket::into_trading_pairs)))
+            .collect()
     }
 
     /// Returns the turnovers of each venue of the scopes that reports them in time.
