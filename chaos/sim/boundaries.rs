@@ -23,7 +23,7 @@ use crate::cluster::{Cluster, region};
 use crate::directed::{holder, other_regions, randomize_leader, wait_until_stable};
 use crate::net::spawn;
 use crate::network::{USER, WORKER, region_id_of};
-use crate::world::World;
+use crate::world::{Theme, World};
 use crate::{api_client, workload};
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, PromotionOutcome, State};
@@ -279,7 +279,9 @@ impl Run<'_> {
 }
 
 fn check_audit(world: &World, cluster: &Cluster) {
-    let verdict = cluster.query_leader(audit::check);
+    let is_target_killed =
+        matches!(world.theme, Theme::Boundary(Boundary { mode: CrashMode::WithTargetWorker, .. }));
+    let verdict = cluster.query_leader(|machine| audit::check(machine, is_target_killed));
     if let Err(reason) = verdict.unwrap_or(Err("there is no leader".to_owned())) {
         world.record_violation(format!("audit_tells: {reason}"));
     }

@@ -3,18 +3,34 @@
 use crate::invariants::Violation;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::AuditEntry;
-use cryptorun_core::model::promotion::{Promotion, PromotionOutcome, State, StepState};
+use cryptorun_core::model::plan::Step;
+use cryptorun_core::model::promotion::{Promotion, PromotionOutcome, State, StepRecord, StepState};
 use cryptorun_core::model::users::Actor;
 
-/// Returns an error for the first promotion whose audit entries are missing or differ from its record.
-pub(super) fn check(machine: &Machine) -> Result<(), Violation> {
+/// Returns an error for the first promotion whose audit entries are missing or differ from its record. A promotion
+/// that is done has no failed step, except for `activate` if the target's worker was killed.
+pub(super) fn check(machine: &Machine, is_target_killed: bool) -> Result<(), Violation> {
     machine.promotions().values().try_for_each(|promotion| {
         let recorded = PromotionAudit::of(machine, promotion);
-        recorded.check_against(promotion, machine.roster().is_some()).map_err(|reason| {
+        let verdict = recorded.check_against(promotion, machine.roster().is_some());
+        verdict.and_then(|()| check_steps(promotion, is_target_killed)).map_err(|reason| {
             let entries: Vec<String> = recorded.0.iter().map(|entry| summarize(entry)).collect();
             format!("{}: {reason}: {promotion:?}: {entries:?}", promotion.id)
         })
     })
+}
+
+fn check_steps(promotion: &Promotion, is_target_killed: bool) -> Result<(), Violation> {
+    let is_over = |record: &StepRecord| match record.state {
+        StepState::Done { .. } | StepState::Skipped { .. } => true,
+        StepState::Failed { .. } => is_target_killed && record.step == Step::Activate,
+        StepState::Pending | StepState::Started => false,
+    };
+    let is_done = promotion.state == State::Ended(PromotionOutcome::Done);
+    match promotion.steps.iter().find(|it| is_done && !is_over(it)) {
+        Some(record) => Err(format!("it is done and {} is not", record.step)),
+        None => Ok(()),
+    }
 }
 
 fn summarize(entry: &AuditEntry) -> String {
@@ -116,12 +132,6 @@ impl<'a> PromotionAudit<'a> {
         if reason.trim().is_empty() || end.detail != reason {
             return Err(format!("the reason is '{reason}' and '{}' is recorded", end.detail));
         }
-        let over =
-            |state: &StepState| matches!(state, StepState::Done { .. } | StepState::Skipped { .. });
-        match *outcome == PromotionOutcome::Done && !promotion.steps.iter().all(|s| over(&s.state))
-        {
-            true => Err("it is done and a step is not".to_owned()),
-            false => Ok(()),
-        }
+        Ok(())
     }
 }

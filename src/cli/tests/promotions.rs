@@ -11,7 +11,10 @@ use axum::http::StatusCode;
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::model::promotion::{Kind, Promotion, PromotionOutcome as End, State};
+use cryptorun_core::model::plan::Step;
+use cryptorun_core::model::promotion::{
+    Kind, Promotion, PromotionOutcome as End, State, StepState,
+};
 use cryptorun_core::model::scope::Pause;
 use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest, WhoAmI,
@@ -157,6 +160,16 @@ async fn interactive_approval_shows_what_is_being_approved_and_prompts() {
         (Exit::Done, "P-3 done in 0.71 s · write pause 0.39 s · lost 0\n")
     );
     assert_contains(&yes.err, "✓ fetch_tail 0.06 s: 0 rows");
+}
+
+#[tokio::test(start_paused = true)]
+async fn result_names_a_step_that_failed_after_the_grant() {
+    let mut after = completed_promotion();
+    let activation = after.steps.iter_mut().find(|it| it.step == Step::Activate).unwrap();
+    activation.state = StepState::Failed { why: "the lease expired".to_owned() };
+    let (cluster, _) = promotion_cluster(promotion(), after);
+    let ran = run(&cluster, "cryptorun replication approve P-3 --yes --wait").await;
+    assert_contains(&ran.out, "lost 0 · activate failed: the lease expired\n");
 }
 
 #[tokio::test(start_paused = true)]

@@ -116,7 +116,7 @@ pub fn state(p: &Promotion) -> String {
 
 fn describe_outcome(p: &Promotion, outcome: &PromotionOutcome) -> String {
     match outcome {
-        PromotionOutcome::Done => format!("done{}", measurements(p)),
+        PromotionOutcome::Done => format!("done{}{}", measurements(p), failed_steps(p)),
         PromotionOutcome::RolledBack { why } => format!("rolled back: {why}"),
         PromotionOutcome::Superseded { by } => format!("superseded by {by}"),
         PromotionOutcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
@@ -130,6 +130,15 @@ fn describe_outcome(p: &Promotion, outcome: &PromotionOutcome) -> String {
             format!("void: {}", changed.join("; "))
         }
     }
+}
+
+/// Lists the steps that failed after the grant, which does not undo a promotion.
+fn failed_steps(p: &Promotion) -> String {
+    let describe = |record: &StepRecord| match &record.state {
+        StepState::Failed { why } => Some(format!(" · {} failed: {}", record.step, one_line(why))),
+        _ => None,
+    };
+    p.steps.iter().filter_map(describe).collect()
 }
 
 /// Formats the known measurements, such as ` in 0.71 s · write pause 0.39 s · lost 0`.
