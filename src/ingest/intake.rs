@@ -371,9 +371,10 @@ impl Intake {
 
     /// Starts the work that is due for each pair.
     fn run_due_work(&mut self, now: Now, out: &mut Actions) {
+        let is_stalled = self.is_silent_since_a_snapshot_request(now.boot);
         for stream in self.streams.values_mut() {
             if self.report_counters.maintenance.is_none() {
-                stream.check_book(now.boot, self.venue.as_ref(), out);
+                stream.check_book(now.boot, is_stalled, self.venue.as_ref(), out);
             }
             stream.request_missing_trades(now.boot, self.venue.as_ref(), out);
         }

@@ -123,9 +123,16 @@ impl Intake {
         self.report_counters.maintenance = halted;
     }
 
+    /// Returns whether a book's snapshot is overdue, and no market data of any pair has arrived since its request.
+    pub(super) fn is_silent_since_a_snapshot_request(&self, now: BootTime) -> bool {
+        let mut overdue = self.streams.values().filter_map(|it| it.snapshot_overdue_since(now));
+        overdue.any(|since| !self.liveness.has_data_since(since))
+    }
+
     /// Returns a reason to end the connection if it is dead or stalled. If it is merely quiet, requests a book snapshot
     /// to test it.
     pub(super) fn check_liveness(&mut self, now: Now) -> Option<EndReason> {
+        let is_stalled = self.is_silent_since_a_snapshot_request(now.boot);
         let (now, liveness) = (now.boot, &mut self.liveness);
         if self.phase != ConnectionPhase::Live {
             return None;
@@ -139,8 +146,7 @@ impl Intake {
         if liveness.behind_since.is_some_and(|since| now - since > STREAM_LAG_MAX) {
             return Some(liveness.record_stall(now, 1));
         }
-        let mut overdue = self.streams.values().filter_map(|it| it.snapshot_overdue_since(now));
-        if overdue.any(|since| !liveness.has_data_since(since)) {
+        if is_stalled {
             return Some(liveness.record_stall(now, STALLS_UNTIL_DOWN));
         }
         let quiet_since = liveness.last_market_data_at.unwrap_or_default().max(liveness.probed_at);

@@ -410,12 +410,20 @@ impl Stream {
     }
 
     /// Runs the book's periodic checks: whether a snapshot is overdue, whether the best bid has stayed at or above the
-    /// best ask, and whether too few levels are left. Also measures its liquidity.
-    pub fn check_book(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Actions) {
+    /// best ask, and whether too few levels are left. Also measures its liquidity. If the connection `is_stalled`, a
+    /// missing snapshot is not the book's failure.
+    pub fn check_book(
+        &mut self,
+        now: BootTime,
+        is_stalled: bool,
+        venue: &dyn VenueAdapter,
+        out: &mut Actions,
+    ) {
         if !self.is_traded() {
             return;
         }
-        if self.is_subscribed(Channel::Book) && self.overdue_snapshot(now).is_some() {
+        if !is_stalled && self.is_subscribed(Channel::Book) && self.overdue_snapshot(now).is_some()
+        {
             // Snapshot timeouts are too far apart to ever exceed `FAILURES_MAX`. If the book is already invalid, record
             // a failure, which makes `invalidate_book` unsubscribe from it for a while.
             if let (Some(_), Some(subscription)) =

@@ -194,6 +194,8 @@ fn suspended_pair_advances_its_watermark_and_later_resumes() {
 
 /// A mock of Kraken whose books have one level per side.
 struct KrakenVenue {
+    /// Whether requests are acknowledged, but no book is sent.
+    is_stalled: bool,
     is_odd_usd_book_corrupt: bool,
     odd_usd_snapshot_count: u32,
     odd_usd_decimals: u32,
@@ -204,6 +206,7 @@ impl KrakenVenue {
     fn open() -> (Self, IntakeHarness) {
         let history = Vec::new();
         let venue = Self {
+            is_stalled: false,
             is_odd_usd_book_corrupt: false,
             odd_usd_snapshot_count: 0,
             odd_usd_decimals: 2,
@@ -222,6 +225,9 @@ impl KrakenVenue {
     }
 
     fn book(&self, harness: &mut IntakeHarness, kind: &str, name: &str) {
+        if self.is_stalled {
+            return;
+        }
         let is_odd = name == "ODD/USD";
         let unit = 10i64.pow(if is_odd { self.odd_usd_decimals } else { 2 });
         let mut book = Book::new(10);
@@ -281,6 +287,33 @@ fn corrupt_book_is_set_aside_without_affecting_other_data() {
     venue.is_odd_usd_book_corrupt = false;
     run(&mut harness, 300, |harness| venue.respond(harness));
     assert_eq!(harness.symbol_report("ODD/USD").state, SymbolState::Live);
+}
+
+#[test]
+fn stalled_connection_is_replaced_without_setting_a_book_aside() {
+    let (mut venue, mut harness) = KrakenVenue::open();
+    run(&mut harness, 5, |harness| venue.respond(harness));
+    venue.is_stalled = true;
+    let mut stalls = 0;
+    run(&mut harness, 180, |harness| {
+        if harness.end_reason == Some(EndReason::Stalled) {
+            stalls += 1;
+            harness.reconnect();
+            venue.send_instruments(harness, "snapshot");
+        }
+        // A heartbeat between two ticks makes the intake check its books before it checks the connection.
+        for _ in 0..2 {
+            venue.respond(harness);
+            harness.now.boot = harness.now.boot + TICK / 2;
+        }
+        assert_eq!(["BTC/USD", "ODD/USD"].map(|it| set_aside_cause(harness, it)), [None; 2]);
+    });
+    assert!(stalls > 10, "{stalls}");
+    venue.is_stalled = false;
+    harness.reconnect();
+    venue.send_instruments(&mut harness, "snapshot");
+    run(&mut harness, 3, |harness| venue.respond(harness));
+    assert!(pairs().iter().all(|it| harness.symbol_report(it.as_str()).quote.is_some()));
 }
 
 #[test]
