@@ -16,6 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Time between samples, which is also the resolution of recovery times.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a late trade counts after its arrival. This is well below the recovery limit, which a single late trade
+/// would otherwise exceed.
+const HOT_LAG_WINDOW: Duration = Duration::from_secs(10);
 /// Minimum cache reads in five minutes for the hit rate to be meaningful.
 const READS_MIN: u64 = 100;
 
@@ -71,7 +74,7 @@ fn measure(worker: &WorkerState) -> Vec<(Objective, u64, String)> {
     let mut values = vec![(Objective::ClockSkew, skew_ms, "worker".to_owned())];
     for view in worker.hot.streams() {
         let (venue, (missing, all)) = (view.source.venue, missing_trades(&view));
-        let lag = Millis::from(worker.hot.lag(&view.source));
+        let lag = Millis::from(worker.hot.lag_within(&view.source, HOT_LAG_WINDOW));
         values.push((Objective::HotLag, lag.0, venue.to_string()));
         values.push((Objective::HotGaps, parts_per_million(missing, all), venue.to_string()));
     }

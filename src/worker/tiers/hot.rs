@@ -68,7 +68,7 @@ use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
 use cryptorun_platform::net::{Duplex, Peer};
-use lag::LagTracker;
+use lag::{LAG_WINDOW, LagTracker};
 use message::{LinkState, SourceState};
 use recent::RecentTrades;
 use std::collections::{BTreeMap, BTreeSet};
@@ -341,11 +341,16 @@ impl HotTier {
     /// Returns a source's replication lag: the longest recent delay from a peer's announcement of a trade until it was
     /// stored here, or how long this region has been cut off from the venue and all other regions.
     pub fn lag(&self, source: &Source) -> Duration {
-        self.lags().longest_delay(source, self.now())
+        self.lag_within(source, LAG_WINDOW)
+    }
+
+    /// Like [`Self::lag`], but ignores trades that arrived before `window`.
+    pub fn lag_within(&self, source: &Source, window: Duration) -> Duration {
+        self.lags().longest_delay(source, window, self.now())
     }
 
     /// Starts timing the lag of the ids that another region has announced.
-    fn on_announced(&self, gained: &[(Source, IdRange)]) {
+    pub(super) fn on_announced(&self, gained: &[(Source, IdRange)]) {
         let current = self.current_sources();
         let gained = gained.iter().filter(|(source, _)| current.contains(source));
         let (recent, now) = (self.recent(), self.now());

@@ -3,8 +3,10 @@ use crate::app::assembly::testkit::{
     EAST, EU, REGIONS, TestWorkers, TestWorkersState, WEST, cold, source, warm,
 };
 use crate::ingest::feed::Via;
-use crate::ingest::model::Trade;
+use crate::ingest::model::{IdRange, Trade};
 use crate::scope::conflict::Decider;
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::disk::Disk;
 
 const BTC: &str = "BTC/USD";
@@ -119,6 +121,22 @@ async fn symbol_omitted_by_the_holder_is_an_unacknowledged_hole() {
     lab.assert_matches_venue(ETH).await;
     assert_eq!(lab.check(EU, &cold(), Check::Coverage), CheckResult::Pass);
     assert!(lab.site(EU).shared.log.backlog_bytes()["cold/global"] < waiting / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_late_trade_does_not_exceed_the_recovery_limit() {
+    let lab = TestWorkers::start_three([BTC; 3]);
+    lab.run(70, &[BTC]).await;
+    let west = lab.site(WEST).shared;
+    let id = lab.state().venue_trades.last().unwrap().id + 1;
+    west.hot.on_announced(&[(source(BTC), IdRange { first: id, last: id })]);
+    lab.run(2, &[]).await;
+    lab.run(40, &[BTC]).await;
+    assert!(west.hot.lag(&source(BTC)) >= Duration::from_secs(2));
+    let samples = west.service_levels.sample(&west);
+    let lag = samples.iter().find(|it| it.objective == Objective::HotLag).unwrap();
+    assert_eq!(lag.breached_for, None);
+    assert!(lag.last_recovery.is_some_and(|it| it < Millis::secs(15)), "{lag:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The reported lag is the maximum over this window.
-const LAG_WINDOW: Duration = Duration::from_secs(60);
+pub(super) const LAG_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum id ranges tracked at once. The lag of further ranges is not measured.
 const AWAITED_RANGES_MAX: usize = 10_000;
 
@@ -65,11 +65,10 @@ impl LagTracker {
         });
     }
 
-    /// Returns a source's longest recent delay, including trades that are still awaited.
-    pub fn longest_delay(&self, source: &Source, now: BootTime) -> Duration {
+    /// Returns a source's longest delay within `window`, including trades that are still awaited.
+    pub fn longest_delay(&self, source: &Source, window: Duration, now: BootTime) -> Duration {
         let arrivals = self.arrivals.get(source).into_iter().flatten();
-        let arrivals =
-            arrivals.filter(|(at, _)| now - *at < LAG_WINDOW).map(|(_, took)| *took).max();
+        let arrivals = arrivals.filter(|(at, _)| now - *at < window).map(|(_, took)| *took).max();
         let waiting = self.awaited_ranges.iter().filter(|(_, of, _)| of == source);
         let since = waiting.map(|(since, ..)| since).chain(self.silent_since.get(&source.venue));
         arrivals.max(since.map(|since| now - *since).max()).unwrap_or_default()

@@ -16,7 +16,7 @@ use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
 use cryptorun_platform::net::Duplex;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -85,11 +85,14 @@ async fn send_updates(
 ) {
     let mut changes = hot.changes(venue);
     let (mut own, mut polled_at) = (Announced::default(), None::<BootTime>);
+    let mut sources = hot.sources();
     let mut sent_quotes = (BootTime::default(), Vec::new());
     loop {
         let now = hot.now();
         let mut out = Vec::new();
-        if polled_at.is_none_or(|at| now - at >= POLL_INTERVAL) {
+        // The peer pushes no trade of a source until it has a state that lists the source.
+        let before = std::mem::replace(&mut sources, hot.sources());
+        if !Arc::ptr_eq(&before, &sources) || polled_at.is_none_or(|at| now - at >= POLL_INTERVAL) {
             polled_at = Some(now);
             let state = hot.link_state_for(venue, region);
             out.extend(own.state_to_send(state, hot.recent().first()).map(LinkMessage::State));

@@ -66,6 +66,8 @@ impl HotTier {
         drop(subscriptions);
         self.lags().forget(&removed);
         lock(&self.peer_quotes).retain(|source, _| !removed.contains(source));
+        // Wake the links, which tell the other regions about the new sources.
+        self.end_offset.send_modify(|_| {});
     }
 
     /// Follows another region's sources while this worker holds the lease of that region's hot scope.

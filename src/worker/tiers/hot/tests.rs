@@ -8,6 +8,7 @@ use crate::ingest::test_util::source;
 use crate::replication::access::tests::{directive, session};
 use crate::replication::peers::tests::peer;
 use crate::storage::event_log::{EventLogSettings, MakeWriterMode};
+use crate::tiers::sources::SourceSet;
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{Clock, TokioClock};
@@ -201,6 +202,22 @@ async fn regions_that_lost_different_trades_end_with_all_of_them() {
         pushed_ids += site.pushed_ids.lock().unwrap().len();
     }
     assert_eq!(pushed_ids, lost, "only missing trades are pushed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_trade_of_an_added_pair_is_shared_within_the_lag_target() {
+    let sites = three_regions(None).await;
+    for (sources, wait_ms) in [(BTreeSet::new(), 2_100), ([source()].into(), 50)] {
+        for site in &sites {
+            let set = SourceSet::new(sources.clone(), Default::default(), WallTime(0));
+            site.hot.config.scopes[&scope()].set(set);
+            site.hot.follow_scopes();
+        }
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+    }
+    sites[1].receive_trade(1);
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(sites.each_ref().map(|site| site.view().trades.len()), [1; 3]);
 }
 
 #[tokio::test(start_paused = true)]
