@@ -93,7 +93,7 @@ const STABLE_LINK_DURATION: Duration = Duration::from_secs(10);
 /// This region's live trades and quotes, and their replication to other regions.
 pub struct HotTier {
     config: HotTierConfig,
-    subscriptions: Mutex<subscriptions::Subscriptions>,
+    subscriptions: watch::Sender<subscriptions::Subscriptions>,
     pub liquidity: liquidity::MinuteSamples,
     /// Supplies the trades that have been evicted from memory.
     log: Option<EventLog>,
@@ -210,7 +210,7 @@ impl HotTier {
     ) -> Arc<Self> {
         let end_offset = watch::Sender::new(recent.end_offset());
         Arc::new(Self {
-            subscriptions: Mutex::new(subscriptions::Subscriptions::of(&config.scopes)),
+            subscriptions: watch::Sender::new(subscriptions::Subscriptions::of(&config.scopes)),
             liquidity: liquidity::MinuteSamples::default(),
             config,
             log,

@@ -6,7 +6,6 @@ use crate::ingest::feed::Via;
 use crate::ingest::model::{IdRange, Trade};
 use crate::scope::conflict::Decider;
 use cryptorun_core::model::slo::Objective;
-use cryptorun_core::types::time::Millis;
 use cryptorun_platform::disk::Disk;
 
 const BTC: &str = "BTC/USD";
@@ -136,7 +135,8 @@ async fn one_late_trade_does_not_exceed_the_recovery_limit() {
     let samples = west.service_levels.sample(&west);
     let lag = samples.iter().find(|it| it.objective == Objective::HotLag).unwrap();
     assert_eq!(lag.breached_for, None);
-    assert!(lag.last_recovery.is_some_and(|it| it < Millis::secs(15)), "{lag:?}");
+    let limit = Objective::HotLag.thresholds().max_breach_duration.unwrap();
+    assert!(lag.last_recovery.is_some_and(|it| it < limit), "{lag:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
 use cryptorun_platform::net::Duplex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -85,14 +85,12 @@ async fn send_updates(
 ) {
     let mut changes = hot.changes(venue);
     let (mut own, mut polled_at) = (Announced::default(), None::<BootTime>);
-    let mut sources = hot.sources();
+    let mut subscriptions = hot.subscriptions.subscribe();
     let mut sent_quotes = (BootTime::default(), Vec::new());
     loop {
         let now = hot.now();
         let mut out = Vec::new();
-        // The peer pushes no trade of a source until it has a state that lists the source.
-        let before = std::mem::replace(&mut sources, hot.sources());
-        if !Arc::ptr_eq(&before, &sources) || polled_at.is_none_or(|at| now - at >= POLL_INTERVAL) {
+        if polled_at.is_none_or(|at| now - at >= POLL_INTERVAL) {
             polled_at = Some(now);
             let state = hot.link_state_for(venue, region);
             out.extend(own.state_to_send(state, hot.recent().first()).map(LinkMessage::State));
@@ -148,6 +146,8 @@ async fn send_updates(
         }
         tokio::select! {
             change = changes.next(peer_has_no_feed) => if change.is_none() { return },
+            // The peer pushes no trade of a source until it has a state that lists the source.
+            Ok(()) = subscriptions.changed() => polled_at = None,
             () = tokio::time::sleep(wait) => {}
         }
     }

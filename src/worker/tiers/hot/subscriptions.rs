@@ -37,13 +37,13 @@ impl Subscriptions {
 impl HotTier {
     /// Returns the sources of all scopes, including the removed ones that are still subscribed.
     pub fn sources(&self) -> Arc<BTreeSet<Source>> {
-        Arc::clone(&lock(&self.subscriptions).streamed)
+        Arc::clone(&self.subscriptions.borrow().streamed)
     }
 
     /// Returns the sources that a scope follows now. Only these are monitored, because regions end the subscription of
     /// a removed source at different times.
     pub fn current_sources(&self) -> Arc<BTreeSet<Source>> {
-        Arc::clone(&lock(&self.subscriptions).current)
+        Arc::clone(&self.subscriptions.borrow().current)
     }
 
     pub fn symbol_map(&self) -> Arc<SymbolMap> {
@@ -57,40 +57,42 @@ impl HotTier {
 
     /// Makes the feeds follow the scopes' sources. Call this after the sources of a scope have changed.
     pub(crate) fn follow_scopes(&self) {
-        let mut subscriptions = lock(&self.subscriptions);
-        let mut next = Subscriptions::of(&self.config.scopes);
-        next.stand_in = &subscriptions.stand_in - &next.streamed;
-        self.update_feeds(&next);
-        let removed = &*subscriptions.current - &next.current;
-        *subscriptions = next;
-        drop(subscriptions);
+        let mut removed = BTreeSet::new();
+        self.subscriptions.send_modify(|subscriptions| {
+            let mut next = Subscriptions::of(&self.config.scopes);
+            next.stand_in = &subscriptions.stand_in - &next.streamed;
+            self.update_feeds(&next);
+            removed = &*subscriptions.current - &next.current;
+            *subscriptions = next;
+        });
         self.lags().forget(&removed);
         lock(&self.peer_quotes).retain(|source, _| !removed.contains(source));
-        // Wake the links, which tell the other regions about the new sources.
-        self.end_offset.send_modify(|_| {});
     }
 
     /// Follows another region's sources while this worker holds the lease of that region's hot scope.
     pub(super) fn follow_uncovered_sources(&self) {
         let uncovered = self.uncovered_sources();
-        let mut subscriptions = lock(&self.subscriptions);
-        let uncovered = &uncovered - &subscriptions.streamed;
-        if uncovered != subscriptions.stand_in {
-            tracing::info!(symbols = uncovered.len(), "standby subscriptions changed");
-            subscriptions.stand_in = uncovered;
-            self.update_feeds(&subscriptions);
-        }
+        self.subscriptions.send_if_modified(|subscriptions| {
+            let uncovered = &uncovered - &subscriptions.streamed;
+            let has_changed = uncovered != subscriptions.stand_in;
+            if has_changed {
+                tracing::info!(symbols = uncovered.len(), "standby subscriptions changed");
+                subscriptions.stand_in = uncovered;
+                self.update_feeds(subscriptions);
+            }
+            has_changed
+        });
     }
 
     /// Returns whether this worker subscribes to a source, either for one of its own scopes or on behalf of another
     /// region.
     pub(super) fn follows(&self, source: &Source) -> bool {
-        let subscriptions = lock(&self.subscriptions);
+        let subscriptions = self.subscriptions.borrow();
         subscriptions.streamed.contains(source) || subscriptions.stand_in.contains(source)
     }
 
     pub(super) fn stand_in_sources(&self) -> BTreeSet<Source> {
-        lock(&self.subscriptions).stand_in.clone()
+        self.subscriptions.borrow().stand_in.clone()
     }
 
     /// Returns the state of the feed that carries a source.
