@@ -135,8 +135,7 @@ async fn one_late_trade_does_not_exceed_the_recovery_limit() {
     let samples = west.service_levels.sample(&west);
     let lag = samples.iter().find(|it| it.objective == Objective::HotLag).unwrap();
     assert_eq!(lag.breached_for, None);
-    let limit = Objective::HotLag.thresholds().max_breach_duration.unwrap();
-    assert!(lag.last_recovery.is_some_and(|it| it < limit), "{lag:?}");
+    assert!(lag.last_recovery.is_some_and(|it| it < Millis::secs(15)), "{lag:?}");
 }
 
 #[tokio::test(start_paused = true)]
