@@ -212,6 +212,7 @@ impl VenueAdapter for Binance {
             // The venue allows 300 connection attempts in 5 min per IP address.
             connect_every: Duration::from_secs(2),
             connect_burst: 10,
+            message_every: None,
             // Binance allows 1 200 units of request weight a minute. These limits use at most 900: a burst of 300, plus
             // 600 a minute.
             rest: RestLimits {

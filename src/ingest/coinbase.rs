@@ -244,9 +244,11 @@ impl VenueAdapter for Coinbase {
             // The venue sends a heartbeat every second.
             silence_max: Duration::from_secs(5),
             probe_after_no_data_for: Duration::from_secs(10),
-            // A new connection sends three messages, and an IP address may send eight a second.
+            // A new connection sends three messages.
             connect_every: Duration::from_secs(1),
             connect_burst: 1,
+            // An IP address may send eight messages a second. With a burst, this allows six and an opening message.
+            message_every: Some(Duration::from_millis(300)),
             rest: RestLimits::per_pair(Duration::from_millis(200)),
         }
     }

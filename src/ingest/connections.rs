@@ -7,7 +7,7 @@ use super::feed::{FeedEvent, FeedReport};
 use super::history::VenueHistory;
 use super::intake::Intake;
 use super::model::Symbol;
-use super::pace::Budget;
+use super::pace::{Budget, MessageBudget};
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
 use super::rest::RestClient;
 use super::sequence::{FollowedPairs, ResumePoints};
@@ -43,6 +43,7 @@ pub struct Connections {
 /// The resources from which sessions are created.
 struct Opener {
     connector: Connector,
+    message_budget: MessageBudget,
     random: Arc<dyn Random>,
     /// The address and adapter of each kind of connection that a pair needs. The kind that carries trades comes first.
     kinds: Vec<(Option<VenueAddress>, Box<dyn VenueAdapter>)>,
@@ -94,7 +95,8 @@ impl Connections {
             kinds.push((settings.connects.then_some(VenueAddress::of(&url)?), adapter));
         }
         let (random, depth) = (platform.random, settings.depth.map(usize::from));
-        let opener = Opener { connector, random, kinds, depth, events };
+        let message_budget = MessageBudget::new(capabilities.message_every, share);
+        let opener = Opener { connector, message_budget, random, kinds, depth, events };
         let pairs = watch::Sender::new(Arc::new(settings.followed_pairs(resume)));
         let (merged_report, report) = watch::channel(Arc::default());
         let (updates, region_updates) = mpsc::channel(UPDATES_MAX);
@@ -181,7 +183,8 @@ impl Opener {
         stop: CancellationToken,
     ) -> Connection {
         let (address, adapter) = &self.kinds[kind];
-        let intake = Intake::new(adapter.new_instance(), &[], self.depth, &ResumePoints::new());
+        let intake = Intake::new(adapter.new_instance(), &[], self.depth, &ResumePoints::new())
+            .with_message_budget(self.message_budget.clone());
         let (connector, random) = (self.connector.clone(), Arc::clone(&self.random));
         let (session, feed) =
             VenueSession::new(connector, random, address.clone(), intake, self.events.clone());

@@ -23,6 +23,7 @@ use super::decimal::DecimalError;
 use super::delay::DelayEstimator;
 use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, Via};
 use super::model::{Source, Symbol, Trade};
+use super::pace::MessageBudget;
 use super::region_updates::{RegionUpdate, Update};
 use super::rest::{Priority, RestResponse};
 use super::sequence::ResumePoints;
@@ -128,6 +129,7 @@ pub struct Intake {
     connected_at: BootTime,
     listing: Listing,
     requests: Requests,
+    message_budget: MessageBudget,
     liveness: Liveness,
     /// The latest venue time received on this connection.
     latest_venue_time_us: u64,
@@ -162,6 +164,7 @@ impl Intake {
             connected_at: BootTime::default(),
             listing: Listing::default(),
             requests: Requests::default(),
+            message_budget: MessageBudget::default(),
             liveness: Liveness::default(),
             latest_venue_time_us: 0,
             next_ping: BootTime::default(),
@@ -173,6 +176,11 @@ impl Intake {
             },
             events: Vec::new(),
         }
+    }
+
+    /// Makes this connection share `message_budget` with the venue's other connections.
+    pub fn with_message_budget(self, message_budget: MessageBudget) -> Self {
+        Self { message_budget, ..self }
     }
 
     pub fn capabilities(&self) -> Capabilities {
@@ -190,14 +198,17 @@ impl Intake {
         let max_age = self.capabilities.max_connection_age;
         self.replace_at = max_age.map(|age| now.boot + age.saturating_sub(REPLACEMENT_LEAD_TIME));
         self.streams.values_mut().for_each(|stream| stream.connected(now.boot));
-        out.extend(self.venue.opening_messages().into_iter().map(IntakeAction::Send));
+        let messages = self.venue.opening_messages();
+        self.message_budget.spend(now.boot, messages.len());
+        out.extend(messages.into_iter().map(IntakeAction::Send));
     }
 
     /// Returns an intake for a replacement connection with the same pairs.
     pub fn for_replacement_connection(&self, now: Now) -> Self {
         let symbols: Vec<Symbol> = self.streams.keys().cloned().collect();
         let mut next =
-            Self::new(self.venue.new_instance(), &symbols, self.depth, &ResumePoints::new());
+            Self::new(self.venue.new_instance(), &symbols, self.depth, &ResumePoints::new())
+                .with_message_budget(self.message_budget.clone());
         for stream in self.streams.values().filter(|stream| stream.is_traded()) {
             stream.instrument().into_iter().for_each(|it| next.update_instrument(now, it.clone()));
         }

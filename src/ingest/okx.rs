@@ -260,6 +260,7 @@ impl VenueAdapter for Okx {
             // The venue allows three connection attempts a second per IP address.
             connect_every: Duration::from_secs(1),
             connect_burst: 2,
+            message_every: None,
             rest: RestLimits::per_pair(Duration::from_millis(200)),
         }
     }

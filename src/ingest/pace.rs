@@ -1,5 +1,6 @@
 //! Rate limiting towards venues: backoff after failures, and a token bucket.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cryptorun_platform::backoff::exponential_delay;
@@ -48,6 +49,40 @@ impl Budget {
     pub fn take_many(&mut self, now: BootTime, cost: u32) -> Duration {
         self.full_at = self.full_at.max(now) + self.every * cost;
         (self.full_at - now).saturating_sub(self.every * self.burst)
+    }
+}
+
+/// The messages that all connections to a venue may send together. Clones share the budget; the default has no limit.
+#[derive(Clone, Debug, Default)]
+pub struct MessageBudget(Option<Arc<Mutex<Budget>>>);
+
+impl MessageBudget {
+    const BURST: u32 = 3;
+    /// A resubscription is two messages, which are sent together.
+    const BATCH_MIN: u32 = 2;
+
+    /// Allows one message per `every`, divided among the `share` processes that have the same address.
+    pub fn new(every: Option<Duration>, share: u32) -> Self {
+        let burst = (Self::BURST / share).max(Self::BATCH_MIN);
+        Self(every.map(|every| Arc::new(Mutex::new(Budget::new(every * share, burst)))))
+    }
+
+    /// Returns how many messages may be sent now, or `None` if there is no room for a batch.
+    pub fn available(&self, now: BootTime) -> Option<usize> {
+        let Some(budget) = self.lock() else { return Some(usize::MAX) };
+        let mut sizes = (Self::BATCH_MIN..=budget.burst).rev();
+        sizes.find(|size| budget.available_in(now, *size).is_zero()).map(|size| size as usize)
+    }
+
+    /// Counts messages that are sent now. Those beyond the budget delay later ones.
+    pub fn spend(&self, now: BootTime, messages: usize) {
+        if let Some(mut budget) = self.lock() {
+            budget.take_many(now, messages as u32);
+        }
+    }
+
+    fn lock(&self) -> Option<MutexGuard<'_, Budget>> {
+        self.0.as_ref().map(|budget| budget.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -118,6 +118,9 @@ pub struct Capabilities {
     pub connect_every: Duration,
     /// The number of connection attempts that may be made in a burst.
     pub connect_burst: u32,
+    /// The sustained rate limit for the messages of all connections together: one per this interval. `None` if the venue
+    /// limits each connection by itself.
+    pub message_every: Option<Duration>,
     pub rest: RestLimits,
 }
 

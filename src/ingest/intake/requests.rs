@@ -61,10 +61,11 @@ impl Intake {
         if now.boot < self.requests.next_batch_at() {
             return;
         }
-        let before = out.len();
+        let Some(available) = self.message_budget.available(now.boot) else { return };
+        let (before, batch_size) = (out.len(), available.min(MESSAGES_PER_BATCH));
         // Unsubscribe removed pairs first: until then they count towards the connection's limit on pairs.
         for ((channel, _), symbols) in &mut self.requests.removed {
-            while !symbols.is_empty() && out.len() - before < MESSAGES_PER_BATCH {
+            while !symbols.is_empty() && out.len() - before < batch_size {
                 let next = std::iter::from_fn(|| symbols.pop_first());
                 let next: Vec<Symbol> = next.take(self.capabilities.pairs_per_request).collect();
                 let messages = self.venue.unsubscribe(*channel, &next);
@@ -72,7 +73,7 @@ impl Intake {
             }
         }
         for channel in self.capabilities.channels.iter().copied() {
-            while let Some(left @ 1..) = MESSAGES_PER_BATCH.checked_sub(out.len() - before) {
+            while let Some(left @ 1..) = batch_size.checked_sub(out.len() - before) {
                 let (unsubscribe, subscribe) = self.take_due_subscriptions(now, channel, left);
                 if unsubscribe.is_empty() && subscribe.is_empty() {
                     break;
@@ -88,6 +89,7 @@ impl Intake {
             }
         }
         if out.len() > before {
+            self.message_budget.spend(now.boot, out.len() - before);
             (self.requests.sent_at, self.requests.answered_at) = (Some(now.boot), None);
         }
         if self.phase == ConnectionPhase::AwaitingInstruments {

@@ -140,6 +140,7 @@ impl VenueAdapter for Kraken {
             // at most 130: a burst of 10, plus one every 5 s.
             connect_every: Duration::from_secs(5),
             connect_burst: 10,
+            message_every: None,
             // The `Trades` endpoint is rate-limited per IP address and pair.
             rest: RestLimits {
                 is_throttled: rest::is_throttled,

@@ -1,5 +1,7 @@
 //! Tests of the whole session against a mock venue over an in-memory pipe, on tokio's paused clock.
 
+mod message_limit;
+
 use crate::feed::{
     BookGap, ConnectionPhase, Fact, FeedEvent, FeedGap, FeedReport, SymbolState, Via,
 };
