@@ -87,8 +87,8 @@ def compare(world: Demo, when: str) -> None:
 
 
 def commands(world: Demo) -> None:
-    # The mean spread needs 30 s of samples before a full minute.
-    wait_for("spreads", lambda: any(it["spread_mean_bps"] for it in Worker(world, EAST).rows("factors")), 150)
+    # The mean spread needs 30 s of samples before a full minute, and venues can close that minute in different batches.
+    wait_for("spreads", lambda: all(it["spread_mean_bps"] for it in Worker(world, EAST).rows("factors")), 150)
     scan = world.run("warm", "scan", "--limit", "3")
     check("warm scan shows every column", scan.count("/USD") == 3 and "–" not in scan, scan)
     hours = world.run(
