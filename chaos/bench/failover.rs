@@ -73,7 +73,7 @@ async fn measure_leader_loss(options: &Options) -> Result<PerfThreshold, BenchEr
         print_median("the same of etcd, defaults", &peer);
     }
     // The wait before an election is random. A second election would exceed the limit.
-    Ok(PerfThreshold::at_most("leader killed ≤ 500 ms", 500.0, own).failing_beyond(650.0))
+    Ok(PerfThreshold::at_most("leader killed ≤ 500 ms", 500.0, own).failing_beyond(600.0))
 }
 
 type RecoveryTimes = Vec<Duration>;

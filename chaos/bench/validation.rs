@@ -80,9 +80,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
             100.0,
             full.write_pause_ms - empty.write_pause_ms,
         ),
-        // The factors may take 2.5 % by themselves. One read of the whole store would exceed the limit.
-        PerfThreshold::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0])
-            .failing_beyond(6.0),
+        PerfThreshold::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0]),
     ];
     Ok(check_thresholds(before, &targets))
 }
