@@ -56,7 +56,7 @@ pub mod traffic;
 mod universe;
 mod upkeep;
 
-pub(crate) use notifications::{SHARED_PAGE_WITHIN, shares_lost_region_page};
+pub(crate) use notifications::{SHARED_PAGE_WITHIN, needs_own_page, shares_lost_region_page};
 pub use restore::backup;
 pub use roster_changes::AUDIT_ROSTER;
 pub use sessions::MAX_STALLED_RENEWALS;

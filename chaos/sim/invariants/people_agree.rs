@@ -10,7 +10,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::command::signing::Sign;
 use cryptorun_core::model::drain::Drain;
-use cryptorun_core::model::notify::{NoticeEvent, NoticeKey};
+use cryptorun_core::model::notify::NoticeEvent;
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
@@ -191,18 +191,6 @@ impl RequiredApprovals {
     }
 }
 
-/// Returns whether a notice asks users to approve a promotion. A lost region's page does so for the controller's
-/// requests to leave that region.
-fn asks_for_approval(notice: &NoticeKey, promotion: &Promotion) -> bool {
-    match notice.event {
-        NoticeEvent::Asked => notice.subject.parse() == Ok(promotion.id),
-        NoticeEvent::Isolated => {
-            promotion.requester == Actor::Controller && promotion.from.as_str() == notice.subject
-        }
-        _ => false,
-    }
-}
-
 impl Invariant for RequiredApprovals {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
@@ -250,10 +238,9 @@ impl Invariant for RequiredApprovals {
                 self.record_rule_approval(machine, it.rule, user);
             }
             (Command::NotificationResult(it), Actor::Controller) if it.failed.is_none() => {
-                for promotion in machine.promotions().values() {
-                    if asks_for_approval(&it.call.notice, promotion) {
-                        self.first_notified_at.entry(promotion.id).or_insert(entry.stamp.log);
-                    }
+                let notice = &it.call.notice;
+                if let (NoticeEvent::Asked, Ok(id)) = (notice.event, notice.subject.parse()) {
+                    self.first_notified_at.entry(id).or_insert(entry.stamp.log);
                 }
             }
             _ => {}

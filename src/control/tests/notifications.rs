@@ -3,9 +3,10 @@
 use super::scenario::Scenario;
 use super::world::{EAST, World, driver, person};
 use crate::notifier;
-use cryptorun_core::model::notify::Way;
-use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::notify::{NoticeEvent, OnSilence, Way};
+use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::scope::Mode;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
 
 /// Makes the holder's region fail, and runs for `seconds` after the loss is detected, without any approval.
@@ -33,7 +34,29 @@ async fn a_lost_region_with_several_scopes_sends_one_page() {
     let command = pages[0].1.command.as_ref().unwrap();
     assert!(command.contains("region failover us-east-1"), "{pages:?}");
     let request: PromotionStatus = scenario.world.get("ana", "/v1/promotions/P-1").await;
-    assert!(request.promotion.rung.is_some(), "the page starts the time of `on_silence`");
+    assert!(request.promotion.rung.is_some(), "the page counts as its notification");
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_delay_starts_only_with_the_requests_own_page() {
+    let (mut world, warm) = (World::empty(), "warm/global".parse().unwrap());
+    let kinds = vec![Kind::Failover, Kind::Emergency];
+    world.config.scopes.get_mut(&warm).unwrap().on_silence =
+        Some(OnSilence { after: Millis::mins(10), kinds, people: 1, max_loss_rows: 1000 });
+    let mut scenario = Scenario::start_in(world).await;
+    lose_holder_region(&mut scenario, 20).await;
+
+    let sent = scenario.world.sent_notices();
+    let asked: Vec<_> = sent.iter().map(|(_, it)| it).filter(|it| it.event == "asked").collect();
+    let [own] = asked[..] else {
+        panic!("only the scope with the policy needs a notice: {asked:?}")
+    };
+    assert!(own.urgent && own.text.contains("warm/global"), "{own:?}");
+    assert_eq!(own.alert.as_str(), EAST, "it updates the region's alert");
+    let path = format!("/v1/promotions/{}", own.subject);
+    let request: PromotionStatus = scenario.world.get("ana", &path).await;
+    let receipt = request.rung.iter().find(|it| it.call.notice.event == NoticeEvent::Asked);
+    assert_eq!(request.promotion.rung, Some(receipt.unwrap().at));
 }
 
 fn sent_approval_requests(scenario: &Scenario) -> Vec<(String, String)> {

@@ -11,7 +11,7 @@ use crate::model::record::RecordKey;
 use crate::model::refusal::invalid;
 use crate::model::scope::{Mode, Scope};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::SHARED_PAGE_SINCE;
+use crate::types::feature::{OWN_NOTICE_SINCE, SHARED_PAGE_SINCE};
 use crate::types::region::Link;
 use crate::types::text::comma_list;
 use crate::types::time::Millis;
@@ -95,7 +95,9 @@ impl Machine {
         let is_named = |it: &&Promotion| match event {
             NoticeEvent::Asked => subject.parse() == Ok(it.id),
             NoticeEvent::Isolated => {
-                it.from.as_str() == subject && shares_lost_region_page(self, it)
+                it.from.as_str() == subject
+                    && shares_lost_region_page(self, it)
+                    && !needs_own_page(self, it)
             }
             _ => false,
         };
@@ -163,8 +165,15 @@ impl Machine {
     }
 }
 
-/// Returns whether the urgent notification about a lost region also asks for this promotion's approval, so that the
-/// promotion needs no separate one.
+/// Returns whether a request pages by itself, even if an incident's page covers it.
+///
+/// The `on_silence` policy lowers the number of approvals because users were asked and did not respond. An incident's
+/// page is no evidence of that: it may have been sent before the request existed.
+pub fn needs_own_page(machine: &Machine, promotion: &Promotion) -> bool {
+    machine.has_cluster_version(OWN_NOTICE_SINCE) && Silence::of(machine, promotion).is_some()
+}
+
+/// Returns whether the urgent notification about a lost region also asks for this promotion's approval.
 pub fn shares_lost_region_page(machine: &Machine, promotion: &Promotion) -> bool {
     let region = &promotion.from;
     let needs_approval = |scope: &&Scope| {

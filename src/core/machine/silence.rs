@@ -1,7 +1,7 @@
 //! The `on_silence` policy: if approvers do not respond, a scope may accept fewer approvals after a delay.
 //!
-//! The delay starts when the first notification is delivered. Approvers whom no page has reached do not count as
-//! silent.
+//! The delay starts when the request's own notice is first delivered. Approvers whom it has not reached do not count
+//! as silent.
 
 use crate::machine::Machine;
 use crate::model::promotion::{Promotion, State};

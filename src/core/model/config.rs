@@ -188,7 +188,7 @@ pub struct Cluster {
 }
 
 /// The highest `cluster_version` that this program supports.
-pub const CLUSTER_VERSION: u32 = 5;
+pub const CLUSTER_VERSION: u32 = 6;
 
 /// The lowest `cluster_version` that this program supports.
 pub const CLUSTER_VERSION_MIN: u32 = 1;

@@ -77,3 +77,7 @@ pub const REVOCATIONS_SINCE: u32 = 5;
 pub const UNIVERSE_SINCE: u32 = 5;
 /// First version in which a candle's row may have its taker buy volume.
 pub const TAKER_VOLUME_SINCE: u32 = 5;
+/// First version in which only a request's own notice starts its `on_silence` delay.
+pub const OWN_NOTICE_SINCE: u32 = 6;
+/// First version in which a report names a failure that is already over, instead of failing the check once more.
+pub const PAST_FAILURES_SINCE: u32 = 6;

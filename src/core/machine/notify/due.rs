@@ -2,7 +2,7 @@
 
 use super::incidents::{as_follow_up, current_page, incident_notice};
 use super::rule_changes::rule_change_notices;
-use crate::machine::{Machine, shares_lost_region_page, traffic};
+use crate::machine::{Machine, needs_own_page, shares_lost_region_page, traffic};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::notify::{
     Audience, CallKey, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey,
@@ -41,7 +41,8 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     for promotion in promotions {
         let last = promotion.ended.unwrap_or(now);
         if now.log.since(last.log) < NOTICE_AGE_MAX {
-            let shares_page = shares_lost_region_page(machine, promotion);
+            let shares_page =
+                shares_lost_region_page(machine, promotion) && !needs_own_page(machine, promotion);
             let own = promotion_notices(machine, promotion).into_iter();
             found.extend(own.filter(|it| !(shares_page && it.key.event == NoticeEvent::Asked)));
         }

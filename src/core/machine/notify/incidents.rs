@@ -1,6 +1,6 @@
 //! The notices of incidents: one page when an incident is confirmed, and one resolve when it has ended.
 
-use crate::machine::{Machine, SHARED_PAGE_WITHIN};
+use crate::machine::{Machine, SHARED_PAGE_WITHIN, needs_own_page};
 use crate::model::incident::{IncidentRecord, OpenIncident, is_automatic_failover};
 use crate::model::notify::{Audience, Notice, NoticeEvent, NoticeKey};
 use crate::model::promotion::{Kind, Promotion, PromotionOutcome, State};
@@ -77,7 +77,8 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
     // A failover that was requested well after the incident's urgent notification must page again. It updates the
     // incident's alert.
     let is_in_page = notice.key.event == NoticeEvent::Asked
-        && promotion.opened.log.since(record.opened.log) < SHARED_PAGE_WITHIN;
+        && promotion.opened.log.since(record.opened.log) < SHARED_PAGE_WITHIN
+        && !needs_own_page(machine, promotion);
     Notice { alert: record.opening.subject.clone(), urgent: !is_in_page, ..notice }
 }
 
