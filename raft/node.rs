@@ -72,6 +72,8 @@ pub(crate) struct Inner {
     pub leadership: watch::Sender<Leadership>,
     /// When the last append from each peer arrived.
     last_append_times: Mutex<BTreeMap<u64, BootTime>>,
+    /// A reading of the boot clock, and the age of the last contact with a quorum at that moment.
+    pub last_quorum_contact: Mutex<Option<(BootTime, Duration)>>,
     pub quorum_lost_since: Mutex<Option<BootTime>>,
     /// Set while this node is the leader and its pending entries have not committed for a whole lease TTL.
     pub is_stalled: AtomicBool,
@@ -225,6 +227,7 @@ impl Node {
             proposals: ProposalQueues::default(),
             leadership: watch::Sender::new(Leadership::default()),
             last_append_times: Mutex::default(),
+            last_quorum_contact: Mutex::default(),
             quorum_lost_since: Mutex::default(),
             is_stalled: AtomicBool::default(),
             members: watch::Sender::new(Members::default()),

@@ -92,14 +92,9 @@ impl Node {
 
     fn read_stale(&self) -> ReadInfo {
         let now = *self.0.leadership.borrow();
-        let boot = self.0.platform.clock.boot();
-        let since_contact = match now.leader {
-            Some(leader) if leader == self.0.id => self.0.time_since_quorum_ack().map(Millis::from),
-            Some(leader) => self.0.last_append_from(leader).map(|at| Millis::from(boot - at)),
-            None => self.quorum_lost_for(),
-        };
+        let since_contact = self.0.time_since_quorum_contact().map(Millis::from);
         let index = self.applied_index();
-        let age = since_contact.unwrap_or(Millis(u64::MAX));
+        let age = since_contact.or_else(|| self.quorum_lost_for()).unwrap_or(Millis(u64::MAX));
         ReadInfo { index, term: now.term, leader: now.leader, age }
     }
 }

@@ -146,7 +146,8 @@ async fn save_state(node: Arc<Inner>) {
 }
 
 /// Tracks since when this node has had no quorum. A leader has a quorum while it receives acknowledgements and its
-/// entries commit. A follower has a quorum while it receives the leader's appends.
+/// entries commit. A follower has a quorum while it receives the leader's appends. The last such contact stays valid
+/// across a change of leader, so a leadership transfer is no loss of quorum.
 async fn watch_quorum(node: Arc<Inner>) {
     let election_max = node.timing.election_max.to_duration();
     // While the log has uncommitted entries, this holds the commit index and the time since which it has not advanced.
@@ -155,11 +156,7 @@ async fn watch_quorum(node: Arc<Inner>) {
         tokio::time::sleep(node.timing.heartbeat.to_duration()).await;
         let now = node.platform.clock.boot();
         let leader = node.leadership.borrow().leader;
-        let age = match leader {
-            Some(leader) if leader == node.id => node.time_since_quorum_ack(),
-            Some(leader) => node.last_append_from(leader).map(|at| now - at),
-            None => None,
-        };
+        let age = node.time_since_quorum_contact();
         let committed = node.commit_index_if_entries_pending().filter(|_| leader == Some(node.id));
         let unchanged = waiting.filter(|(index, _)| Some(*index) == committed);
         waiting = unchanged.or(committed.map(|index| (index, now)));
@@ -176,6 +173,21 @@ async fn watch_quorum(node: Arc<Inner>) {
 }
 
 impl Inner {
+    /// Returns how long ago this node last had contact with a quorum, under the current leader or an earlier one.
+    pub fn time_since_quorum_contact(&self) -> Option<Duration> {
+        let now = self.platform.clock.boot();
+        let leader = self.leadership.borrow().leader;
+        let age = match leader {
+            Some(leader) if leader == self.id => self.time_since_quorum_ack(),
+            Some(leader) => self.last_append_from(leader).map(|at| now - at),
+            None => None,
+        };
+        let mut last = lock(&self.last_quorum_contact);
+        let earlier = last.map(|(seen, age)| age + (now - seen));
+        *last = age.into_iter().chain(earlier).min().map(|age| (now, age));
+        last.map(|(_, age)| age)
+    }
+
     /// Returns how long ago a quorum last acknowledged this node as leader.
     pub fn time_since_quorum_ack(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();

@@ -98,6 +98,8 @@ def compare(commit: str, released: dict[Command, Result], today: dict[Command, R
             problems.append(f"{place}: exit {before.returncode}, not {command.code}\n    {before.stderr[-300:]}")
         excused = [path for it in changes for path in it.get("paths", [])]
         now = shape(today[command].stdout)
+        corrected = [path for it in changes if it.get("never_again") for path in it["paths"]]
+        problems += [f"{place}: {path} is back" for path in corrected if now.get(path)]
         for it in permitted["varying"]:
             if any(command.typed.split(" ", 1)[1].startswith(start) for start in it["commands"]):
                 # A field that this run lacks must at least still be in today's API.

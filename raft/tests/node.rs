@@ -752,3 +752,33 @@ async fn wiped_node_is_reported_by_its_peers() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.node(leader).node_conditions(), [(old, NodeCondition::Wiped)].into());
 }
+
+#[tokio::test(start_paused = true)]
+async fn leadership_transfer_is_no_loss_of_quorum() {
+    let mut cluster = Cluster::initialized().await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    // The transfers begin at every phase of the nodes' checks.
+    for phase_ms in 0..Timing::of(Profile::Local).heartbeat.0 {
+        let from = cluster.leader().await;
+        let transfers = async {
+            tokio::time::sleep(Duration::from_millis(phase_ms)).await;
+            cluster.node(from).transfer_leader(from % 3 + 1).await.expect("transfers");
+        };
+        let observes = async {
+            for _ in 0..500 {
+                for (id, (node, _)) in &cluster.nodes {
+                    assert_eq!(node.quorum_lost_for(), None, "node {id} in round {phase_ms}");
+                }
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::join!(transfers, observes);
+    }
+
+    let leader = cluster.leader().await;
+    for id in (1..=3).filter(|id| *id != leader) {
+        cluster.crash(id);
+    }
+    tokio::time::sleep(3 * Timing::of(Profile::Local).election_max.to_duration()).await;
+    assert!(cluster.node(leader).quorum_lost_for().is_some());
+}
