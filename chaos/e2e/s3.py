@@ -28,7 +28,6 @@ BUCKET = "history"
 REGION = "us-west-2"
 WORKER = f"worker-{REGION}"
 WITHIN = 100
-LEASE_S = 5
 
 # Keys that are no secret. With them, and without asking the cloud, nothing but the store below is ever reached.
 KEYS = {"aws_access_key_id": "trial", "aws_secret_access_key": "no-secret"}
@@ -172,8 +171,6 @@ def main(program, demo):
     until("the bucket is full again", lambda: one("backfill")["missing"] == 0)
     same_everywhere("the bucket was lost")
 
-    # One renewal still reports the repaired damage, for the audit log. The next must clear it; both fit in a lease.
-    time.sleep(LEASE_S)
     asked = run("replication", "switchover", "--tier", "cold", "--to", REGION, "--execute", "--reason", "a trial")
     promotion = re.search(r"P-\d+", asked.stdout)
     assert promotion, asked

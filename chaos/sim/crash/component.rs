@@ -42,11 +42,7 @@ impl RecoveryError {
 /// Returns an error if a worker's log reported damage when it was opened. In production, other regions would supply the
 /// damaged records.
 pub fn ensure_undamaged(findings: &Findings) -> Result<(), RecoveryError> {
-    let result = findings.take_result();
-    match result.is_failure() {
-        true => Err(RecoveryError::Refused(result.cause().to_owned())),
-        false => Ok(()),
-    }
+    findings.take_unreported().map_or(Ok(()), |cause| Err(RecoveryError::Refused(cause)))
 }
 
 /// Runs a future on a new runtime with paused time. Tasks that are still running when it completes are dropped.

@@ -7,7 +7,7 @@ use crate::model::data_act::DataAct;
 use crate::model::refusal::invalid;
 use crate::model::report::ScopeReport;
 use crate::model::scope::ScopeId;
-use crate::types::feature::CHECKS_SINCE;
+use crate::types::feature::{CHECKS_SINCE, PAST_FAILURES_SINCE};
 use crate::types::region::RegionName;
 
 const AUDITABLE_DATA_ACTIONS: [&str; 4] = ["import", "revert_import", "mark_lost", "roll_back"];
@@ -34,7 +34,8 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Audits each check that starts or stops failing.
+    /// Audits each check that starts or stops failing. A failure that began and ended between two reports gets both
+    /// entries at once.
     pub(super) fn audit_checks(
         &mut self,
         context: &mut ApplyContext,
@@ -46,18 +47,24 @@ impl Machine {
         if is_unchanged || !self.has_cluster_version(CHECKS_SINCE) {
             return;
         }
+        let has_past_failures = self.has_cluster_version(PAST_FAILURES_SINCE);
         let is_audited = |check: Check| check.is_about_integrity() || check == Check::Writable;
         for (check, result) in after.results().filter(|(check, _)| is_audited(*check)) {
             let failed = before.and_then(|it| it.check(check)).is_some_and(|it| it.is_failure());
-            let (action, detail) = match (failed, result.is_failure(), result.cause()) {
-                (false, true, cause) => ("check_failed", format!("{check} in {region}: {cause}")),
-                (true, false, "") => ("check_cleared", format!("{check} in {region} passes")),
-                (true, false, cause) => {
-                    ("check_cleared", format!("{check} in {region} is inconclusive: {cause}"))
-                }
-                _ => continue,
-            };
-            self.append_audit(context, action, &scope.to_string(), &detail);
+            let past = after.past_failure(check).filter(|_| has_past_failures);
+            let cause = if result.is_failure() { Some(result.cause()) } else { past };
+            let subject = scope.to_string();
+            if let Some(cause) = cause.filter(|_| !failed) {
+                let detail = format!("{check} in {region}: {cause}");
+                self.append_audit(context, "check_failed", &subject, &detail);
+            }
+            if (failed || past.is_some()) && !result.is_failure() {
+                let detail = match result.cause() {
+                    "" => format!("{check} in {region} passes"),
+                    cause => format!("{check} in {region} is inconclusive: {cause}"),
+                };
+                self.append_audit(context, "check_cleared", &subject, &detail);
+            }
         }
     }
 }

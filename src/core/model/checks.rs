@@ -25,6 +25,8 @@ const ESCALATED_KEY: &str = "escalated";
 /// The key that is present in a report's `checks` after a process has lost its session, until the same process holds
 /// the scope.
 const RESUMED_KEY: &str = "resumed";
+/// The prefix of the key in a report's `checks` that names a failure which began and ended since the previous report.
+const PAST_FAILURE_PREFIX: &str = "past ";
 
 /// A check of one region's copy of a scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -214,13 +216,17 @@ impl ScopeReport {
     }
 
     pub(crate) fn set_named_check(&mut self, check: &str, result: &CheckResult) {
+        self.insert_check(check, result.verdict(), result.cause());
+    }
+
+    fn insert_check(&mut self, check: &str, verdict: Verdict, cause: &str) {
         self.checks.retain(|key, _| split_key(key).0 != check);
-        let cause = result.cause().replace(char::is_control, " ");
+        let cause = cause.replace(char::is_control, " ");
         let key = match &cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)] {
             "" => check.to_owned(),
             cause => format!("{check}: {cause}"),
         };
-        self.checks.insert(key, result.verdict());
+        self.checks.insert(key, verdict);
     }
 
     /// Returns a check's result, or `None` if the worker does not run that check.
@@ -236,6 +242,19 @@ impl ScopeReport {
             Verdict::No => CheckResult::Fail(cause),
             Verdict::Inconclusive => CheckResult::Inconclusive(cause),
         })
+    }
+
+    /// Records that a check failed since the previous report and has stopped failing. This is audited, and blocks
+    /// nothing.
+    pub fn set_past_failure(&mut self, check: Check, cause: &str) {
+        self.insert_check(&format!("{PAST_FAILURE_PREFIX}{check}"), Verdict::Yes, cause);
+    }
+
+    /// Returns the cause of a failure that began and ended since the previous report.
+    pub fn past_failure(&self, check: Check) -> Option<&str> {
+        let names_check =
+            |name: &str| name.strip_prefix(PAST_FAILURE_PREFIX) == Some(check.as_str());
+        self.checks.keys().map(|key| split_key(key)).find(|it| names_check(it.0)).map(|it| it.1)
     }
 
     /// Returns the result of every check that the worker runs.

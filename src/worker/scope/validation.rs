@@ -19,7 +19,7 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult, ValidationProgress};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::feature::STORAGE_CHECKS_SINCE;
+use cryptorun_core::types::feature::{PAST_FAILURES_SINCE, STORAGE_CHECKS_SINCE};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -33,6 +33,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -62,7 +63,7 @@ pub trait Validator: Send + Sync + 'static {
         false
     }
 
-    /// Waits until a read or a scan detects damage.
+    /// Waits until a read or a scan detects damage, or repairs it.
     async fn wait_for_damage(&self);
 
     /// Responds to another region's [`PeerRegions::compare`].
@@ -78,6 +79,8 @@ pub struct CheckResults {
     region: RegionName,
     metrics: Metrics,
     state: Mutex<CheckState>,
+    /// Notified when a check stops failing.
+    cleared: Notify,
 }
 
 #[derive(Default)]
@@ -97,7 +100,7 @@ impl CheckResults {
         for label in Check::ALL.into_iter().filter_map(error_label) {
             metrics.data_consistency_errors_total.add([label], 0);
         }
-        Arc::new(Self { scope, region, metrics, state: Mutex::default() })
+        Arc::new(Self { scope, region, metrics, state: Mutex::default(), cleared: Notify::new() })
     }
 
     /// Records a check's result. A failure is logged and counted only when the check starts to fail.
@@ -112,6 +115,7 @@ impl CheckResults {
             state.unreported_failures.insert(check, result);
         } else if failed && !fails {
             tracing::info!(%scope, %check, "check no longer fails");
+            self.cleared.notify_one();
         }
         let labels =
             [scope.tier.as_str(), scope.group.as_str(), self.region.as_str(), check.as_str()];
@@ -126,7 +130,12 @@ impl CheckResults {
     /// Updates the checks registered with [`CheckResults::watch`].
     pub fn refresh(&self) {
         let watched = self.state().damage_checks.clone();
-        watched.iter().for_each(|(check, findings)| self.set(*check, findings.take_result()));
+        for (check, findings) in watched {
+            if let Some(cause) = findings.take_unreported() {
+                self.set(check, CheckResult::Fail(cause));
+            }
+            self.set(check, findings.result());
+        }
     }
 
     pub fn latest(&self) -> BTreeMap<Check, CheckResult> {
@@ -139,14 +148,21 @@ impl CheckResults {
     pub fn add_to_report(&self, report: &mut ScopeReport, session: &SessionState) {
         self.refresh();
         let mut state = self.state();
-        let mut results = std::mem::take(&mut state.unreported_failures);
-        for (check, result) in &state.latest {
-            if result.is_failure() || !results.contains_key(check) {
-                results.insert(*check, result.clone());
+        let mut unreported = std::mem::take(&mut state.unreported_failures);
+        for (&check, result) in &state.latest {
+            if !session.has_cluster_version(check.min_cluster_version()) {
+                continue;
+            }
+            report.set_check(check, result);
+            match unreported.remove(&check).filter(|_| !result.is_failure()) {
+                Some(past) if session.has_cluster_version(PAST_FAILURES_SINCE) => {
+                    report.set_past_failure(check, past.cause());
+                }
+                // Older nodes audit a failure only if a report fails the check.
+                Some(past) => report.set_check(check, &past),
+                None => {}
             }
         }
-        results.retain(|check, _| session.has_cluster_version(check.min_cluster_version()));
-        results.iter().for_each(|(check, result)| report.set_check(*check, result));
         if session.has_cluster_version(STORAGE_CHECKS_SINCE)
             && state.enhanced_alerting.is_some_and(EnhancedAlerting::is_escalated)
         {
@@ -223,7 +239,18 @@ impl ValidationSchedule {
                 sleep_until(next).await;
             }
         };
-        stop.run_until_cancelled(async { tokio::join!(self.validation_loop(), scrub) }).await;
+        let all = async { tokio::join!(self.validation_loop(), scrub, self.report_repairs()) };
+        stop.run_until_cancelled(all).await;
+    }
+
+    /// Reports at once that a check has stopped failing. Until the cluster knows, it refuses moves to this region.
+    async fn report_repairs(&self) {
+        loop {
+            tokio::select! {
+                () = self.sink.findings().repaired() => self.results.refresh(),
+                () = self.results.cleared.notified() => self.session.renew_now(),
+            }
+        }
     }
 
     async fn validation_loop(&self) {

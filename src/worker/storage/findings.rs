@@ -61,14 +61,15 @@ impl StoredPart {
 pub struct Findings {
     state: Arc<Mutex<State>>,
     found: Arc<Notify>,
+    repaired: Arc<Notify>,
 }
 
 #[derive(Default)]
 struct State {
     /// The cause of each part's unrepaired damage.
     unrepaired_damage: BTreeMap<StoredPart, String>,
-    /// The cause of damage that no integrity check has reported yet. Even damage that is repaired immediately must fail
-    /// the check once, so that it reaches the audit log.
+    /// The cause of damage that no integrity check has reported yet. Even damage that is repaired immediately must
+    /// reach the audit log.
     unreported_damage: Option<String>,
     repairs: BTreeMap<StoredPart, u64>,
 }
@@ -91,6 +92,7 @@ impl Findings {
         let cause = lock(&self.state).unrepaired_damage.remove(&part);
         tracing::warn!(part = part.as_str(), cause, how, "stored data repaired");
         self.count_repairs(part, 1);
+        self.repaired.notify_one();
     }
 
     /// Adds to a part's repair count without logging anything, for repairs that the caller checks and logs itself.
@@ -113,17 +115,20 @@ impl Findings {
         lock(&self.state).repairs.get(&part).copied().unwrap_or(0)
     }
 
-    /// Returns the integrity check's result: a failure that lists all unrepaired damage, if there is any. Damage that
-    /// was found and repaired since the last call also gives a failure, once.
-    pub fn take_result(&self) -> CheckResult {
-        let mut state = lock(&self.state);
-        let unseen = state.unreported_damage.take();
-        let open = state
-            .unrepaired_damage
-            .values()
-            .cloned()
-            .reduce(|all, cause| format!("{all}; {cause}"));
-        open.or(unseen).map_or(CheckResult::Pass, CheckResult::Fail)
+    /// Returns the integrity check's result: a failure that lists all unrepaired damage, if there is any.
+    pub fn result(&self) -> CheckResult {
+        let causes: Vec<_> = lock(&self.state).unrepaired_damage.values().cloned().collect();
+        if causes.is_empty() { CheckResult::Pass } else { CheckResult::Fail(causes.join("; ")) }
+    }
+
+    /// Returns the cause of the newest damage that was found since the last call, whether or not it is repaired.
+    pub fn take_unreported(&self) -> Option<String> {
+        lock(&self.state).unreported_damage.take()
+    }
+
+    /// Waits until a repair is recorded. Supports only one waiter.
+    pub async fn repaired(&self) {
+        self.repaired.notified().await;
     }
 
     /// Waits until new damage is recorded. Supports only one waiter.

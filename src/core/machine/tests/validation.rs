@@ -166,6 +166,19 @@ fn a_check_is_audited_when_it_fails_and_when_it_clears() {
 }
 
 #[test]
+fn repaired_damage_is_audited_and_blocks_no_switchover() {
+    let mut world = world_with_report(Mode::Approve, WEST, |it| {
+        report_passing_check(it);
+        scope_report(it).set_past_failure(Check::Digest, "BTC/USD differs");
+    });
+    assert_eq!(audit_details(&world, "check_failed"), ["digest in us-west-2: BTC/USD differs"]);
+    assert_eq!(audit_details(&world, "check_cleared"), ["digest in us-west-2 passes"]);
+    let id = start_switchover(&mut world);
+    world.advance(Millis::secs(15));
+    assert!(is_done(&world, id));
+}
+
+#[test]
 fn read_only_holder_is_diagnosed_and_allows_immediate_failover() {
     let healthy = world_with_report(Mode::Approve, EAST, report_passing_check);
     assert_eq!(choice(&healthy, Kind::Failover), Choice::Refuse);

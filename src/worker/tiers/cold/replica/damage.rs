@@ -65,6 +65,7 @@ impl DamageLog {
         if is_repair {
             tracing::info!(scope = %self.scope, table, file = path, "history file repaired from another region");
             state.totals.repaired += 1;
+            self.changed.notify_one();
         }
         is_repair
     }
@@ -85,7 +86,7 @@ impl DamageLog {
         lock(&self.state).unreported.take()
     }
 
-    /// Waits until new damage is found.
+    /// Waits until damage is found or repaired.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }

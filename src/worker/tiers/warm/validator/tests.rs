@@ -111,17 +111,15 @@ async fn a_plausible_row_without_a_checksum_is_outvoted_by_two_regions() {
     lab.assert_matches_venue(BTC).await;
     let errors = [(WEST, "digest"), (EU, "schema"), (EAST, "digest")];
     assert_eq!(errors.map(|(region, label)| lab.consistency_error_count(region, label)), [1, 1, 0]);
-    let mut report = ScopeReport::default();
-    lab.site(WEST)
-        .handle(&warm())
-        .check_results
-        .add_to_report(&mut report, &lab.site(WEST).shared.session);
-    assert!(report.check(Check::Digest).unwrap().is_failure(), "a repaired fault is reported once");
-    lab.site(WEST)
-        .handle(&warm())
-        .check_results
-        .add_to_report(&mut report, &lab.site(WEST).shared.session);
-    assert_eq!(report.check(Check::Digest), Some(CheckResult::Pass));
+    let site = lab.site(WEST);
+    let next_report = || {
+        let mut report = ScopeReport::default();
+        site.handle(&warm()).check_results.add_to_report(&mut report, &site.shared.session);
+        assert_eq!(report.check(Check::Digest), Some(CheckResult::Pass), "it blocks no move");
+        report
+    };
+    assert!(next_report().past_failure(Check::Digest).is_some(), "a repaired fault is reported");
+    assert_eq!(next_report().past_failure(Check::Digest), None);
 }
 
 #[tokio::test(start_paused = true)]
