@@ -6,7 +6,7 @@ use crate::links::start_link;
 use crate::report::{PerfThreshold, check_thresholds, median};
 use crate::{BenchError, BoxError, ResultExt};
 use clap::Args;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::model::scope::{ScopeId, Tier};

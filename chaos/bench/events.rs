@@ -5,7 +5,7 @@ use crate::host::{cpu_us, elapsed_ms, load_average, own_pid, resident_mib};
 use crate::report::{PerfThreshold, check_thresholds};
 use crate::{BenchError, ResultExt};
 use clap::Args;
-use cryptorun_archive::liquidity::HotLiquidity;
+use cryptorun_archive::tables::liquidity::HotLiquidity;
 use cryptorun_core::wire::{HotQuote, HotStream};
 use cryptorun_lab::demo::operator::Operator;
 use cryptorun_lab::demo::{DemoOptions, Lab, tiers};

@@ -9,11 +9,10 @@ mod rows;
 mod tests;
 pub mod text;
 
-pub(crate) use columns::TextBuilder;
 pub use columns::{stored_trades, to_batch};
 pub use compression::Compression;
 pub use encoder::Encoder;
-pub use rows::{CoverageRow, IntervalCandle};
+pub use rows::CoverageRow;
 
 use serde::Deserialize;
 

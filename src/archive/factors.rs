@@ -3,9 +3,9 @@
 //! Only addition, subtraction, multiplication and division are used, so every region gets bit-identical results. A span
 //! without candles counts as a quiet market only if it is known to have had no trades.
 
-use crate::export::IntervalCandle;
-use crate::intervals::Interval;
+use crate::interval::Interval;
 use crate::responses::FactorRow;
+use crate::series::IntervalCandle;
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
@@ -306,7 +306,8 @@ fn to_f64(value: i128) -> f64 {
 mod tests {
     use super::*;
     use crate::series::MinuteSum;
-    use crate::trades::{TableTrade, tests::trade};
+    use crate::tables::trades::TableTrade;
+    use crate::tables::trades::tests::trade;
 
     const ONE: i128 = 1_000_000_000_000_000_000;
     const HOUR: u64 = 3_600_000_000;

@@ -3,6 +3,13 @@
 //! Prices and quantities are `DECIMAL(38,18)` regardless of the pair's scale, which is exact and gives all pairs one
 //! type. They use plain encoding, because polars and DuckDB read no other encoding for decimals of that width.
 
+pub(crate) mod decimals;
+pub mod input;
+pub mod row_batch;
+pub mod scan;
+pub(crate) mod sorted_rows;
+pub(crate) mod text_builder;
+
 use arrow_schema::{ArrowError, DataType as ArrowType, FieldRef, Schema, SchemaRef, TimeUnit};
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;

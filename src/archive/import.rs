@@ -10,6 +10,7 @@
 
 pub mod batch;
 pub mod batch_file;
+pub mod candle_batch;
 pub mod candle_collect;
 mod candle_columns;
 mod candle_interval;
@@ -34,7 +35,7 @@ mod tests;
 mod text;
 pub mod times;
 
-use crate::intervals::Interval;
+use crate::interval::Interval;
 use columns::{ColumnOverrides, SidePerspective};
 use cryptorun_core::types::symbol::Symbol;
 use numbers::DecimalSign;

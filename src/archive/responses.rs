@@ -2,7 +2,7 @@
 
 pub use crate::imports::ImportStatus;
 
-use crate::candles::CandleOrigin;
+use crate::tables::candles::CandleOrigin;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::region::RegionName;

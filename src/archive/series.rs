@@ -2,18 +2,38 @@
 //!
 //! All of it is exact integer arithmetic in units of 10^-18.
 
-use crate::candles::{CandleOrigin, TableCandle};
-use crate::decimals::divide_exactly;
 use crate::file::SCALE;
-use crate::import::batch::is_synthetic_id;
-use crate::intervals::Interval;
-use crate::trades::{TableTrade, Taker, TradeValues};
+use crate::file::decimals::divide_exactly;
+use crate::interval::Interval;
+use crate::tables::candles::{CandleOrigin, TableCandle};
+use crate::tables::trades::synthetic_ids::is_synthetic_id;
+use crate::tables::trades::{TableTrade, Taker, TradeValues};
+use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::symbol::Symbol;
 use std::borrow::Cow;
 
 const ONE: i128 = 1_000_000_000_000_000_000;
 /// The largest value of a `DECIMAL(38,18)`.
 const DECIMAL_MAX: i128 = 10_i128.pow(38) - 1;
+
+/// A candle with its interval.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IntervalCandle {
+    pub interval: Interval,
+    pub candle: TableCandle,
+    /// Whether the candle's interval is over, so that only late trades can still change the candle.
+    pub closed: bool,
+    /// Why the candle may be missing trades; `None` exactly if `candle.complete` is true.
+    pub unproven_reason: Option<UnprovenReason>,
+}
+
+impl IntervalCandle {
+    /// Returns whether the trades before and after this candle are stored, so that adjacent spans without candles had
+    /// no trades. Only trade ids show that; a fetched or imported candle says nothing about its neighbours.
+    pub fn links_gaps(&self) -> bool {
+        self.unproven_reason.is_none() && self.candle.origin == CandleOrigin::Trades
+    }
+}
 
 /// Starts a candle of a longer interval from its first one-minute candle.
 pub fn start_longer_candle(interval: Interval, minute: &TableCandle) -> TableCandle {
@@ -168,7 +188,7 @@ fn saturating_decimal_add(one: i128, other: i128) -> i128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trades::tests::trade;
+    use crate::tables::trades::tests::trade;
 
     #[test]
     fn minute_candle_is_exact_for_any_trade_order() {

@@ -8,7 +8,7 @@ use super::{AllowedGrowth, Options, Row, RowSpec, median_rows};
 use crate::events::{btc_usd, trade};
 use crate::host::{elapsed_ms, own_pid, resident_mib};
 use crate::{BenchError, BoxError, ResultExt};
-use cryptorun_archive::version::{DataFile, TableSettings, Version};
+use cryptorun_archive::delta::version::{DataFile, TableSettings, Version};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::RegionName;

@@ -6,8 +6,8 @@ use crate::Arguments;
 use crate::verdict::{
     begin_case, begin_part, check, check_empty, check_ok, has_case_failed, note, ok_or_fail,
 };
-use cryptorun_archive::candles::CandleOrigin;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, FactorRow};
+use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotFeed;
 use cryptorun_lab::http;

@@ -9,7 +9,7 @@ use crate::network::WORKER;
 use crate::reader::live_files;
 use crate::worker::WorkerHandle;
 use crate::world::{Theme, World};
-use cryptorun_archive::{candles, trades};
+use cryptorun_archive::tables::{candles, trades};
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;

@@ -4,8 +4,8 @@ use super::{CandleAggregates, Reader, TradeIdsBySource, source_of, trade_ids_in_
 use crate::cluster::warm_scope;
 use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US, PRICE_SCALE};
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Selection;
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Source;

@@ -1,19 +1,19 @@
 //! Builds the Arrow columns of a response, from computed rows or from a table's own columns.
 
 use super::{ExportCell, ExportRow, Numbers};
-use crate::decimals::to_float;
+use crate::file::decimals::to_float;
+use crate::file::row_batch::RowBatch;
+use crate::file::text_builder::TextBuilder;
 use crate::file::{FileError, decimal_type, text_type, time_type};
-use crate::row_batch::RowBatch;
-use crate::trades::TableTrade;
+use crate::tables::trades::TableTrade;
 use arrow_array::builder::{
     BooleanBuilder, Decimal128Builder, Float64Builder, Int64Builder, TimestampMicrosecondBuilder,
 };
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float64Type, Int64Type};
-use arrow_array::{ArrayRef, DictionaryArray, Int32Array, Int64Array, RecordBatch, StringArray};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
 use arrow_schema::{DataType, Field, Schema};
-use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Converts rows to columns.
@@ -135,35 +135,5 @@ impl<'a> ColumnBuilder<'a> {
             Self::Integer(mut builder) => Arc::new(builder.finish()),
             Self::Float(mut builder) => Arc::new(builder.finish()),
         })
-    }
-}
-
-/// Builds a dictionary column. Unlike Arrow's builder, it hashes a text only if it differs from the row before.
-#[derive(Default)]
-pub(crate) struct TextBuilder<'a> {
-    keys: Vec<i32>,
-    texts: Vec<&'a str>,
-    keys_by_text: HashMap<&'a str, i32>,
-}
-
-impl<'a> TextBuilder<'a> {
-    pub fn push(&mut self, text: &'a str, rows: usize) {
-        let repeated = self.keys.last().copied().filter(|key| {
-            let last = self.texts[*key as usize];
-            last.len() == text.len()
-                && (last.is_empty() || std::ptr::eq(last, text) || last == text)
-        });
-        let key = repeated.unwrap_or_else(|| {
-            *self.keys_by_text.entry(text).or_insert_with(|| {
-                self.texts.push(text);
-                self.texts.len() as i32 - 1
-            })
-        });
-        self.keys.extend(std::iter::repeat_n(key, rows));
-    }
-
-    pub fn finish(self) -> Result<ArrayRef, FileError> {
-        let texts = Arc::new(StringArray::from(self.texts));
-        Ok(Arc::new(DictionaryArray::try_new(Int32Array::from(self.keys), texts)?))
     }
 }

@@ -4,34 +4,14 @@ use super::ExportCell::{
     Boolean, Decimal, Float, Integer, OptionalBoolean, OptionalDecimal, OptionalTime, Text, Time,
 };
 use super::{Column, ExportRow};
-use crate::candles::{CandleOrigin, TableCandle};
-use crate::import::batch::is_synthetic_id;
-use crate::intervals::Interval;
+use crate::interval::Interval;
 use crate::responses::FactorRow;
-use crate::series::MinuteSum;
-use crate::trades::{TableTrade, Taker};
+use crate::series::{IntervalCandle, MinuteSum};
+use crate::tables::trades::synthetic_ids::is_synthetic_id;
+use crate::tables::trades::{TableTrade, Taker};
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::{IdSpan, MissingTrades, SourceCoverage};
-
-/// A candle with its interval.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IntervalCandle {
-    pub interval: Interval,
-    pub candle: TableCandle,
-    /// Whether the candle's interval is over, so that only late trades can still change the candle.
-    pub closed: bool,
-    /// Why the candle may be missing trades; `None` exactly if `candle.complete` is true.
-    pub unproven_reason: Option<UnprovenReason>,
-}
-
-impl IntervalCandle {
-    /// Returns whether the trades before and after this candle are stored, so that adjacent spans without candles had
-    /// no trades. Only trade ids show that; a fetched or imported candle says nothing about its neighbours.
-    pub fn links_gaps(&self) -> bool {
-        self.unproven_reason.is_none() && self.candle.origin == CandleOrigin::Trades
-    }
-}
 
 impl ExportRow for TableTrade {
     const COLUMNS: &'static [Column<Self>] = &[

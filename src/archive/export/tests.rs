@@ -1,11 +1,12 @@
 //! Tests that every format, kind of number and compression carries the same rows.
 
 use super::*;
-use crate::import::batch::synthetic_id_at;
+use crate::file::scan::{Scanner, Selection};
 use crate::import::files::Body;
 use crate::import::{ImportOptions, rows::ImportReader};
-use crate::scan::{Scanner, Selection};
-use crate::trades::{self, TableTrade, tests::trade};
+use crate::tables::trades::synthetic_ids::synthetic_id_at;
+use crate::tables::trades::tests::trade;
+use crate::tables::trades::{self, TableTrade};
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
@@ -53,7 +54,9 @@ fn exported_trades_read_back_exactly() {
 
     let batches = read_arrow(&encoded(ExportFormat::Arrow, &rows)).unwrap();
     assert_eq!(batches[0].schema().metadata()["cryptorun"], HEADER);
-    let runs = batches.into_iter().flat_map(|it| trades::runs_of(&crate::RowBatch(it)).unwrap());
+    let runs = batches
+        .into_iter()
+        .flat_map(|it| trades::runs_of(&crate::file::row_batch::RowBatch(it)).unwrap());
     assert_eq!(runs.flat_map(|it| it.rows().collect::<Vec<_>>()).collect::<Vec<_>>(), rows);
 
     let json: serde_json::Value =

@@ -2,7 +2,7 @@
 
 use super::{ExportCell, ExportRow};
 use crate::file::FileError;
-use crate::row_batch::dictionary_of;
+use crate::file::row_batch::dictionary_of;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch};

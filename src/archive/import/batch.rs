@@ -12,7 +12,8 @@
 use super::packing::{pack, unpack};
 use super::source::VenueName;
 use crate::InvalidOption;
-use crate::trades::{Taker, TradeColumns, TradeValues};
+use crate::tables::trades::synthetic_ids::{SEQUENCE_BITS, is_synthetic_id, synthetic_id_at};
+use crate::tables::trades::{Taker, TradeColumns, TradeValues};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeSet;
@@ -29,26 +30,6 @@ pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 pub const ROW_LAYOUT: u8 = 1;
 const COLUMN_LAYOUT: u8 = 3;
 const ROW_BYTES: usize = 8 + 8 + 16 + 16 + 1;
-/// The lowest synthetic id, which is an id derived from the time of a trade that has no venue id. All venue ids are
-/// lower. Synthetic ids are negative in the table's signed column.
-const SYNTHETIC_ID_MIN: u64 = 1 << 63;
-/// The number of low bits of a synthetic id that distinguish rows of the same microsecond.
-const SEQUENCE_BITS: u32 = 11;
-
-/// Returns the first synthetic id for rows of the given time.
-pub fn synthetic_id_at(at_us: u64) -> u64 {
-    SYNTHETIC_ID_MIN | at_us << SEQUENCE_BITS
-}
-
-/// Returns the time that a synthetic id was derived from.
-pub fn synthetic_id_time(id: u64) -> u64 {
-    (id & !SYNTHETIC_ID_MIN) >> SEQUENCE_BITS
-}
-
-/// Returns whether an id is synthetic, derived from a time instead of issued by a venue.
-pub fn is_synthetic_id(id: u64) -> bool {
-    id >= SYNTHETIC_ID_MIN
-}
 
 /// Returns a new import's id, such as `I-3f9a1c27e0`.
 pub fn format_import_id(random: u64) -> String {
@@ -273,7 +254,7 @@ fn taker_of(code: u128) -> Option<Taker> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trades::tests::trade;
+    use crate::tables::trades::tests::trade;
 
     pub(super) fn group(ids: std::ops::Range<u64>) -> Group {
         let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());

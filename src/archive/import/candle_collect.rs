@@ -5,8 +5,8 @@
 
 use super::candle_rows::{CandleRow, CandleState};
 use super::{ImportError, ImportOptions};
-use crate::external::{CandleGroup, ROWS_MAX};
-use crate::intervals::Interval;
+use crate::import::candle_batch::{CandleGroup, ROWS_MAX};
+use crate::interval::Interval;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Finds the interval of a file's candles from `--interval`, its close times, its name and the spacing of its rows.
 
 use super::{ImportError, ImportErrorKind, quoted};
-use crate::intervals::Interval;
+use crate::interval::Interval;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

@@ -7,10 +7,10 @@ use super::columns::ColumnRole;
 use super::numbers::ExactDecimal;
 use super::table::{DetectedFormat, ImportTable};
 use super::times::TimeError;
-use crate::candles::{CandleOrigin, TableCandle};
-use crate::external::check_candle;
 use crate::file::SCALE;
-use crate::intervals::Interval;
+use crate::import::candle_batch::check_candle;
+use crate::interval::Interval;
+use crate::tables::candles::{CandleOrigin, TableCandle};
 use std::collections::BTreeSet;
 
 const SECOND_US: u64 = 1_000_000;

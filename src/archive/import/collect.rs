@@ -2,9 +2,10 @@
 //!
 //! Rows without ids are compared by time, so all rows of one second of a source go into the same group.
 
-use super::batch::{Group, ROWS_MAX, synthetic_id_at};
+use super::batch::{Group, ROWS_MAX};
 use super::source::VenueName;
-use crate::trades::{TableTrade, TradeColumns, id_spans};
+use crate::tables::trades::synthetic_ids::synthetic_id_at;
+use crate::tables::trades::{TableTrade, TradeColumns, id_spans};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
@@ -350,7 +351,7 @@ impl SourceBuffer {
 mod tests {
     use super::*;
     use crate::import::batch::{decode, encode};
-    use crate::trades::tests::trade;
+    use crate::tables::trades::tests::trade;
     use proptest::prelude::*;
 
     const START_US: u64 = 1_700_000_000_000_000;

@@ -3,7 +3,7 @@
 
 use super::{ImportError, candle_columns, quoted};
 use crate::InvalidOption;
-use crate::trades::Taker;
+use crate::tables::trades::Taker;
 use cryptorun_core::types::symbol::Symbol;
 use serde::Serialize;
 use std::collections::BTreeMap;

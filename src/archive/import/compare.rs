@@ -3,8 +3,8 @@
 //! Every row is new, known, overlapping or conflicting. A row is known only if an equal trade is stored. Without ids,
 //! each stored trade matches at most one row.
 
-use super::batch::{is_synthetic_id, synthetic_id_at};
-use crate::trades::{Taker, TradeColumns, TradeValues};
+use crate::tables::trades::synthetic_ids::{is_synthetic_id, synthetic_id_at};
+use crate::tables::trades::{Taker, TradeColumns, TradeValues};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
@@ -313,7 +313,7 @@ fn takers_match(one: Taker, other: Taker) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trades::tests::trade;
+    use crate::tables::trades::tests::trade;
 
     const START_US: u64 = 1_690_000_000_000_000;
 
@@ -370,8 +370,10 @@ mod tests {
             let (is_stored, is_from_this_import) = (&|_| false, &|_| false);
             let table =
                 TableIds { is_stored, is_from_this_import, continues_after, live_from_us: None };
-            let hour =
-                |id| (crate::import::batch::synthetic_id_time(id) - START_US) / (3_600 * SECOND_US);
+            let hour = |id| {
+                (crate::tables::trades::synthetic_ids::synthetic_id_time(id) - START_US)
+                    / (3_600 * SECOND_US)
+            };
             let ids = compare(String::new(), rows, Vec::new(), &table).ids;
             ids.iter().map(|it| (hour(it.first), hour(it.last))).collect::<Vec<_>>()
         };

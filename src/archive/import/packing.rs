@@ -5,8 +5,8 @@
 //! ```
 
 use super::batch::{BatchReader, Malformed};
-use crate::decimals::divide_exactly;
 use crate::file::SCALE;
+use crate::file::decimals::divide_exactly;
 
 const WIDTH_MAX: usize = size_of::<u128>();
 

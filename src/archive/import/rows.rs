@@ -1,10 +1,11 @@
 //! Parses the rows of an import file into trades.
 
+use super::ImportError;
 use super::columns::{ColumnRole, SidePerspective, parse_buyer_maker, parse_taker};
 use super::numbers::{DecimalSign, ExactDecimal};
 use super::table::{DetectedFormat, ImportTable};
-use super::{ImportError, batch};
-use crate::trades::{TableTrade, Taker};
+use crate::tables::trades::synthetic_ids::is_synthetic_id;
+use crate::tables::trades::{TableTrade, Taker};
 
 /// A trade with its line number, or its row number in Parquet. The trade's id is 0 if the file has no ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +102,7 @@ fn parse_trade(
         true => {
             let id = ExactDecimal::read(row.cell(ColumnRole::Id), DecimalSign::Point).ok();
             let id = id.and_then(ExactDecimal::as_integer).and_then(|id| u64::try_from(id).ok());
-            id.filter(|id| !batch::is_synthetic_id(*id)).ok_or_else(|| {
+            id.filter(|id| !is_synthetic_id(*id)).ok_or_else(|| {
                 let hint = "if the trades have no ids, pass --without-ids";
                 row.invalid_cell(ColumnRole::Id, "is not a trade id").hint(hint)
             })?

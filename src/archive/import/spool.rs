@@ -7,9 +7,11 @@
 //! writer's decisions about overlapping files are therefore the same as if each file were sent by itself.
 
 use super::batch::{self, Group};
-use crate::external::{self, CandleGroup};
-use crate::intervals::Interval;
-use crate::trades::id_spans;
+use crate::import::candle_batch;
+use crate::import::candle_batch::CandleGroup;
+use crate::interval::Interval;
+use crate::tables::external;
+use crate::tables::trades::id_spans;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::marker::PhantomData;
@@ -284,8 +286,8 @@ impl SpooledGroup for Group {
 
 /// Every row of a spooled group lies in one of its covers.
 impl SpooledGroup for CandleGroup {
-    const ROWS_MAX: usize = external::ROWS_MAX;
-    const GROUPS_MAX: usize = external::GROUPS_MAX;
+    const ROWS_MAX: usize = candle_batch::ROWS_MAX;
+    const GROUPS_MAX: usize = candle_batch::GROUPS_MAX;
 
     fn series(&self) -> String {
         format!("{} {}", self.source(), self.interval)
@@ -350,10 +352,10 @@ impl SpooledGroup for CandleGroup {
     }
 
     fn encode(groups: Vec<Self>) -> Vec<u8> {
-        external::encode(&groups)
+        candle_batch::encode(&groups)
     }
 
     fn decode(bytes: &[u8]) -> Option<Vec<Self>> {
-        external::decode(bytes).ok()
+        candle_batch::decode(bytes).ok()
     }
 }

@@ -9,7 +9,7 @@ use super::records::Records;
 use super::source::VenueName;
 use super::times::{TimeError, TimeParser, TimestampUnit};
 use super::{ImportError, ImportOptions, candle_interval, instrument, quoted, text, trimmed};
-use crate::trades::venue_name;
+use crate::file::row_batch::venue_name;
 use cryptorun_core::types::symbol::Symbol;
 use serde::Serialize;
 use std::borrow::Cow;

@@ -6,7 +6,7 @@ mod spool;
 use super::files::{Body, list_import_files};
 use super::rows::{ImportReader, ImportRow};
 use super::*;
-use crate::trades::{TableTrade, Taker};
+use crate::tables::trades::{TableTrade, Taker};
 use std::io::Write;
 use std::sync::atomic::AtomicU64;
 

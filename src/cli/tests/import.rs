@@ -7,9 +7,10 @@ use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_archive::external;
 use cryptorun_archive::import::batch::{Group, decode, encode_as_rows};
+use cryptorun_archive::import::candle_batch;
 use cryptorun_archive::imports::{self, ImportKind, ImportStatus};
+use cryptorun_archive::tables::external;
 use cryptorun_core::wire::{ImportedRows, Problem, SessionStatus};
 use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
@@ -54,12 +55,12 @@ fn cluster() -> (MockCluster, Arc<Mutex<Vec<Group>>>) {
     let path = "/v1/cold/import";
     let finish = post(async || r#"{"done":true}"#);
     let candles = async |body: Bytes| {
-        let counts = |group: external::CandleGroup| ImportedRows {
+        let counts = |group: candle_batch::CandleGroup| ImportedRows {
             source: group.source(),
             new: group.rows.len() as u64,
             ..ImportedRows::default()
         };
-        Json(Vec::from_iter(external::decode(&body).unwrap().into_iter().map(counts)))
+        Json(Vec::from_iter(candle_batch::decode(&body).unwrap().into_iter().map(counts)))
     };
     let holder = Router::new()
         .route(path, post(writer))

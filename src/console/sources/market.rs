@@ -3,7 +3,7 @@
 
 use crate::cache::{Reading, ResponseCache};
 use crate::monitor::NodeSnapshot;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandles, DataFactors};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;

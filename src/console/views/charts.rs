@@ -1,7 +1,7 @@
 //! SVG charts. They take their colours from the style sheet, and stretch horizontally without scaling their text.
 
 use super::widgets::time_of_day;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataCandle;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::render::text::{format_price, format_time};

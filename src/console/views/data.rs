@@ -9,7 +9,7 @@ use crate::cache::Reading;
 use crate::monitor::NodeSnapshot;
 use crate::page::PageAddress;
 use crate::sources::market::{MarketSource, ScopeCopy};
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{CoverageState, SourceCoverage};

@@ -8,11 +8,11 @@ use crate::tiers::cold::fetch::{FetchScope, lookback_record, note_of, stopped_st
 use crate::tiers::cold::import::BatchImportError;
 use axum::Json;
 use bytes::Bytes;
+use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchRequest, FetchState, FetchStatus};
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::version::ImportNote;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::net::Peer;

@@ -9,14 +9,16 @@ use crate::tiers::cold::import::{
 use crate::tiers::cold::versions::ImportRecord;
 use axum::Json;
 use bytes::Bytes;
-use cryptorun_archive::candles::CandleOrigin;
-use cryptorun_archive::external::{self, CandleGroup};
+use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::import::batch::{self, FUTURE_TOLERANCE_US, Group};
+use cryptorun_archive::import::candle_batch;
+use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{
     ImportKind, ImportPhase, ImportStatus, REVERTED, RUNNING, UNFINISHED,
 };
 use cryptorun_archive::responses::ImportProgress;
-use cryptorun_archive::version::ImportNote;
+use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_archive::tables::external;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::feature::{CHECKS_SINCE, UNIVERSE_SINCE};
 use cryptorun_core::types::symbol::Symbol;
@@ -137,7 +139,7 @@ pub(super) async fn import_candles(
     let (Params(q), api) = (query?, &call.api);
     let (handle, replica) = writable_tables(api, &q.scope)?;
     let note = batch_note(api, &call.peer, &q, ImportKind::Candles)?;
-    let decoded = replica.copier.versions.run_blocking(move || external::decode(&body)).await;
+    let decoded = replica.copier.versions.run_blocking(move || candle_batch::decode(&body)).await;
     let groups = decoded.ok_or(BatchImportError::NotWriter)?.map_err(|reason| {
         problem(400, "malformed", format!("the body is not a batch of candles: {reason}"))
     })?;

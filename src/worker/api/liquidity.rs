@@ -3,7 +3,7 @@
 use super::hot::{BooksQuery, requested_books};
 use super::{ApiCall, ApiResult, Params};
 use axum::Json;
-use cryptorun_archive::liquidity::HotLiquidity;
+use cryptorun_archive::tables::liquidity::HotLiquidity;
 
 /// Returns the liquidity of one symbol or of all. For each symbol, the preferred venue comes first.
 pub(super) async fn liquidity(

@@ -1,12 +1,12 @@
 //! An in-memory cache for reads of the cold tables. Files and table versions are immutable.
 
 use crate::tiers::quality::ExternalCover;
-use cryptorun_archive::candles::TableCandle;
-use cryptorun_archive::external::ExternalSpans;
+use cryptorun_archive::delta::external_spans::ExternalSpans;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::FileError;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Selection;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::lock;

@@ -2,10 +2,10 @@
 
 use super::QueryError;
 use super::candles::CandleReader;
-use cryptorun_archive::candles::TableCandle;
-use cryptorun_archive::export::IntervalCandle;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Selection;
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::series::IntervalCandle;
+use cryptorun_archive::tables::candles::TableCandle;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Approximate number of rows held in memory at a time.

@@ -44,12 +44,13 @@ use crate::ingest::decimal::rescale;
 use crate::ingest::model::{Source, Symbol};
 use crate::storage::fenced_log::fence::Sink;
 use cryptorun_archive::file::SCALE;
-use cryptorun_archive::intervals::Interval;
-pub use cryptorun_archive::{
-    candles::TABLE as CANDLES, external::TABLE as EXTERNAL, intervals::TABLE as INTERVALS,
-    liquidity::TABLE as LIQUIDITY, quotes::TABLE as QUOTES, trades::CSV_TABLE as TRADES_CSV,
-    trades::TABLE as TRADES,
-};
+use cryptorun_archive::interval::Interval;
+pub use cryptorun_archive::tables::candles::TABLE as CANDLES;
+pub use cryptorun_archive::tables::external::TABLE as EXTERNAL;
+pub use cryptorun_archive::tables::intervals::TABLE as INTERVALS;
+pub use cryptorun_archive::tables::liquidity::TABLE as LIQUIDITY;
+pub use cryptorun_archive::tables::quotes::TABLE as QUOTES;
+pub use cryptorun_archive::tables::trades::{CSV_TABLE as TRADES_CSV, TABLE as TRADES};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::WallTime;
 

@@ -3,7 +3,7 @@
 use super::{HANG_TIMEOUT, Trial};
 use crate::verdict::check;
 use crate::world::{fetch_page, replace_in_config};
-use cryptorun_archive::trades;
+use cryptorun_archive::tables::trades;
 use cryptorun_lab::demo::stages::scope_of;
 use cryptorun_lab::demo::{Site, tiers};
 use cryptorun_lab::probe::{OrFail, Result, ensure, wait_for};

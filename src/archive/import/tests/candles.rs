@@ -1,9 +1,8 @@
 //! Tests with files of candles.
 
 use super::{ONE, options_for};
-use crate::candles::TableCandle;
-use crate::external::CandleGroup;
 use crate::import::batch::FUTURE_TOLERANCE_US;
+use crate::import::candle_batch::CandleGroup;
 use crate::import::candle_collect::{CandleCollector, CandleOmissions};
 use crate::import::candle_rows::CandleReader;
 use crate::import::columns::RowKind;
@@ -11,7 +10,8 @@ use crate::import::files::list_import_files;
 use crate::import::rows::ImportReader;
 use crate::import::table::ImportTable;
 use crate::import::{ImportError, ImportErrorKind, ImportOptions};
-use crate::intervals::Interval;
+use crate::interval::Interval;
+use crate::tables::candles::TableCandle;
 use cryptorun_core::types::time::WallTime;
 use std::sync::atomic::AtomicU64;
 
@@ -440,7 +440,7 @@ fn repeated_times_are_merged_or_refused() {
 
 #[test]
 fn long_files_are_covered_across_their_groups_in_either_order() {
-    let most = crate::external::ROWS_MAX as u64;
+    let most = crate::import::candle_batch::ROWS_MAX as u64;
     // One short hole lies between the first two groups in each order.
     let steps = (0..most + 12).filter(|n| ![10, most + 1].contains(n));
     let text = |steps: Vec<u64>| {

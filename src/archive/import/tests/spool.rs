@@ -1,12 +1,13 @@
 //! Tests of the batches that the groups of many files become.
 
-use crate::candles::{CandleOrigin, TableCandle};
-use crate::external::CandleGroup;
 use crate::import::batch::{Group, ROWS_MAX};
+use crate::import::candle_batch::CandleGroup;
 use crate::import::collect::Collector;
 use crate::import::spool::{EncodedBatch, Spool, SpooledGroup};
-use crate::intervals::Interval;
-use crate::trades::{TableTrade, TradeValues, tests::trade};
+use crate::interval::Interval;
+use crate::tables::candles::{CandleOrigin, TableCandle};
+use crate::tables::trades::tests::trade;
+use crate::tables::trades::{TableTrade, TradeValues};
 use std::collections::BTreeSet;
 
 /// 2024-01-01T00:00:00Z, a Monday.

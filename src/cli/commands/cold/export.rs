@@ -4,7 +4,7 @@ use crate::commands::selection::{CopyArgs, SourceArgs, time_params};
 use crate::commands::warm::explain_older_worker;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::args::parse_time_or_age;

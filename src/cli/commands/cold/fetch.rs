@@ -11,7 +11,7 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use cryptorun_archive::fetch::{FetchKind, FetchRequest, FetchState, FetchStatus, Omission};
 use cryptorun_archive::import::batch::{format_import_id, parse_import_id};
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};

@@ -22,7 +22,7 @@ use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::source::{self, VenueName};
 use cryptorun_archive::import::times::{DayOrder, TimestampUnit, Zone};
 use cryptorun_archive::import::{ImportError, ImportOptions};
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::clock::{Clock, SystemClock};

@@ -3,7 +3,7 @@
 use crate::commands::copies::connect_to_each_region;
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use cryptorun_archive::liquidity::HotLiquidity;
+use cryptorun_archive::tables::liquidity::HotLiquidity;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_view::client::query;

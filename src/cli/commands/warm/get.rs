@@ -3,9 +3,9 @@
 use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, time_params};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
-use cryptorun_archive::candles::CandleOrigin;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandle, DataCandles};
+use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};

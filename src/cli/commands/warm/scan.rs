@@ -9,7 +9,7 @@ use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use columns::Column;
 use cryptorun_archive::fetch::{FetchKind, FetchState, FetchStatus};
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataFactors;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::amount::Amount;

@@ -2,9 +2,9 @@
 
 use super::{ApiResult, ErrorResponse, problem};
 use cryptorun_archive::export::{ExportFormat, Numbers};
+use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::source::VenueName;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Selection;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::settings::parse_past_time;

@@ -5,9 +5,9 @@ use super::quality::{factors, get, import, start_workers};
 use super::*;
 use crate::app::assembly::testkit::{START_MS, WEST, source};
 use crate::ingest::model::Trade;
-use cryptorun_archive::candles::CandleOrigin;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataFactors, FactorRow};
+use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
 

@@ -9,9 +9,9 @@ use crate::tiers::cold::tests::external::{
     DAY_US, candle_batch, daily, stored_candles, stored_spans,
 };
 use crate::tiers::cold::{CANDLES, INTERVALS};
-use cryptorun_archive::external::CandleGroup;
+use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{ImportPhase, ImportStatus};
-use cryptorun_archive::version::ImportNote;
 use cryptorun_core::model::reconcile::{Order, digest};
 
 const BTC: &str = "BTC/USD";

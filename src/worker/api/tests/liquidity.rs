@@ -4,8 +4,8 @@ use super::*;
 use crate::app::assembly::testkit::{WEST, source};
 use crate::tiers::cold::LIQUIDITY;
 use crate::tiers::sources::SourceSet;
-use cryptorun_archive::liquidity::{self, HotLiquidity, Liquidity};
-use cryptorun_archive::scan::Selection;
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::tables::liquidity::{self, HotLiquidity, Liquidity};
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_platform::disk::Disk;
 

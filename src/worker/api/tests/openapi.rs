@@ -5,11 +5,11 @@
 use crate::api::routes::Route;
 use crate::api::{OPENAPI, routes};
 use cryptorun_archive::fetch::{FetchRequest, FetchStatus};
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::liquidity::HotLiquidity;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{
     DataCandles, DataFactors, DataTrades, ImportProgress, ImportStatus,
 };
+use cryptorun_archive::tables::liquidity::HotLiquidity;
 use cryptorun_core::wire::*;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;

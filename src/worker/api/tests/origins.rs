@@ -6,10 +6,10 @@ use crate::app::assembly::testkit::{START_MS, WEST, source, warm};
 use crate::ingest::model::Trade;
 use crate::tiers::cold::import::{CandleBatch, ImportJob};
 use crate::tiers::cold::tests::external::candle_batch;
-use cryptorun_archive::candles::{CandleOrigin, TableCandle};
-use cryptorun_archive::external::CandleGroup;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::import::candle_batch::CandleGroup;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandle, DataCandles};
+use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_core::types::quality::Quality;
 use std::ops::Range;
 

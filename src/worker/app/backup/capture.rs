@@ -10,7 +10,7 @@ use super::repository::{Manifest, Repository, StoredFile};
 use super::{CLUSTER_STATE, LAST_BACKUP, WORK_FOLDER, with_path};
 use crate::storage::fenced_log::sqlite::Snapshot;
 use crate::tiers::cold::storage::none_if_not_found;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};

@@ -2,10 +2,10 @@
 
 use crate::query::QueryError;
 use crate::query::candles::{CandleReader, SourceView, selection_of};
-use cryptorun_archive::export::IntervalCandle;
 use cryptorun_archive::factors::{self, FactorInput, NearbyCandles, WINDOW_HOURS};
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
+use cryptorun_archive::series::IntervalCandle;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;

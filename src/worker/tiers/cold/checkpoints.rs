@@ -95,7 +95,7 @@ impl Folder {
     /// Returns whether `_last_checkpoint` points to this version's checkpoint, and the checkpoint's hash matches.
     #[cfg(test)]
     pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
-        use cryptorun_archive::checkpoint::parse_pointer;
+        use cryptorun_archive::delta::checkpoint::parse_pointer;
         use cryptorun_core::types::position::Hash;
         let named = self.read_checkpoint_pointer(table).unwrap().and_then(|it| parse_pointer(&it));
         let found = self.checkpoint(table, number).unwrap();

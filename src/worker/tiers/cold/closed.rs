@@ -16,7 +16,7 @@ use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::{Candle, CandleSettings, CandleState};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::store::CandleStore;
-use cryptorun_archive::candles;
+use cryptorun_archive::tables::candles;
 use cryptorun_client::session::state::{ClockState, SessionState};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::WallTime;

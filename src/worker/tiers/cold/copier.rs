@@ -25,8 +25,8 @@ use crate::tiers::cold::versions::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_archive::trades::{self, TableTrade};
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
+use cryptorun_archive::tables::trades::{self, TableTrade};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;

@@ -10,12 +10,13 @@ use crate::tiers::cold::storage::{
 use crate::tiers::cold::versions::VersionEntry;
 use crate::tiers::cold::{TRADES, TRADES_CSV};
 use bytes::Bytes;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::export::{self, Encoder, ExportFormat, ExportOptions};
 use cryptorun_archive::file::FileError;
-use cryptorun_archive::merge::{self, InputFile};
-use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::TableTrade;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::file::input::InputFile;
+use cryptorun_archive::file::scan::{Scanner, Selection};
+use cryptorun_archive::tables::merge;
+use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{self, Disk, FileStream, OpenMode};
@@ -539,9 +540,9 @@ mod tests {
     use super::*;
     use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
     use crate::tiers::cold::tests::{data_file as file, empty_version};
-    use cryptorun_archive::checkpoint;
-    use cryptorun_archive::trades::{self, Taker};
-    use cryptorun_archive::version::Version;
+    use cryptorun_archive::delta::checkpoint;
+    use cryptorun_archive::delta::version::Version;
+    use cryptorun_archive::tables::trades::{self, Taker};
     use cryptorun_platform::clock::SystemClock;
     use cryptorun_platform::disk::{CrashSurvival, DiskFault, SimDisk};
 

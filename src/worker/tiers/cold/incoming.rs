@@ -4,7 +4,7 @@
 
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::storage::none_if_not_found;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::{Disk, FileStream, OpenMode};
 use std::io::{self, Write};

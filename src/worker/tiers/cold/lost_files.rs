@@ -6,7 +6,7 @@ use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::replica::TableReplica;
 use crate::tiers::cold::transfer::FilePart;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::lock;
 use cryptorun_platform::net::CallError;

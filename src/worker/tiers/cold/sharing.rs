@@ -86,7 +86,7 @@ mod tests {
     use crate::tiers::cold::folder::Folder;
     use crate::tiers::cold::storage::host_disk;
     use crate::tiers::cold::tests::data_file;
-    use cryptorun_archive::version::DataFile;
+    use cryptorun_archive::delta::version::DataFile;
 
     #[test]
     fn group_can_read_only_table_files() {

@@ -33,7 +33,7 @@ use crate::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_archive::version::{DataFile, TableSettings, Version};
+use cryptorun_archive::delta::version::{DataFile, TableSettings, Version};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer};
 use cryptorun_core::model::scope::{ScopeId, Tier};

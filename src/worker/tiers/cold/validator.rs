@@ -13,7 +13,7 @@ use crate::tiers::cold::versions::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::report::ScopeReport;

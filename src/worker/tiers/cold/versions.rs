@@ -18,7 +18,7 @@ use crate::storage::fenced_log::sqlite::{
     self, Checksummed, SharedStore, SqliteStore, TierTables, corrupt,
 };
 use crate::storage::fenced_log::store::{RowPage, StoreError};
-use cryptorun_archive::version::Version;
+use cryptorun_archive::delta::version::Version;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use files::{create_files, create_until_index};
@@ -424,7 +424,7 @@ pub(crate) mod tests {
     use crate::storage::fenced_log::record::{BatchKind, BatchRecord, position_after};
     use crate::storage::fenced_log::store::Store as _;
     use crate::tiers::cold::tests::{data_file, empty_version};
-    use cryptorun_archive::version::{DataFile, TableSettings};
+    use cryptorun_archive::delta::version::{DataFile, TableSettings};
     use cryptorun_core::types::token::Token;
     use cryptorun_core::wire::IdSpan;
 

@@ -36,18 +36,17 @@ use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::samples::SampleCursors;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
 use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TABLES, TRADES, TRADES_CSV, to_table_scale};
-use crate::tiers::coverage::StoredIds;
-use crate::tiers::coverage::to_id_span;
+use crate::tiers::coverage::{StoredIds, to_id_span};
 use crate::tiers::quality::Prover;
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
-use cryptorun_archive::file::FileError;
-use cryptorun_archive::import::batch::is_synthetic_id;
-use cryptorun_archive::schema;
-use cryptorun_archive::trades::{TableTrade, Taker};
-use cryptorun_archive::version::{
+use cryptorun_archive::delta::schema;
+use cryptorun_archive::delta::version::{
     DataFile, Ids, TableSettings, Version, VersionNotes, has_current_settings,
 };
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
+use cryptorun_archive::tables::trades::{TableTrade, Taker};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::machine::diagnose::CLOCK_WARN_MS;
 use cryptorun_core::types::position::Hash;

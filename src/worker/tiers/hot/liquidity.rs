@@ -5,7 +5,7 @@ use super::samples::{RecentSamples, Sample};
 use crate::ingest::decimal::render;
 use crate::ingest::liquidity::{BookLiquidity, SPREAD_SCALE};
 use crate::ingest::model::{IdRange, Source};
-use cryptorun_archive::liquidity::{BandDepth, Liquidity};
+use cryptorun_archive::tables::liquidity::{BandDepth, Liquidity};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

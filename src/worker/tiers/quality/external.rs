@@ -2,9 +2,9 @@
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use cryptorun_archive::candles::CandleOrigin;
-use cryptorun_archive::external::ExternalSpan;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::delta::external_spans::ExternalSpan;
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::tables::candles::CandleOrigin;
 use std::collections::BTreeMap;
 use std::ops::Range;
 

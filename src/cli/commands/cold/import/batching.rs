@@ -1,9 +1,9 @@
 //! Turns the groups of rows of all files of an import into the batches to send.
 
-use cryptorun_archive::external::CandleGroup;
 use cryptorun_archive::import::ImportError;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::import::batch_file::BatchFile;
+use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::import::collect::{CollectError, IdRuns};
 use cryptorun_archive::import::columns::RowKind;
 use cryptorun_archive::import::spool::Spool;

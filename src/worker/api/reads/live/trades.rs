@@ -10,7 +10,7 @@ use crate::storage::event_log::{LoggedTrade, TradeTail};
 use crate::tiers::cold::writer::to_table_trade;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, write_json_row};
-use cryptorun_archive::scan::Selection;
+use cryptorun_archive::file::scan::Selection;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;

@@ -5,7 +5,7 @@ use super::*;
 use crate::replication::forks;
 use crate::tiers::cold::import::{ImportJob, ImportJobResult};
 use crate::tiers::cold::tests::imports::{batch, group_with_ids, import_note};
-use cryptorun_archive::version::ImportNote;
+use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_client::session::client::Reporter as _;
 use cryptorun_core::model::reconcile::{End, ForksByRegion, Order, digest};
 use cryptorun_core::model::report::ScopeReport;
@@ -24,7 +24,8 @@ async fn run_import_job(lab: &TestWorkers, region: &str, work: ImportJob) -> Imp
 
 /// Returns the number of trades in a region's table, and the number that its candles count.
 async fn count_trades(lab: &TestWorkers, region: &str) -> (u64, u64) {
-    use cryptorun_archive::{intervals::Interval, scan::Scanner, scan::Selection};
+    use cryptorun_archive::file::scan::{Scanner, Selection};
+    use cryptorun_archive::interval::Interval;
     let copier = lab.site(region).tables().copier.clone();
     let files = |table| {
         copier.versions.run_query_blocking(|store| store.live_files(table)).unwrap().into_iter()

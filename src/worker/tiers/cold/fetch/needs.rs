@@ -3,7 +3,7 @@
 use crate::ingest::candles::CandleOffer;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::time::Millis;
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -10,7 +10,7 @@ use crate::ingest::model::{IdRange, Source, VenueId};
 use crate::ingest::series::SERIES_SPAN;
 use crate::tiers::cold::parse_source;
 use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchState, FetchStatus, Omission};
-use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::backoff::exponential_delay;
 use std::collections::{BTreeMap, BTreeSet};

@@ -14,7 +14,7 @@ use crate::storage::fenced_log::sqlite::RECORD_RETENTION;
 use crate::storage::fenced_log::store::{Store as _, StoreError};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::last_replicated_seq;
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeSet;

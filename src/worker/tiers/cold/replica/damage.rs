@@ -1,6 +1,6 @@
 //! Tracks damaged or missing history files and their repair, for logs, metrics and the integrity SLO.
 
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::lock;

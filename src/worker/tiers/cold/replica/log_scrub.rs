@@ -9,7 +9,7 @@ use crate::storage::scrub_pace::rest_after;
 use crate::tiers::cold::checkpoints::{self, LogListing};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{VersionEntry, VersionStore};
-use cryptorun_archive::version::Version;
+use cryptorun_archive::delta::version::Version;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::lock;

@@ -3,12 +3,13 @@
 use super::imports::{Holder, batch, group_with_ids, import_note};
 use super::*;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
-use cryptorun_archive::candles::{CandleOrigin, TableCandle};
-use cryptorun_archive::external::{self, CandleGroup};
+use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Selection;
-use cryptorun_archive::version::ImportNote;
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
+use cryptorun_archive::tables::external;
 use std::ops::Range;
 
 pub(crate) const DAY_US: u64 = 86_400_000_000;

@@ -9,7 +9,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::EXTERNAL;
-use cryptorun_archive::external::{ExternalSpans, SpanHistory, SpanKey};
+use cryptorun_archive::delta::external_spans::{ExternalSpans, SpanHistory, SpanKey};
 use cryptorun_archive::fetch::FetchPlan;
 use cryptorun_archive::imports::{
     BUILDING_CANDLES, ImportPhase, ImportStatus, REVERTED, REVERTING, RUNNING, STORED, UNFINISHED,

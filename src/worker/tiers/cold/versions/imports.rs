@@ -8,7 +8,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::TRADES;
-use cryptorun_archive::version::VersionNotes;
+use cryptorun_archive::delta::version::VersionNotes;
 use rusqlite::Transaction;
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 use super::{TableWriter, WriterError};
 use crate::tiers::cold::versions::{TableFile, VersionEntry, VersionStore};
 use crate::tiers::cold::{TRADES, TRADES_CSV, partition_date};
-use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_archive::delta::version::{DataFile, VersionNotes};
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;

@@ -8,11 +8,11 @@ use crate::tiers::cold::rollup::RollupOutput;
 use crate::tiers::cold::samples::{SampleCursors, TableSample};
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry};
 use crate::tiers::cold::{CANDLES, INTERVALS, LIQUIDITY, QUOTES, minute_of};
-use cryptorun_archive::candles::TableCandle;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::liquidity::Liquidity;
-use cryptorun_archive::version::{DataFile, VersionNotes};
-use cryptorun_archive::{candles, intervals};
+use cryptorun_archive::delta::version::{DataFile, VersionNotes};
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::tables::candles::TableCandle;
+use cryptorun_archive::tables::liquidity::Liquidity;
+use cryptorun_archive::tables::{candles, intervals};
 use cryptorun_core::types::token::Token;
 
 impl TableWriter {

@@ -6,8 +6,8 @@ use super::{TableWriter, WriterError, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, EXTERNAL, PARQUET_TABLES, TRADES, partition_date};
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_archive::delta::version::{DataFile, VersionNotes};
+use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 

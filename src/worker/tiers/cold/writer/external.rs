@@ -13,15 +13,15 @@ use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportJobResult}
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, minute_of};
 use async_trait::async_trait;
-use cryptorun_archive::candles::{CandleOrigin, TableCandle};
-use cryptorun_archive::external::compare::{CandleComparison, compare};
-use cryptorun_archive::external::{
-    self, CandleGroup, ExternalCandle, ExternalSpan, ExternalSpans, Remainder, SpanKey,
-};
+use cryptorun_archive::delta::external_spans::{ExternalSpan, ExternalSpans, SpanKey, uncovered};
+use cryptorun_archive::delta::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::ImportPhase;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::Selection;
-use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
+use cryptorun_archive::tables::external::compare::{CandleComparison, compare};
+use cryptorun_archive::tables::external::{self, ExternalCandle, Remainder};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -314,7 +314,7 @@ fn compute_additions(
         // import therefore leaves no span whose rows were that import's.
         let known = spans.get(&source).map_or(&[][..], Vec::as_slice);
         let covers = group.covers.into_iter();
-        let times = covers.flat_map(|times| external::uncovered(known, interval, origin, times));
+        let times = covers.flat_map(|times| uncovered(known, interval, origin, times));
         let times = times.chain(new.iter().map(|it| it.open_us..it.open_us + interval.micros()));
         let minutes: IdSet = times.map(to_minutes).collect();
         if !minutes.is_empty() {

@@ -16,11 +16,13 @@ use crate::tiers::cold::versions::{IdsBySource, VersionEntry, decode_record_entr
 use crate::tiers::cold::{EXTERNAL, TRADES};
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_archive::external::{self, CandleGroup, SpanKey};
+use cryptorun_archive::delta::external_spans::SpanKey;
+use cryptorun_archive::delta::version::{ImportNote, VersionNotes};
+use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::ImportPhase;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::trades::TableTrade;
-use cryptorun_archive::version::{ImportNote, VersionNotes};
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::tables::external;
+use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;

@@ -14,15 +14,17 @@ use crate::tiers::cold::import::{
 };
 use crate::tiers::cold::versions::{IdsBySource, ImportRecord, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, TRADES, minute_of};
-use cryptorun_archive::import::batch::{Group, is_synthetic_id};
+use cryptorun_archive::delta::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_archive::file::row_batch::venue_name;
+use cryptorun_archive::file::scan::{Scanner, Selection};
+use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::import::compare::{
     ImportComparison, MARGIN_US, NearbyTrades, TableIds, compare,
 };
 use cryptorun_archive::imports::ImportKind;
-use cryptorun_archive::intervals::Interval;
-use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::{TableTrade, TradeRun, venue_name};
-use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
+use cryptorun_archive::tables::trades::{TableTrade, TradeRun};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::ImportedRows;

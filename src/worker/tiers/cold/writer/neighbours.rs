@@ -8,9 +8,9 @@ use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{IdsBySource, VersionStore};
 use crate::tiers::cold::{TRADES, minute_of};
-use cryptorun_archive::import::batch::is_synthetic_id;
-use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::version::DataFile;
+use cryptorun_archive::delta::version::DataFile;
+use cryptorun_archive::file::scan::{Scanner, Selection};
+use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_core::types::time::WallTime;
 
 impl TableWriter {

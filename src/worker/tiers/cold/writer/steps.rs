@@ -12,7 +12,7 @@ use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult, ImportResultSender};
 use crate::tiers::cold::versions::{VersionEntry, VersionStore};
 use async_trait::async_trait;
-use cryptorun_archive::version::ImportNote;
+use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,13 +1,14 @@
 //! The `trades` table: its schema, and reading and writing its Parquet files.
 
 mod columns;
+pub mod synthetic_ids;
 
 pub use columns::{TradeColumns, TradeRun, TradeValues, id_spans};
 
-use crate::export::TextBuilder;
+use crate::file::row_batch::RowBatch;
+use crate::file::scan::{Scanner, Selection};
+use crate::file::text_builder::TextBuilder;
 use crate::file::{self, ColumnType, Effort, FileError, Layout, decimal_type, time_type};
-use crate::row_batch::RowBatch;
-use crate::scan::{Scanner, Selection};
 use arrow_array::{
     ArrayRef, Decimal128Array, DictionaryArray, Int32Array, Int64Array, RecordBatch, StringArray,
     TimestampMicrosecondArray,
@@ -18,8 +19,7 @@ use cryptorun_core::types::symbol::Symbol;
 use parquet::arrow::ArrowWriter;
 use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 pub const TABLE: &str = "trades";
 /// The table that holds CSV copies of the `trades` files.
@@ -66,18 +66,6 @@ impl TableTrade {
     pub fn has_same_source(&self, other: &Self) -> bool {
         self.symbol == other.symbol && self.venue == other.venue
     }
-}
-
-/// Interns a venue's name, so that it can be cloned without an allocation.
-pub fn venue_name(name: &str) -> Cow<'static, str> {
-    /// Limits the number of interned names, because they are never freed.
-    const INTERNED_NAMES_MAX: usize = 1_024;
-    static INTERNED_NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-    let mut shared = INTERNED_NAMES.lock().unwrap_or_else(PoisonError::into_inner);
-    if !shared.contains(name) && shared.len() < INTERNED_NAMES_MAX {
-        shared.insert(name.to_owned().leak());
-    }
-    shared.get(name).map_or_else(|| name.to_owned().into(), |name| Cow::Borrowed(*name))
 }
 
 /// The side that took liquidity. The discriminants are its codes in an import batch.
@@ -155,6 +143,13 @@ pub fn filter<R: ChunkReader + Clone + 'static>(
         rows += batch.num_rows() as u64;
     }
     Ok((out.into_inner()?, rows))
+}
+
+impl<R: ChunkReader + Clone + 'static> Scanner<R> {
+    /// Returns the next selected trades.
+    pub fn trades(&mut self, selection: &Selection) -> Result<Option<Vec<TradeRun>>, FileError> {
+        self.next_rows(selection, None)?.as_ref().map(runs_of).transpose()
+    }
 }
 
 /// Splits rows of the table by source.

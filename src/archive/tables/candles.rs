@@ -2,12 +2,12 @@
 //!
 //! A candle that late trades change is written again with a higher `revision`. Readers use the highest revision.
 
+use crate::file::row_batch::RowBatch;
+use crate::file::sorted_rows::SortedRows;
 use crate::file::{
     self, ColumnType, Columns, FileError, Layout, RowGroupWriter, put_decimals, put_longs,
     put_texts,
 };
-use crate::merge::SortedRows;
-use crate::row_batch::RowBatch;
 use arrow_array::types::{Decimal128Type, Int32Type as ArrowInt32Type, Int64Type};
 use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::{BoolType, Int32Type};
@@ -209,7 +209,8 @@ pub(crate) fn read_values(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::intervals::{self, Interval};
+    use crate::interval::Interval;
+    use crate::tables::intervals;
     use bytes::Bytes;
     use parquet::file::reader::{FileReader, SerializedFileReader};
 

@@ -1,14 +1,15 @@
 //! Typed access to rows of a table that are held as Arrow columns.
 
 use crate::file::FileError;
-use crate::trades::venue_name;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Int32Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, RecordBatch, StringArray};
 use arrow_buffer::BooleanBuffer;
 use cryptorun_core::types::symbol::Symbol;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ops::Index;
+use std::sync::{Mutex, PoisonError};
 
 /// Rows of one table. Text columns are dictionaries, and columns are found by name.
 pub struct RowBatch(pub(crate) RecordBatch);
@@ -98,4 +99,16 @@ impl RowBatch {
 pub(crate) fn dictionary_of(column: &ArrayRef) -> Option<(&[i32], &StringArray)> {
     let dictionary = column.as_dictionary_opt::<Int32Type>()?;
     Some((dictionary.keys().values(), dictionary.values().as_string_opt()?))
+}
+
+/// Interns a venue's name, so that it can be cloned without an allocation.
+pub fn venue_name(name: &str) -> Cow<'static, str> {
+    /// Limits the number of interned names, because they are never freed.
+    const INTERNED_NAMES_MAX: usize = 1_024;
+    static INTERNED_NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let mut shared = INTERNED_NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    if !shared.contains(name) && shared.len() < INTERNED_NAMES_MAX {
+        shared.insert(name.to_owned().leak());
+    }
+    shared.get(name).map_or_else(|| name.to_owned().into(), |name| Cow::Borrowed(*name))
 }

@@ -7,9 +7,10 @@
 //!  1. `parse(number, render()) == version`, and a data file's path never leaves the table's folder.
 //!  2. Each entry contains the hash of the log before it, so equal head hashes mean equal histories.
 
+use crate::delta::schema::{description, schema};
 use crate::fetch::FetchPlan;
+use crate::file::scan::Selection;
 use crate::imports::{ImportKind, ImportPhase};
-use crate::schema::{description, schema};
 use cryptorun_core::types::chain::Chain;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
@@ -23,7 +24,7 @@ const DAY_S: u64 = 24 * 60 * 60;
 
 /// Ranges of the numbers that identify a table's rows, keyed by source, such as `kraken:BTC/USD`. The numbers are trade
 /// ids for trades, seconds for quotes, and minutes for candles. For external candles, the key is a
-/// [`crate::external::SpanKey`].
+/// [`crate::delta::external_spans::SpanKey`].
 ///
 /// For candles, the map also has one key per fencing token, with the sequence numbers of the warm log records that the
 /// candles came from.
@@ -146,7 +147,7 @@ impl TableSettings {
             "id": self.id(table),
             "name": table,
             "description": description(table),
-            "format": { "provider": crate::schema::format_provider(table), "options": {} },
+            "format": { "provider": crate::delta::schema::format_provider(table), "options": {} },
             "schemaString": schema,
             "partitionColumns": [PARTITIONED_BY],
             "configuration": BTreeMap::from(self.configuration()),
@@ -463,6 +464,16 @@ fn uuid(hash: &Hash) -> String {
     let hex = hash.to_string();
     // UUID version 8 (RFC 9562), whose bits are application-defined.
     format!("{}-{}-8{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..32])
+}
+
+impl Selection {
+    /// Returns whether the file's symbol range may contain a selected symbol.
+    pub fn may_be_in_file(&self, file: &DataFile) -> bool {
+        let range = file.symbols.as_ref().filter(|_| !self.symbols.is_empty());
+        range.is_none_or(|(least, most)| {
+            self.symbols.iter().any(|it| (least.as_str()..=most.as_str()).contains(&it.as_str()))
+        })
+    }
 }
 
 #[cfg(test)]

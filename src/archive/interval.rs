@@ -1,30 +1,7 @@
-//! The `candles_by_interval` table: candles of five minutes to one day.
-//!
-//! All intervals share one table, because separate tables would have files of only a few rows. Rows are sorted by
-//! interval first, so a reader of one interval can skip the others.
+//! The lengths of candles.
 
 use crate::InvalidOption;
-use crate::candles::{self, TableCandle};
-use crate::file::{self, ColumnType, FileError, Layout, put_longs, put_texts};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-pub const TABLE: &str = "candles_by_interval";
-
-pub(crate) const LAYOUT: Layout = Layout {
-    row_name: "candle",
-    columns: &[
-        &[
-            ("venue", ColumnType::Text),
-            ("symbol", ColumnType::Text),
-            ("interval", ColumnType::Text),
-            ("time", ColumnType::Time),
-        ],
-        candles::VALUE_COLUMNS,
-        candles::TAKER_COLUMN,
-    ],
-    increasing_columns: &["time"],
-    sorted_by: &[2, 0, 1, 3, 12],
-};
 
 /// The time from the start of a week to the Unix epoch, which was a Thursday.
 const WEEK_OFFSET_US: u64 = 3 * 24 * 3_600_000_000;
@@ -118,11 +95,6 @@ impl Interval {
             stored => stored,
         }
     }
-
-    /// Returns the table that holds candles of this interval.
-    pub fn table(self) -> &'static str {
-        if self == Self::Minute { candles::TABLE } else { TABLE }
-    }
 }
 
 impl std::str::FromStr for Interval {
@@ -158,17 +130,6 @@ impl<'de> Deserialize<'de> for Interval {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
     }
-}
-
-/// Encodes the rows as one Parquet file, in the given order.
-pub fn write(rows: &[(Interval, TableCandle)]) -> Result<Vec<u8>, FileError> {
-    file::write(&candles::layout_for(&LAYOUT, rows.iter().map(|(_, it)| it)), |group| {
-        put_texts(group, rows.iter().map(|(_, it)| &*it.venue))?;
-        put_texts(group, rows.iter().map(|(_, it)| it.symbol.as_str()))?;
-        put_texts(group, rows.iter().map(|(interval, _)| interval.as_str()))?;
-        put_longs(group, rows.iter().map(|(_, it)| it.open_us))?;
-        candles::put_value_columns(group, rows.iter().map(|(_, it)| it))
-    })
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 //! A version's `ids` are the minutes that it adds for its import. Its `released` minutes leave the import that it
 //! reverts or, without one, all imports.
 
-use super::parse_origin;
-use crate::candles::CandleOrigin;
-use crate::intervals::Interval;
-use crate::version::Version;
+use crate::delta::version::Version;
+use crate::interval::Interval;
+use crate::tables::candles::CandleOrigin;
+use crate::tables::external::parse_origin;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeMap;

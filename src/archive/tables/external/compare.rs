@@ -1,6 +1,6 @@
 //! Compares the candles of a batch with the stored candles of the same source, interval and origin.
 
-use crate::candles::TableCandle;
+use crate::tables::candles::TableCandle;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::ImportedRows;
 use std::collections::BTreeMap;

@@ -2,12 +2,9 @@
 //!
 //! Files must be verified first: the Parquet reader panics on damaged bytes.
 
-use crate::candles::{self, TableCandle};
+use crate::file::row_batch::RowBatch;
 use crate::file::{self, FileError};
-use crate::intervals::Interval;
-use crate::row_batch::RowBatch;
-use crate::trades::{self, TradeRun};
-use crate::version::DataFile;
+use crate::interval::Interval;
 use arrow_array::BooleanArray;
 use arrow_buffer::BooleanBuffer;
 use arrow_schema::ArrowError;
@@ -54,14 +51,6 @@ impl Selection {
 
     pub fn has_named_source(&self, name: &str) -> bool {
         parse_source(name).is_some_and(|(venue, symbol)| self.has_source(venue, &symbol))
-    }
-
-    /// Returns whether the file's symbol range may contain a selected symbol.
-    pub fn may_be_in_file(&self, file: &DataFile) -> bool {
-        let range = file.symbols.as_ref().filter(|_| !self.symbols.is_empty());
-        range.is_none_or(|(least, most)| {
-            self.symbols.iter().any(|it| (least.as_str()..=most.as_str()).contains(&it.as_str()))
-        })
     }
 
     /// Returns a copy of this selection with its time range replaced by `times`.
@@ -180,24 +169,6 @@ impl<R: ChunkReader + Clone + 'static> Scanner<R> {
         }
     }
 
-    /// Returns the next selected trades.
-    pub fn trades(&mut self, selection: &Selection) -> Result<Option<Vec<TradeRun>>, FileError> {
-        self.next_rows(selection, None)?.as_ref().map(trades::runs_of).transpose()
-    }
-
-    /// Returns every revision of the selected candles, from a file of the table that holds this interval.
-    pub fn candles(
-        &mut self,
-        interval: Interval,
-        selection: &Selection,
-    ) -> Result<Vec<TableCandle>, FileError> {
-        let (named, mut all) = (Some(interval).filter(|it| *it != Interval::Minute), Vec::new());
-        while let Some(rows) = self.next_rows(selection, named)? {
-            all.extend(candles::read_rows(&rows)?);
-        }
-        Ok(all)
-    }
-
     /// Returns the least and the greatest symbol, from the file's statistics.
     pub fn symbol_range(&self) -> Option<(String, String)> {
         let groups = self.metadata.metadata().row_groups().iter();
@@ -207,11 +178,9 @@ impl<R: ChunkReader + Clone + 'static> Scanner<R> {
         String::from_utf8(least.to_vec()).ok().zip(String::from_utf8(most.to_vec()).ok())
     }
 
-    /// Fails if the file has columns that a newer release added, because a rewrite would lose them.
-    pub fn ensure_known_columns(&self, table: &str) -> Result<(), FileError> {
-        let columns = self.metadata.parquet_schema().num_columns();
-        let known = crate::layout(table).columns.iter().map(|part| part.len()).sum::<usize>();
-        if columns <= known { Ok(()) } else { Err(FileError::SchemaMismatch) }
+    /// Returns the number of the file's columns.
+    pub(crate) fn column_count(&self) -> usize {
+        self.metadata.parquet_schema().num_columns()
     }
 
     fn open_row_group(
@@ -245,7 +214,8 @@ impl<R: ChunkReader + Clone + 'static> Scanner<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trades::{TableTrade, tests::trade};
+    use crate::tables::trades::tests::trade;
+    use crate::tables::trades::{self, TableTrade, TradeRun};
     use bytes::Bytes;
 
     #[test]

@@ -3,11 +3,11 @@
 //! Each region builds checkpoints from its own copy. Replaced files that are still within the retention period are
 //! listed as tombstones, as the protocol requires.
 
-use crate::file::FileError;
-use crate::schema::description;
-use crate::version::{
+use crate::delta::schema::description;
+use crate::delta::version::{
     DataFile, PARTITIONED_BY, READER_VERSION, TableSettings, WRITER_FEATURES, WRITER_VERSION,
 };
+use crate::file::FileError;
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
@@ -103,7 +103,7 @@ pub fn write(
         to_byte_arrays([settings.id(table).as_str()]),
         to_byte_arrays([table]),
         to_byte_arrays([description(table)]),
-        to_byte_arrays([crate::schema::format_provider(table)]),
+        to_byte_arrays([crate::delta::schema::format_provider(table)]),
         Vec::new(), // `format.options` is an empty map: no keys, no values.
         Vec::new(),
         to_byte_arrays([schema]),

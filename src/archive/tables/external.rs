@@ -6,24 +6,17 @@
 //!
 //! Invariant: a source, interval, time and origin have at most one row.
 
-mod batch;
 pub mod compare;
-mod spans;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{
-    CandleFault, CandleGroup, GROUPS_MAX, InvalidCandles, ROWS_MAX, check_candle, decode, encode,
-};
-pub use spans::{ExternalSpan, ExternalSpans, SpanHistory, SpanKey, uncovered};
-
-use crate::candles::{self, CandleOrigin, TableCandle};
+use crate::file::row_batch::RowBatch;
+use crate::file::scan::{Scanner, Selection};
 use crate::file::{
     self, ColumnType, FileError, Layout, put_decimals, put_longs, put_optional_decimals, put_texts,
 };
-use crate::intervals::Interval;
-use crate::row_batch::RowBatch;
-use crate::scan::{Scanner, Selection};
+use crate::interval::Interval;
+use crate::tables::candles::{self, CandleOrigin, TableCandle};
 use parquet::data_type::Int64Type;
 use parquet::file::reader::ChunkReader;
 use parquet::file::writer::SerializedFileWriter;
@@ -168,7 +161,7 @@ pub fn filter<R: ChunkReader + Clone + 'static>(
     Ok((rows > 0).then_some(Remainder { bytes, rows, first_us, last_us }))
 }
 
-fn parse_origin(name: &str) -> Option<CandleOrigin> {
+pub(crate) fn parse_origin(name: &str) -> Option<CandleOrigin> {
     [CandleOrigin::Venue, CandleOrigin::File].into_iter().find(|it| it.as_str() == name)
 }
 

@@ -1,9 +1,9 @@
 //! The spread and depth of an order book, and the `liquidity` table, which has them for each pair and minute.
 
+use crate::file::scan::{Scanner, Selection};
 use crate::file::{
     self, ColumnType, FileError, Layout, put_longs, put_optional, put_texts, put_values,
 };
-use crate::scan::{Scanner, Selection};
 use arrow_array::types::Float64Type;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
@@ -225,7 +225,8 @@ mod tests {
             Bytes::from(write(&rows.into_iter().flatten().collect::<Vec<_>>()).unwrap())
         };
         let mut merged = Vec::new();
-        crate::merge::merge(TABLE, vec![file(5..9), file(0..5)], &mut merged, &|| false).unwrap();
+        crate::tables::merge::merge(TABLE, vec![file(5..9), file(0..5)], &mut merged, &|| false)
+            .unwrap();
         let selection = Selection::of_sources([&"kraken:ETH/USD".to_owned()]);
         let found = read(Bytes::from(merged), &selection.during(180_000_000..420_000_000)).unwrap();
         let expected = (3..7).map(|at| ("kraken:ETH/USD".to_owned(), row("ETH/USD", at).sample));

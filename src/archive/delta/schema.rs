@@ -8,48 +8,50 @@ use serde_json::{Value, json};
 /// Returns the table's description for the Delta Lake metadata.
 pub(crate) fn description(table: &str) -> &'static str {
     match table {
-        crate::candles::TABLE => {
+        crate::tables::candles::TABLE => {
             "Closed candles of one minute; the highest revision of each counts"
         }
-        crate::intervals::TABLE => {
+        crate::tables::intervals::TABLE => {
             "Candles of longer intervals, summed from those of one minute; the highest revision of each counts"
         }
-        crate::external::TABLE => {
+        crate::tables::external::TABLE => {
             "Candles from venues and from files, as their source gave them; partitioned by the first day of the month"
         }
-        crate::liquidity::TABLE => {
+        crate::tables::liquidity::TABLE => {
             "Spread and order book depth at each full minute; none where no verified book was known"
         }
-        crate::quotes::TABLE => {
+        crate::tables::quotes::TABLE => {
             "Best bid and ask, once a second; none where no verified price was known"
         }
-        crate::trades::CSV_TABLE => "CSV copies of the files of trades",
+        crate::tables::trades::CSV_TABLE => "CSV copies of the files of trades",
         _ => "Trades, each once, by the venue's number",
     }
 }
 
 /// Returns the format of a table's files.
 pub(crate) fn format_provider(table: &str) -> &'static str {
-    if table == crate::trades::CSV_TABLE { "csv" } else { "parquet" }
+    if table == crate::tables::trades::CSV_TABLE { "csv" } else { "parquet" }
 }
 
 fn column_comment(table: &str, column: &str) -> &'static str {
     match column {
         "venue" => "Where it trades, such as kraken",
         "symbol" => "Base and quote currency, such as BTC/USD",
-        "time" if table == crate::trades::TABLE => "The venue's time",
-        "time" if table == crate::quotes::TABLE => "The second in which it stood",
-        "time" if table == crate::liquidity::TABLE => {
+        "time" if table == crate::tables::trades::TABLE => "The venue's time",
+        "time" if table == crate::tables::quotes::TABLE => "The second in which it stood",
+        "time" if table == crate::tables::liquidity::TABLE => {
             "The full minute at which the book was measured"
         }
         "time" => "When the candle begins",
-        "date" if table == crate::external::TABLE => "The first day of the month of time, in UTC",
+        "date" if table == crate::tables::external::TABLE => {
+            "The first day of the month of time, in UTC"
+        }
         "date" => "The day of time, in UTC",
         "id" => "The venue's number of the trade",
         "price" => "In the quote currency",
         "quantity" | "volume" => "In the base currency",
         "taker" => "The side that took liquidity",
-        "interval" if table == crate::external::TABLE => {
+        "interval" if table == crate::tables::external::TABLE => {
             "How long the candle is: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w, in UTC"
         }
         "origin" => "Where the candle came from: venue or file. One time may have a row of each",
@@ -86,7 +88,7 @@ fn current_fields(table: &str) -> Vec<Value> {
         let metadata = json!({ "comment": column_comment(table, name) });
         json!({ "name": name, "type": kind, "nullable": true, "metadata": metadata })
     };
-    crate::layout(table).delta_columns().map(field).collect()
+    crate::tables::layout(table).delta_columns().map(field).collect()
 }
 
 fn schema_string(fields: &[Value]) -> String {
@@ -125,7 +127,7 @@ pub fn from_entry(entry: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{candles, external, intervals, liquidity, quotes, trades};
+    use crate::tables::{candles, external, intervals, liquidity, quotes, trades};
 
     const TABLES: [&str; 6] = [
         trades::TABLE,

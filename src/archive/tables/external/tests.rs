@@ -1,6 +1,9 @@
 use super::*;
+use crate::delta::external_spans::*;
+use crate::file::input::InputFile;
 use crate::import::batch::{BYTES_MAX, Malformed};
-use crate::merge::{self, InputFile};
+use crate::import::candle_batch::*;
+use crate::tables::merge;
 use bytes::Bytes;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;

@@ -8,11 +8,11 @@
 //!       | quote volume i128 if bit 0 | trades u64 if bit 1 | taker buy volume i128 if bit 2
 //! ```
 
-use crate::candles::{CandleOrigin, TableCandle};
+use crate::file::row_batch::venue_name;
 use crate::import::batch::{BatchReader, Malformed, put_count, put_name};
 use crate::import::source::VenueName;
-use crate::intervals::Interval;
-use crate::trades::venue_name;
+use crate::interval::Interval;
+use crate::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use std::borrow::Cow;
