@@ -38,7 +38,7 @@ use crate::tiers::hot::{self, HotTier, HotTierConfig};
 use crate::tiers::sources::ScopeSources;
 use crate::tiers::store::{self, StoreOptions, TierStore};
 use crate::tiers::venues::{OpenedVenue, Venues};
-use crate::tiers::{cold, universe, warm};
+use crate::tiers::{cold, hot_scope, universe, warm};
 use cryptorun_client::session::client::{Participant, SessionClient};
 use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
@@ -338,11 +338,18 @@ impl Scopes {
         opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
         scrub_every: Duration,
     ) -> Result<(), WorkerError> {
-        let AssembledScope { scope_job, rows, validator, coverage, jobs } = match store {
-            TierStore::Feed => hot::scope::assemble(&context),
-            TierStore::Candles(candles) => warm::assemble(&context, candles)?,
+        let (AssembledScope { scope_job, validator, coverage, jobs }, rows) = match store {
+            TierStore::Feed => (hot_scope::assemble(&context), ScopeData::None),
+            TierStore::Candles(candles) => {
+                (warm::assemble(&context, candles)?, ScopeData::Candles(candles.clone()))
+            }
             TierStore::Tables(versions, folder) => {
-                cold::assemble(&context, versions, folder, opened)?
+                let warm = match opened.get(&ScopeId::new(Tier::Warm, context.id.group.as_str())) {
+                    Some((sink, TierStore::Candles(candles))) => Some((sink, candles)),
+                    _ => None,
+                };
+                let (scope, tables) = cold::assemble(&context, versions, folder, warm)?;
+                (scope, ScopeData::Tables(tables))
             }
         };
         if context.id.tier != Tier::Hot {

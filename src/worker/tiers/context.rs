@@ -12,9 +12,8 @@ use crate::scope::{ScopeContext, ScopeWorker, ScopeWorkerStatus};
 use crate::storage::event_log::EventLog;
 use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::coverage::{CoveredScope, StoredIds};
-use crate::tiers::handle::ScopeData;
 use crate::tiers::hot::HotTier;
-use crate::tiers::quality::Prover;
+use crate::tiers::prover::Prover;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::ScopeId;
@@ -63,7 +62,6 @@ pub(crate) struct TierContext<'a> {
 pub(crate) struct AssembledScope {
     /// The job that carries out the control plane's instructions (directives) for the scope.
     pub scope_job: Job,
-    pub rows: ScopeData,
     pub validator: Option<Arc<dyn Validator>>,
     pub coverage: Option<CoveredScope>,
     pub jobs: Vec<(&'static str, Job)>,

@@ -7,16 +7,12 @@
 //! A difference that outlasts the tier's grace period is a hole. Holes are filled from the local event log, then from
 //! other regions, then from the venue. Trades that none of these has are recorded as lost.
 
-mod checksum;
 pub mod exchange;
 mod facts;
-mod ledger;
 pub mod log_scrubber;
 mod repair;
 #[cfg(test)]
 mod tests;
-
-pub use ledger::Ledger;
 
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;
@@ -29,6 +25,7 @@ use crate::scope::validation::CheckResults;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::hot::HotTier;
+use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
@@ -39,10 +36,8 @@ use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
-use cryptorun_platform::Platform;
-use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::lock;
+use cryptorun_platform::{Platform, boxed, lock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -2,18 +2,16 @@
 //! streams, checks and metrics use this result.
 //!
 //! Only the next trade id or a response from the venue proves a time range complete; network frames, log records and
-//! epochs never do. The coverage ledger collects this [`IdEvidence`]. The lease holder's [`Prover`] applies the
+//! epochs never do. The coverage ledger collects this [`IdEvidence`]. The lease holder's prover applies the
 //! evidence to the scope's ids, and writes the resulting proof into each record. A reader's [`Timeline`] then gives the
 //! reason why a time range is not proven complete.
 
 mod external;
-mod prover;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
 pub use external::{ExternalCover, minutes_of, times_of};
-pub use prover::Prover;
 pub use timeline::{Hole, Timeline, overdue_after};
 
 use crate::ingest::feed::Latest;

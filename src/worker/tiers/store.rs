@@ -8,8 +8,8 @@ use crate::storage::removed_scopes;
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{self, SharedVersionStore};
-use crate::tiers::hot;
-use crate::tiers::hot::scope::HotScopeStore;
+use crate::tiers::hot_scope;
+use crate::tiers::hot_scope::HotScopeStore;
 use crate::tiers::warm::batch;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -119,7 +119,7 @@ pub fn open_with(
         Tier::Hot => {
             let file = database("chain.sqlite")?;
             let chain = HotScopeStore::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
-            (chain.store(), hot::scope::validate_record as fence::RecordValidator, TierStore::Feed)
+            (chain.store(), hot_scope::validate_record as fence::RecordValidator, TierStore::Feed)
         }
         Tier::Warm => {
             let file = database("candles.sqlite")?;

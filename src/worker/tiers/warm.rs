@@ -19,7 +19,6 @@ pub mod validator;
 use crate::storage::event_log::EventLogError;
 use crate::tiers::context::{AssembledScope, TierContext};
 use crate::tiers::coverage::REFILLS_MAX;
-use crate::tiers::handle::ScopeData;
 use candles::CandleStoreHandle;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::slo::Objective;
@@ -51,7 +50,6 @@ pub(crate) fn assemble(
     let (store, interval) = (Arc::new(candles.clone()), settings.seal_every);
     Ok(AssembledScope {
         scope_job: context.scope_job(feeder, interval, None),
-        rows: ScopeData::Candles(candles.clone()),
         validator: Some(Arc::new(CandleValidator::new(context, candles.clone(), followed))),
         coverage: Some(context.covered_scope(store, refills, interval, Objective::WarmLag)),
         jobs: Vec::new(),

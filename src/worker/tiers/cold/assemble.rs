@@ -13,26 +13,24 @@ use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::context::{AssembledScope, TierContext};
 use crate::tiers::coverage::REFILLS_MAX;
-use crate::tiers::handle::ScopeData;
-use crate::tiers::store::TierStore;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::machine::diagnose::CLOCK_QUARANTINE_MS;
-use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Assembles a cold scope. If `opened` has the warm scope of the same group, its closed candles are archived too.
+/// Assembles a cold scope, and returns it with its tables. `warm` is the warm scope of the same group, whose closed
+/// candles are archived too.
 pub(crate) fn assemble(
     context: &TierContext<'_>,
     versions: &SharedVersionStore,
     folder: &Arc<Folder>,
-    opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
-) -> Result<AssembledScope, EventLogError> {
+    warm: Option<(&Sink, &CandleStoreHandle)>,
+) -> Result<(AssembledScope, Arc<TableReplica>), EventLogError> {
     let TierContext { settings, id, sources, session, sink, .. } = *context;
     let host_clock = Arc::clone(&context.platform.clock);
     let clock: Arc<dyn Clock> = Arc::new(TableClock { host_clock, session: Arc::clone(session) });
@@ -47,15 +45,9 @@ pub(crate) fn assemble(
     let replica =
         TableReplica::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every);
     let replica = Arc::new(replica);
-    let closed = match opened.get(&ScopeId::new(Tier::Warm, id.group.as_str())) {
-        Some((sink, TierStore::Candles(candles))) => Some(ClosedCandles::new(
-            sink.clone(),
-            candles.clone(),
-            session.clone(),
-            sources.clone(),
-        )),
-        _ => None,
-    };
+    let closed = warm.map(|(sink, candles)| {
+        ClosedCandles::new(sink.clone(), candles.clone(), session.clone(), sources.clone())
+    });
     let consumer = context.log.consumer(&id.to_string())?;
     let ((refills, refilled), keep) =
         (mpsc::channel(REFILLS_MAX), settings.replaced_file_retention);
@@ -81,13 +73,13 @@ pub(crate) fn assemble(
         clock,
     };
     let (store, interval) = (Arc::new(versions.clone()), settings.commit_every);
-    Ok(AssembledScope {
+    let scope = AssembledScope {
         scope_job: context.scope_job(writer, interval, Some(copier)),
-        rows: ScopeData::Tables(replica),
         validator: Some(Arc::new(validator)),
         coverage: Some(context.covered_scope(store, refills, interval, Objective::ColdLag)),
         jobs,
-    })
+    };
+    Ok((scope, replica))
 }
 
 /// Returns a function that gives an error message if the scope's data residency rule forbids the region of the

@@ -19,7 +19,7 @@ use crate::scope::job::Job;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::context::TierContext;
-use crate::tiers::coverage::Ledger;
+use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::ScopeSources;
 use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchState, FetchStatus};

@@ -37,7 +37,7 @@ use crate::tiers::cold::samples::SampleCursors;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
 use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TABLES, TRADES, TRADES_CSV, to_table_scale};
 use crate::tiers::coverage::{StoredIds, to_id_span};
-use crate::tiers::quality::Prover;
+use crate::tiers::prover::Prover;
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use cryptorun_archive::delta::schema;

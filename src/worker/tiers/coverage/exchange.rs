@@ -7,8 +7,8 @@ use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{Source, Trade};
 use crate::replication::protocol::{COVERAGE, VENUE_FACTS};
 use crate::replication::server::{CallHandler, DataService};
-use crate::scope::conflict::Conflict;
 use crate::storage::codec::{decode, encode};
+use crate::tiers::ledger::summary::CoverageSummary;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
@@ -27,27 +27,6 @@ const EXCHANGE_INTERVAL: Duration = Duration::from_secs(120);
 /// Delay before contacting a worker that is new or did not respond.
 const EXCHANGE_RETRY: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The sources that one worker follows, and the trade ids that it holds.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct CoverageSummary {
-    pub(super) worker: String,
-    pub(super) sources: Vec<SourceSummary>,
-    pub(super) conflicts: Vec<Conflict>,
-    /// For each source whose data must stay in one region, the hash of its name and that region. Other regions use this
-    /// to reject imports of those sources.
-    pub(super) resident: Vec<(Hash, RegionName)>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct SourceSummary {
-    pub source: Source,
-    /// The ids in the sender's event log.
-    pub available: IdSet,
-    pub lost: IdSet,
-    /// Id and time of the first and the last trade known to the sender.
-    pub ends: Option<((u64, u64), (u64, u64))>,
-}
 
 /// Requests one page of a search for trades in a worker's event log.
 #[derive(Debug, Serialize, Deserialize)]

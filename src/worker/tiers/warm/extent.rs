@@ -6,7 +6,7 @@ use crate::ingest::model::{IdRange, Source};
 use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::store::{Store, StoreError};
-use crate::tiers::coverage::Ledger;
+use crate::tiers::ledger::Ledger;
 use crate::tiers::quality::Hole;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::store::CandleStore;

@@ -21,7 +21,7 @@ use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::ROWS_MAX;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::coverage::StoredIds;
-use crate::tiers::quality::Prover;
+use crate::tiers::prover::Prover;
 use crate::tiers::sources::ScopeSources;
 use crate::tiers::warm::batch::encode_rows;
 use crate::tiers::warm::candle::{

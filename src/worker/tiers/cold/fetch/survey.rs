@@ -8,7 +8,7 @@ use crate::ingest::model::{IdRange, Source};
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::versions::IdsBySource;
-use crate::tiers::coverage::Ledger;
+use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::SourceSet;
 use cryptorun_archive::delta::external_spans::ExternalSpans;
 use cryptorun_archive::interval::Interval;

@@ -2,15 +2,15 @@
 //!
 //! Its records have no rows, because every region has the trades anyway. Each record carries its writer's watermark.
 
-use super::HotTier;
+use super::hot::HotTier;
 use crate::ingest::feed::FeedReport;
 use crate::scope::tier::{PendingWrite, TierError, TierWriter};
 use crate::storage::fenced_log::record::{RecordError, decode_header};
 use crate::storage::fenced_log::sqlite::{SharedStore, TierTables};
 use crate::storage::fenced_log::store::RowPage;
 use crate::tiers::context::{AssembledScope, TierContext};
-use crate::tiers::handle::ScopeData;
 use async_trait::async_trait;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use rusqlite::{Connection, Transaction};
@@ -68,7 +68,10 @@ impl TierTables for NoRows {
 }
 
 /// The writer of a hot scope. While this worker holds the scope, it records the watermark of the local feeds.
-struct ServedFeed(Arc<HotTier>);
+struct ServedFeed {
+    hot: Arc<HotTier>,
+    session: Arc<SessionState>,
+}
 
 impl ServedFeed {
     fn watermark(&self) -> WallTime {
@@ -76,8 +79,8 @@ impl ServedFeed {
             feed.symbols.values().map(|symbol| symbol.watermark_us).max().unwrap_or(0)
         };
         // Without pairs there is nothing to be behind on.
-        let newest_us = self.0.feeds().map(newest).max();
-        newest_us.map_or_else(|| self.0.config.session.cluster_time(), |us| WallTime(us / 1000))
+        let newest_us = self.hot.feeds().map(newest).max();
+        newest_us.map_or_else(|| self.session.cluster_time(), |us| WallTime(us / 1000))
     }
 }
 
@@ -91,13 +94,7 @@ impl TierWriter for ServedFeed {
 }
 
 pub(crate) fn assemble(context: &TierContext<'_>) -> AssembledScope {
-    let scope_job =
-        context.scope_job(ServedFeed(Arc::clone(context.hot)), context.settings.seal_every, None);
-    AssembledScope {
-        scope_job,
-        rows: ScopeData::None,
-        validator: None,
-        coverage: None,
-        jobs: vec![],
-    }
+    let feed = ServedFeed { hot: Arc::clone(context.hot), session: Arc::clone(context.session) };
+    let scope_job = context.scope_job(feed, context.settings.seal_every, None);
+    AssembledScope { scope_job, validator: None, coverage: None, jobs: vec![] }
 }

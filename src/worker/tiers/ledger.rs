@@ -4,9 +4,10 @@
 //! Invariant: an id is recorded as received only after its trade is on disk, so the saved ledger never claims more than
 //! the log had. The file is derived state: without it, coverage begins at the oldest event.
 
-use super::exchange::{CoverageSummary, SourceSummary};
-use super::facts::{SourceVenueFacts, VenueFactsPage};
-use super::{checksum, lock};
+mod checksum;
+pub(crate) mod facts;
+pub(crate) mod summary;
+
 use crate::ingest::feed::{Fact, FeedEvent};
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source, Trade};
@@ -22,7 +23,9 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::disk::{self, Disk};
+use cryptorun_platform::lock;
 use cryptorun_platform::segments::LogOffset;
+use facts::{SourceVenueFacts, VenueFactsPage};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,6 +33,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
+use summary::{CoverageSummary, SourceSummary};
 
 /// The ledger's file name, relative to the data directory.
 const LEDGER_FILE: &str = "coverage.json";

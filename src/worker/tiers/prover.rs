@@ -8,7 +8,7 @@ use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::event_log::LoggedEvent;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
-use crate::tiers::coverage::Ledger;
+use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::ScopeSources;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::{Millis, WallTime};
