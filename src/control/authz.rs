@@ -1,8 +1,8 @@
 //! Decides which actor may submit which command, by the roles in the route table.
 
 use crate::caller::{Permission, check, person, require_user};
-use crate::http::{Route, route};
 use crate::problem::{ApiResult, RequestFailure};
+use crate::routes::{Route, route};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::signing::InitializeSigned;
 use cryptorun_core::model::command::{

@@ -5,10 +5,7 @@
 
 use crate::drivers::command;
 use crate::service::Service;
-use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::diagnose::{
-    CLOCK_CRITICAL_MS, Class, Diagnosis, diagnose, node_clock_offset,
-};
+use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
@@ -45,11 +42,6 @@ pub async fn run(service: Service, program: Vec<String>) {
             }
         }
     }
-}
-
-/// Returns whether the other regions report the clock of a region's node as critically wrong.
-pub(crate) fn is_clock_wrong(machine: &Machine, region: &RegionName) -> bool {
-    node_clock_offset(machine, region).is_some_and(|it| it.lower_bound_ms() > CLOCK_CRITICAL_MS)
 }
 
 /// Returns the description of a confirmed clock fault in the region `own`, if the fault is severe enough to page an

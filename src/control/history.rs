@@ -13,6 +13,10 @@
 mod compression;
 mod delta;
 mod difference;
+pub mod recorder;
+pub mod refusals;
+pub(crate) mod replay;
+pub mod simulate;
 
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::Cluster;

@@ -7,8 +7,9 @@ mod audit;
 mod cluster;
 mod dispatch;
 mod extract;
+pub mod health;
 mod history;
-pub(crate) mod json;
+mod json;
 mod leases;
 mod notify;
 mod promotions;
@@ -23,11 +24,8 @@ mod sessions;
 
 pub use dispatch::Dispatcher;
 pub use responses::Limiter;
-pub(crate) use routes::route;
-pub use routes::{ROUTES, Route};
 
 use crate::caller::{Caller, Permission, check};
-use crate::health;
 use crate::service::Service;
 use axum::Router;
 use axum::extract::{Request, State};

@@ -5,7 +5,6 @@
 //!
 //! Decisions are made in `core::decide`, and consensus is in `cryptorun-raft`.
 
-pub mod access_denials;
 pub mod authz;
 pub mod caller;
 mod clock_sync;
@@ -13,8 +12,6 @@ pub mod controller;
 pub mod decoders;
 pub mod detector;
 pub mod drivers;
-mod expiries;
-pub mod health;
 pub mod history;
 pub mod http;
 pub mod log;
@@ -22,16 +19,14 @@ pub mod metrics;
 pub mod notifier;
 pub mod peer_directory;
 pub mod peer_rpc;
+pub mod peer_server;
 pub mod problem;
 pub mod raft_log;
-pub mod recorder;
-pub mod refusals;
-mod replay;
 mod revocations;
+pub mod routes;
 pub mod run;
 pub mod service;
 pub mod settings;
-pub mod simulate;
 #[cfg(test)]
 mod tests;
 pub mod upkeep;

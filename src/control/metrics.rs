@@ -6,7 +6,7 @@
 //! Counters that alerts use start at 0 for every possible label value, because Prometheus sees no increase in a series
 //! that first appears at 1.
 
-use crate::peer_rpc::RejectReason;
+use crate::peer_server::RejectReason;
 use crate::service::Service;
 use crate::views;
 use cryptorun_core::machine::Machine;

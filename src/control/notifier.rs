@@ -6,14 +6,13 @@
 //!  2. A failed delivery is retried with exponential backoff, from [`INITIAL_BACKOFF`] to [`MAX_BACKOFF`].
 //!  3. Up to [`MAX_CONCURRENT_DELIVERIES`] deliveries run at once, so a slow driver does not delay the others.
 
-pub(crate) mod every_node;
 mod incidents;
 mod no_quorum;
 mod reminder;
 
 use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
-use crate::service::Service;
+use crate::service::{Service, every_node};
 use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::{Command, NotificationResult};
 use cryptorun_core::model::notify::{CallKey, NoticeEvent, PendingDelivery};

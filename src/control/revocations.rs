@@ -117,7 +117,7 @@ async fn report_older_lists(service: &Service, tls: &TlsStore) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access_denials;
+    use crate::service::access_denials;
     use crate::tests::world::World;
     use cryptorun_platform::identity::{IdentityClass, SpiffeId};
     use cryptorun_platform::pki::{Authority, Validity};

@@ -2,21 +2,16 @@
 
 use crate::caller::node_number;
 use crate::drivers::Drivers;
-use crate::history::ReportHistory;
-use crate::http::{self, Limiter};
+use crate::history::{ReportHistory, recorder};
+use crate::http::{self, Limiter, health};
 use crate::peer_directory::{AddressBook, PeerRoutes};
-use crate::peer_rpc::NodeRequestHandler;
-use crate::service::{PeerAddress, Service, ServiceDeps};
+use crate::peer_server::NodeRequestHandler;
+use crate::service::{PeerAddress, Service, ServiceDeps, access_denials, expiries};
 use crate::settings::{NodeSettings, PeerSettings};
 use crate::watch::LeaseWatch;
-use crate::{
-    access_denials, clock_sync, controller, detector, expiries, health, metrics, notifier,
-    recorder, revocations, upkeep,
-};
+use crate::{clock_sync, controller, detector, metrics, notifier, revocations, upkeep};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Timing;
-use cryptorun_platform::Platform;
-use cryptorun_platform::boxed;
 use cryptorun_platform::disk::DiskLock;
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
@@ -26,8 +21,8 @@ use cryptorun_platform::listener::{
 };
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::shutdown::Shutdown;
-use cryptorun_platform::systemd;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore};
+use cryptorun_platform::{Platform, boxed, systemd};
 use cryptorun_raft::{Member, Node, RaftSettings, SledStore};
 use std::collections::BTreeMap;
 use std::io;

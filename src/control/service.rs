@@ -4,11 +4,14 @@
 //! command. A successful response reflects committed state, and an unknown outcome is reported as unknown. This module
 //! keeps no state that must survive a restart.
 
+pub mod access_denials;
 mod audit;
 mod backup;
 mod certs;
 mod cluster;
 mod drains;
+pub(crate) mod every_node;
+pub(crate) mod expiries;
 mod history;
 mod init;
 mod invitations;
@@ -31,15 +34,14 @@ pub use read::ReadQuery;
 pub(crate) use read::StatusInputs;
 pub use sessions::KnownVersions;
 
-use crate::access_denials::AccessDenialLog;
 use crate::drivers::NotificationSender;
-use crate::expiries::Expiries;
 use crate::history::ReportHistory;
 use crate::log::{ReplicatedLog, read_machine};
 use crate::peer_directory::PeerDirectory;
 use crate::problem::{ApiResult, RequestFailure};
 use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
+use access_denials::AccessDenialLog;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::refusal::Refusal;
@@ -47,11 +49,11 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::link_stats::INBOUND_PROBE_AGE_MAX;
 use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::types::time::{Profile, WallTime};
-use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
-use cryptorun_platform::lock;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::tls::TlsStore;
+use cryptorun_platform::{Platform, lock};
+use expiries::Expiries;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 

@@ -18,7 +18,9 @@ use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
 use cryptorun_core::controller::incident::{ActiveIncident, LocalView, incidents};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose, health};
+use cryptorun_core::machine::diagnose::{
+    CLOCK_CRITICAL_MS, Class, Diagnosis, diagnose, health, node_clock_offset,
+};
 use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::Extended;
 use cryptorun_core::model::notify::NoticeEvent;
@@ -303,4 +305,9 @@ pub fn sessions(machine: &Machine) -> Vec<SessionStatus> {
                 .collect(),
         })
         .collect()
+}
+
+/// Returns whether the other regions report the clock of a region's node as critically wrong.
+pub(crate) fn is_clock_wrong(machine: &Machine, region: &RegionName) -> bool {
+    node_clock_offset(machine, region).is_some_and(|it| it.lower_bound_ms() > CLOCK_CRITICAL_MS)
 }

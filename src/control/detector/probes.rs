@@ -1,8 +1,8 @@
 //! Tests the connections between nodes: this node pings every other node once a second.
 
-use crate::clock_sync::is_clock_wrong;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use crate::service::Service;
+use crate::views::is_clock_wrong;
 use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
 use cryptorun_core::types::link_stats::{Path, PathMonitor};
 use cryptorun_core::types::region::RegionName;

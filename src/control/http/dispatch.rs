@@ -4,12 +4,13 @@
 //! Invariant: both paths apply the same checks in the same order (rate, timeout, identity, role, path, query, body),
 //! and produce the same responses and metrics. An unusually written URL goes through the router.
 
+use super::HttpState;
 use super::extract::{parse_body, parse_query, read_body};
 use super::reads::scope_response;
 use super::responses::with_request_limits;
-use super::{HttpState, route};
 use crate::caller::Caller;
 use crate::problem::{ApiResult, RequestFailure};
+use crate::routes::route;
 use axum::Router;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Uri, header};

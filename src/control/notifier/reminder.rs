@@ -7,9 +7,8 @@
 use crate::drivers::DeliveryError;
 use crate::log::read_machine;
 use crate::service::Service;
-use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::notify::firing::firing_alerts;
-use cryptorun_core::machine::traffic;
+use cryptorun_core::machine::{Machine, traffic};
 use cryptorun_core::model::notify::{Driver, NoticeKey, PendingDelivery};
 use cryptorun_core::types::name::Name;
 use cryptorun_core::wire::NoticeSent;
@@ -88,7 +87,7 @@ async fn repeat_traffic_notices(service: &Service) {
             traffic::completed_redirects(machine).into_iter().map(with_body).collect::<Vec<_>>()
         });
         let reminders = due.into_iter().map(async |(sent, call)| {
-            let result = super::every_node::deliver(service, &call.driver, &sent).await;
+            let result = crate::service::every_node::deliver(service, &call.driver, &sent).await;
             (call, result)
         });
         for (call, outcome) in join_all(reminders).await {

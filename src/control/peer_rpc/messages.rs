@@ -254,7 +254,7 @@ impl PeerRequest {
     }
 }
 
-pub(super) fn encode<T: Serialize>(message: &T) -> ApiResult<Bytes> {
+pub(crate) fn encode<T: Serialize>(message: &T) -> ApiResult<Bytes> {
     let mut bytes = vec![VERSION];
     serde_json::to_writer(&mut bytes, message).map_err(encode_error)?;
     Ok(bytes.into())

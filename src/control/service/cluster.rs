@@ -2,11 +2,10 @@
 
 use super::{ReadQuery, Service, resolve_region};
 use crate::caller::Caller;
-use crate::clock_sync::is_clock_wrong;
 use crate::log::MemberView;
 use crate::peer_rpc::{PeerReply, PeerRequest};
 use crate::problem::{ApiResult, RequestFailure};
-use crate::views::{self, ReadContext};
+use crate::views::{self, ReadContext, is_clock_wrong};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::refusal::Refusal;

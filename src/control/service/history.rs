@@ -2,11 +2,10 @@
 //! not moved.
 
 use super::{Service, resolve_region, resolve_scope};
-use crate::history::{ReportHistory, day_of};
+use crate::history::refusals::refusals;
+use crate::history::simulate::{self, SimulationWindow};
+use crate::history::{ReportHistory, day_of, replay};
 use crate::problem::{ApiResult, RequestFailure};
-use crate::refusals::refusals;
-use crate::replay;
-use crate::simulate::{self, SimulationWindow};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Millis, WallTime};

@@ -2,7 +2,7 @@
 
 use super::scenario::{Scenario, warm};
 use super::world::{EAST, WEST, person};
-use crate::access_denials;
+use crate::service::access_denials;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::promotion::{Kind, PromotionId};

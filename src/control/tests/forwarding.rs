@@ -2,10 +2,10 @@
 
 use super::sessions;
 use super::world::{EAST, WEST, World, person, simulation, worker};
-use crate::access_denials;
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::log::ReplicatedLog;
 use crate::peer_rpc::{ForwardError, PeerReply, PeerRequest, Propose, ask};
+use crate::service::access_denials;
 use cryptorun_core::model::command::{Approve, Command, PauseScope, Report};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::report::RegionReport;

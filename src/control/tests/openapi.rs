@@ -6,7 +6,7 @@
 pub mod examples;
 
 use crate::caller::{Exception, Permission};
-use crate::http::{ROUTES, Route};
+use crate::routes::{ROUTES, Route};
 use cryptorun_core::model::audit::{Proof, Signed};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;

@@ -3,8 +3,8 @@
 use super::openapi::examples;
 use super::world::{EAST, World, caller, config, person, worker};
 use crate::caller::{Caller, Exception, Permission};
-use crate::http::{ROUTES, route};
 use crate::problem::ApiResult;
+use crate::routes::{ROUTES, route};
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::users::{Actor, Grant, Person, Role};

@@ -2,9 +2,10 @@
 //! and the simulation of the recorded history.
 
 use super::world::{EAST, WEST, World, caller, config, person, simulation, worker};
+use crate::controller;
+use crate::history::recorder;
 use crate::log::{Proposal, ReplicatedLog, read_machine};
 use crate::service::simulate_offline;
-use crate::{controller, recorder};
 use cryptorun_core::controller::directive::{Directive, Want};
 use cryptorun_core::model::command::{Command, Report};
 use cryptorun_core::model::config::ClusterId;

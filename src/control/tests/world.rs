@@ -6,7 +6,7 @@ use crate::drivers::{DeliveryError, NotificationSender, redacted_destination};
 use crate::history::ReportHistory;
 use crate::http::{Limiter, dispatcher};
 use crate::log::{Proposal, ReplicatedLog};
-use crate::peer_rpc::NodeRequestHandler;
+use crate::peer_server::NodeRequestHandler;
 use crate::problem::ApiResult;
 use crate::service::{KnownVersions, PeerAddress, Service, ServiceDeps};
 use crate::settings::read_cluster_text;

@@ -26,7 +26,7 @@ pub(crate) enum NodeResult {
 
 /// Delivers a notice through a driver. A command that redirects traffic runs on every node that responds. Every other
 /// notice is delivered from this node only.
-pub(super) async fn deliver(
+pub(crate) async fn deliver(
     service: &Service,
     driver: &Name,
     notice: &NoticeSent,

@@ -1,11 +1,16 @@
 //! Handles requests from other nodes.
+//!
+//! Invariants:
+//!  1. The leader authorizes a forwarded command again, against its own state.
+//!  2. Approvals, denials and controller commands are never forwarded. One that arrives is rejected and audited.
+//!  3. A node cannot act as the controller or as another node.
 
-use super::messages::{ForwardError, MemberProgress, PeerReply, PeerRequest, Propose, encode};
 use crate::authz::{authorize, is_forwardable};
 use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::log::{Committed, ForwardHandler, MemberView, Proposal};
-use crate::notifier::every_node::deliver_here;
+use crate::peer_rpc::{ForwardError, MemberProgress, PeerReply, PeerRequest, Propose, encode};
 use crate::service::Service;
+use crate::service::every_node::deliver_here;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::users::Actor;

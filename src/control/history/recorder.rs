@@ -215,7 +215,7 @@ mod tests {
         let followers = Subscribers::default();
         let mut unwritten = PendingChanges::of(followers.add(affects_decisions));
         let mut machine = Machine::default();
-        let text = include_str!("../../config/cluster.yaml");
+        let text = include_str!("../../../config/cluster.yaml");
         let config = read_cluster_text("cluster.yaml", text, None).unwrap();
         let cluster = Cluster { id: ClusterId(7), version: 1, incarnation: 0, config };
         machine.load(Record::Cluster(cluster));

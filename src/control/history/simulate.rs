@@ -6,8 +6,8 @@
 
 mod requests;
 
+use crate::history::replay::{self, ReplayEvent};
 use crate::history::{OwnReport, ReportHistory};
-use crate::replay::{self, ReplayEvent};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::{MoveRequest, Requester, applicable_kind, decide};
 use cryptorun_core::model::config::ClusterConfig;

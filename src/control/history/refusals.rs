@@ -1,7 +1,7 @@
 //! Lists the reasons why a scope was not moved during a time window, from this node's recorded history.
 
 use crate::history::ReportHistory;
-use crate::replay::{ReplayEvent, replay};
+use crate::history::replay::{ReplayEvent, replay};
 use cryptorun_core::controller::refusal_ledger::RefusalLedger;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::WallTime;
