@@ -4,11 +4,6 @@
 //!  1. A page has only finished candles, by the venue's clock, and only candles with trades.
 //!  2. A page covers a time only if the response shows that the time has no other candle.
 
-mod binance;
-mod coinbase;
-mod kraken;
-mod okx;
-
 use crate::decimal::parse_wide;
 use crate::history::HistoryError;
 use crate::model::{Source, VenueId};

@@ -13,10 +13,8 @@
 //!
 //! Ingestion does not depend on leases or the control plane.
 
-pub mod binance;
 pub mod book;
 pub mod candles;
-pub mod coinbase;
 pub mod connections;
 pub mod decimal;
 mod delay;
@@ -25,11 +23,9 @@ mod fields;
 pub mod history;
 pub mod ids;
 pub mod intake;
-pub mod kraken;
 pub mod liquidity;
 pub mod model;
 mod next_connection;
-pub mod okx;
 pub mod pace;
 pub mod progress;
 pub mod region_updates;

@@ -1,12 +1,12 @@
 //! A worker's settings for one venue, and the adapters and connections that follow from them.
 
-use super::binance::Binance;
-use super::coinbase::Coinbase;
-use super::kraken::Kraken;
 use super::model::{Symbol, VenueId};
-use super::okx::Okx;
 use super::sequence::{FollowedPair, FollowedPairs, ResumePoints};
 use super::venue::{Channel, VenueAdapter};
+use crate::venue::binance::Binance;
+use crate::venue::coinbase::Coinbase;
+use crate::venue::kraken::Kraken;
+use crate::venue::okx::Okx;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VenueSettings {

@@ -8,10 +8,10 @@
 
 use crate::fields::parse_json;
 use crate::history::HistoryError;
-use crate::kraken::rest::parse_rest_result;
 use crate::model::{Instrument, PairStatus, Symbol, VenueId};
-use crate::okx::parse_rest_response;
 use crate::rest::{RestClient, RestResponse};
+use crate::venue::kraken::rest::parse_rest_result;
+use crate::venue::okx::parse_rest_response;
 use crate::venue::{Channel, DecodeError};
 use serde::Deserialize;
 use serde_json::Value;

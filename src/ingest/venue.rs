@@ -7,6 +7,11 @@
 //!  1. `decode` is all or nothing: a frame with one bad number yields no event.
 //!  2. No input causes a panic. Message types that a venue adds later are counted as unknown.
 
+pub mod binance;
+pub mod coinbase;
+pub mod kraken;
+pub mod okx;
+
 use std::fmt;
 use std::time::Duration;
 

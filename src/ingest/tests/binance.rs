@@ -2,12 +2,12 @@
 
 use super::harness::{IntakeHarness, recorded_lines};
 use super::samples;
-use crate::binance::Binance;
 use crate::decimal::parse_fixed;
 use crate::feed::{BookGap, ConnectionPhase, FeedEvent, FeedGap, SymbolState, Via};
 use crate::intake::{EndReason, FetchKind};
 use crate::model::{Side, Symbol};
 use crate::test_util::{instrument, symbol};
+use crate::venue::binance::Binance;
 use crate::venue::{TradeCursor, VenueAdapter};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

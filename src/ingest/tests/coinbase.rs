@@ -2,12 +2,12 @@
 
 use super::harness::{IntakeHarness, recorded_lines};
 use super::samples;
-use crate::coinbase::Coinbase;
 use crate::decimal::parse_fixed;
 use crate::feed::{ConnectionPhase, FeedEvent, SymbolState, Via};
 use crate::intake::{EndReason, FetchKind};
 use crate::model::{Side, Symbol};
 use crate::test_util::symbol;
+use crate::venue::coinbase::Coinbase;
 use crate::venue::{TradeCursor, VenueAdapter};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

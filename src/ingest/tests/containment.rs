@@ -1,16 +1,16 @@
 //! Tests that one pair's faults do not affect other pairs, and that a quiet pair is healthy. They use a manual clock.
 
 use super::harness::IntakeHarness;
-use crate::binance::Binance;
 use crate::book::Book;
 use crate::feed::{FeedEvent, SetAsideCause, SymbolState};
 use crate::intake::{EndReason, Fetch, FetchKind};
-use crate::kraken::Kraken;
-use crate::kraken::checksum::book_checksum;
 use crate::model::{BookLevel, Symbol};
-use crate::okx::Okx;
 use crate::test_util::symbol;
 use crate::venue::Channel;
+use crate::venue::binance::Binance;
+use crate::venue::kraken::Kraken;
+use crate::venue::kraken::checksum::book_checksum;
+use crate::venue::okx::Okx;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;

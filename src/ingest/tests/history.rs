@@ -1,10 +1,10 @@
 //! Tests of finding trades by id at a venue that pages by time.
 
 use crate::history::{TradeHistory, VenueHistory};
-use crate::kraken::Kraken;
 use crate::model::IdRange;
 use crate::rest::{RestClient, RestLimits};
 use crate::test_util::source;
+use crate::venue::kraken::Kraken;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::types::time::WallTime;

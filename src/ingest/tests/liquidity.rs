@@ -3,11 +3,11 @@
 mod recorded;
 
 use super::harness::IntakeHarness;
-use crate::binance::Binance;
 use crate::intake::FetchKind;
-use crate::kraken::Kraken;
 use crate::liquidity::{BookLiquidity, SideDepth};
 use crate::test_util::symbol;
+use crate::venue::binance::Binance;
+use crate::venue::kraken::Kraken;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,9 +5,9 @@ use super::samples;
 use crate::feed::{BookGap, ConnectionPhase, FeedGap, SymbolState};
 use crate::intake::FetchKind;
 use crate::model::{IdRange, Symbol};
-use crate::okx::Okx;
 use crate::test_util::symbol;
 use crate::venue::Channel;
+use crate::venue::okx::Okx;
 use serde_json::{Value, json};
 use std::time::Duration;
 

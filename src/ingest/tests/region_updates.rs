@@ -2,11 +2,11 @@
 
 use crate::feed::{FeedEvent, FeedGap, Via};
 use crate::intake::{Intake, IntakeAction, Now};
-use crate::kraken::Kraken;
 use crate::model::IdRange;
 use crate::region_updates::{RegionUpdate, Update};
 use crate::sequence::ResumePoints;
 use crate::test_util::{source, symbol, trade};
+use crate::venue::kraken::Kraken;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 

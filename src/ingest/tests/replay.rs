@@ -11,9 +11,9 @@ use serde_json::value::RawValue;
 use super::samples;
 use crate::book::Book;
 use crate::decimal::{count_decimals, parse_fixed};
-use crate::kraken::checksum::{book_checksum, text_checksum};
-use crate::kraken::{Kraken, v1};
 use crate::model::Side;
+use crate::venue::kraken::checksum::{book_checksum, text_checksum};
+use crate::venue::kraken::{Kraken, v1};
 use crate::venue::{ChecksumResult, VenueAdapter, VenueEvent};
 
 #[derive(Deserialize)]

@@ -32,14 +32,14 @@ use tokio_util::sync::CancellationToken;
 use crate::book::Book;
 use crate::connections::Connections;
 use crate::history::{TradeHistory, VenueHistory};
-use crate::kraken::Kraken;
-use crate::kraken::checksum::book_checksum;
 use crate::model::{BookLevel, IdRange, VenueId};
 use crate::region_updates::{RegionUpdate, Update};
 use crate::rest::{RestClient, RestLimits};
 use crate::sequence::{MissingIds, ResumePoint, TradeIdAndTime};
 use crate::session::{EVENTS_MAX, Feed};
 use crate::settings::VenueSettings;
+use crate::venue::kraken::Kraken;
+use crate::venue::kraken::checksum::book_checksum;
 use cryptorun_platform::dial::{ByteStream, Dial, Endpoint};
 use cryptorun_platform::web::Web;
 

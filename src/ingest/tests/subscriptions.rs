@@ -4,12 +4,12 @@
 use crate::feed::{Fact, FeedEvent, FeedGap};
 
 use super::harness::IntakeHarness;
-use crate::binance::Binance;
 use crate::intake::{FetchKind, IntakeAction};
-use crate::kraken::Kraken;
 use crate::model::{IdRange, Symbol, Trade};
 use crate::sequence::ResumePoint;
 use crate::stream::Stream;
+use crate::venue::binance::Binance;
+use crate::venue::kraken::Kraken;
 use cryptorun_platform::clock::BootTime;
 
 use crate::test_util::{source, symbol, trade};

@@ -2,16 +2,15 @@
 
 use crate::app::settings::read_worker_text;
 use crate::ingest::decimal::parse_fixed;
-use crate::ingest::kraken::v1::V1BookFrame;
 use crate::ingest::model::{Instrument, PairStatus, Symbol, VenueId};
 use crate::ingest::settings::VenueSettings;
 use crate::ingest::venue::VenueEvent;
+use crate::ingest::venue::kraken::v1::V1BookFrame;
 use crate::replication::protocol;
 use crate::storage::event_log;
-use crate::storage::fenced_log::fork;
 use crate::storage::fenced_log::journal::JournalEntry;
-use crate::storage::fenced_log::log;
 use crate::storage::fenced_log::record::{decode_header, with_checksum};
+use crate::storage::fenced_log::{fork, log};
 use crate::tiers::warm::batch::{self, CandleBatch};
 use bytes::Bytes;
 use cryptorun_archive::import;

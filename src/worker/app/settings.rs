@@ -10,10 +10,10 @@ pub use replication::ReplicationSettings;
 pub use scopes::{DeclaredScope, ScopeSettings};
 
 use crate::app::backup::BackupSettings;
-use crate::ingest::binance;
-use crate::ingest::kraken::DEPTHS;
 use crate::ingest::model::VenueId;
 use crate::ingest::settings::VenueSettings;
+use crate::ingest::venue::binance;
+use crate::ingest::venue::kraken::DEPTHS;
 use crate::storage::event_log;
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::fanout::Fanout;

@@ -2,14 +2,14 @@
 //! that shares no code with the product: its own number parser, book and arithmetic.
 
 use super::{SECOND, START_MS, requested_limits};
-use crate::binance::Binance;
-use crate::coinbase::Coinbase;
 use crate::intake::FetchKind;
-use crate::kraken::Kraken;
-use crate::okx::Okx;
 use crate::test_util::symbol;
 use crate::tests::harness::{IntakeHarness, recorded_lines};
 use crate::tests::samples;
+use crate::venue::binance::Binance;
+use crate::venue::coinbase::Coinbase;
+use crate::venue::kraken::Kraken;
+use crate::venue::okx::Okx;
 use crate::venue::{Channel, VenueAdapter};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -2,10 +2,12 @@
 //!
 //! A row is `[time, open, high, low, close, volume, end, quote volume, trades, taker buy volume, ..]`.
 
-use super::{CandleList, CandleOffer, CandleRequest, Row, SETTLE_US, VenueCandle, parse_rows};
-use crate::binance::binance_pair_name;
+use crate::candles::{
+    CandleList, CandleOffer, CandleRequest, Row, SETTLE_US, VenueCandle, parse_rows,
+};
 use crate::model::Symbol;
 use crate::venue::DecodeError;
+use crate::venue::binance::binance_pair_name;
 
 pub(super) const OFFER: CandleOffer = CandleOffer {
     intervals: &[1, 5, 15, 60, 240, 1_440],

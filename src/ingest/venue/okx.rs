@@ -5,7 +5,9 @@
 //! and REST lists trades by id. Each book update names the sequence number of the previous one. A checksum of 0 means
 //! that the venue no longer provides it.
 
-use super::fields::{
+mod candles;
+
+use crate::fields::{
     FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
     symbol_of_assets,
 };
@@ -16,14 +18,14 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::book::Book;
-use super::decimal::render;
-use super::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
-use super::rest::RestLimits;
-use super::venue::{
+use super::{
     BookExtent, BookMessage, Capabilities, Channel, ChecksumResult, DecodeError,
     LATEST_TRADES_COUNT, Paging, TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
+use crate::book::Book;
+use crate::decimal::render;
+use crate::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
+use crate::rest::RestLimits;
 
 /// The maximum number of trades in one REST response.
 const PAGE_SIZE: usize = 100;

@@ -2,10 +2,12 @@
 //!
 //! A row is `[time, open, high, low, close, volume, _, quote volume, is finished]`.
 
-use super::{CandleList, CandleOffer, CandleRequest, MINUTE_US, Row, SETTLE_US, VenueCandle};
+use crate::candles::{
+    CandleList, CandleOffer, CandleRequest, MINUTE_US, Row, SETTLE_US, VenueCandle,
+};
 use crate::fields::format_dashed;
 use crate::model::Symbol;
-use crate::okx::parse_rest_response;
+use crate::venue::okx::parse_rest_response;
 use crate::venue::{Channel, DecodeError};
 
 pub(super) const OFFER: CandleOffer = CandleOffer {

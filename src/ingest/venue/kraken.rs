@@ -5,6 +5,7 @@
 //! from a snapshot. The next checksum detects 99% of dropped updates at depth 10, but only 75% at depth 1000, so a book
 //! is subscribed no deeper than its liquidity bands need.
 
+mod candles;
 pub mod checksum;
 mod decode;
 pub(crate) mod rest;
@@ -15,13 +16,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::book::Book;
-use super::model::{Instrument, PairStatus, Symbol, VenueId};
-use super::rest::RestLimits;
-use super::venue::{
+use super::{
     BookExtent, Capabilities, Channel, ChecksumResult, DecodeError, Paging, TradeCursor, TradePage,
     VenueAdapter, VenueEvent,
 };
+use crate::book::Book;
+use crate::model::{Instrument, PairStatus, Symbol, VenueId};
+use crate::rest::RestLimits;
 
 /// Book depths the venue offers.
 pub const DEPTHS: [u16; 5] = [10, 25, 100, 500, 1000];

@@ -4,7 +4,9 @@
 //! unknown, so the client reconnects. Trade ids are consecutive per pair, and REST lists trades by id. The venue
 //! reports the maker's side, which the adapter inverts.
 
-use super::fields::{
+mod candles;
+
+use crate::fields::{
     FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
     symbol_of_assets,
 };
@@ -15,13 +17,13 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
-use super::rest::RestLimits;
-use super::venue::{
+use super::{
     BookExtent, BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging,
     TradeCursor, TradePage, VenueAdapter, VenueEvent,
 };
-use super::venue_time::rfc3339_us;
+use crate::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
+use crate::rest::RestLimits;
+use crate::venue_time::rfc3339_us;
 
 /// The maximum number of trades in one REST response.
 const PAGE_SIZE: usize = 1_000;

@@ -3,11 +3,11 @@
 //! A row is `[time, open, high, low, close, vwap, volume, count]`. The average price is rounded, so no quote volume is
 //! derived from it.
 
-use super::{
+use crate::candles::{
     CandleList, CandleOffer, CandleRequest, Row, SETTLE_US, VenueCandle, malformed, parse_rows,
 };
-use crate::kraken::rest::{is_tokenized, parse_rest_result, rest_name};
 use crate::model::Symbol;
+use crate::venue::kraken::rest::{is_tokenized, parse_rest_result, rest_name};
 use crate::venue::{Channel, DecodeError};
 
 pub(super) const OFFER: CandleOffer = CandleOffer {

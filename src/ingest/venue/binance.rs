@@ -4,7 +4,9 @@
 //! them by id, so each missing trade is known and can be fetched. A book starts from a REST snapshot, and each update
 //! names the range of update ids that it covers.
 
-use super::fields::{FieldParser, parse_json, scale_of_step, symbol_of_assets};
+mod candles;
+
+use crate::fields::{FieldParser, parse_json, scale_of_step, symbol_of_assets};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,13 +14,13 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::decimal::SCALE_MAX;
-use super::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
-use super::rest::RestLimits;
-use super::venue::{
+use super::{
     BookExtent, BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging,
     TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
+use crate::decimal::SCALE_MAX;
+use crate::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
+use crate::rest::RestLimits;
 
 /// The maximum number of trades in one REST response.
 const PAGE_SIZE: usize = 1_000;

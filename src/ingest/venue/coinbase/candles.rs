@@ -2,7 +2,7 @@
 //!
 //! A row is `[time, low, high, open, close, volume]`, with unquoted numbers.
 
-use super::{CandleList, CandleOffer, CandleRequest, MINUTE_US, Row, parse_rows};
+use crate::candles::{CandleList, CandleOffer, CandleRequest, MINUTE_US, Row, parse_rows};
 use crate::fields::format_dashed;
 use crate::model::Symbol;
 use crate::venue::DecodeError;
