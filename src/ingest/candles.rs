@@ -6,7 +6,7 @@
 
 use crate::decimal::parse_wide;
 use crate::history::HistoryError;
-use crate::model::{Source, VenueId};
+use crate::model::{Source, Symbol, VenueId};
 use crate::rest::RestResponse;
 use crate::venue::DecodeError;
 use cryptorun_core::types::time::WallTime;
@@ -14,9 +14,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::ops::Range;
 
-const MINUTE_US: u64 = 60_000_000;
+pub(crate) const MINUTE_US: u64 = 60_000_000;
 /// The time after its end that a candle may take to include its last trades.
-const SETTLE_US: u64 = 3_000_000;
+pub(crate) const SETTLE_US: u64 = 3_000_000;
 
 /// The candles that a venue's REST API has.
 #[derive(Clone, Copy, Debug)]
@@ -66,52 +66,49 @@ pub struct VenueCandle {
 
 impl CandleOffer {
     pub fn of(venue: VenueId) -> Self {
-        match venue {
-            VenueId::Kraken => kraken::OFFER,
-            VenueId::Binance => binance::OFFER,
-            VenueId::Coinbase => coinbase::OFFER,
-            VenueId::Okx => okx::OFFER,
-        }
+        venue.spec().candle_offer
     }
 }
 
+/// How to request and read candles at a venue.
+pub(crate) struct CandleApi {
+    pub path: fn(&Symbol, &CandleRequest) -> String,
+    /// Decodes a response's body, given the venue's time in microseconds.
+    pub decode: fn(&CandleRequest, &[u8], u64) -> Result<CandleList, DecodeError>,
+}
+
 impl CandleRequest {
-    fn interval_us(&self) -> u64 {
+    pub(crate) fn interval_us(&self) -> u64 {
         self.minutes * MINUTE_US
     }
 
-    fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.times_us.end.saturating_sub(self.times_us.start) / self.interval_us()
     }
 
-    fn floor(&self, at_us: u64) -> u64 {
+    pub(crate) fn floor(&self, at_us: u64) -> u64 {
         at_us - at_us % self.interval_us()
     }
 }
 
 /// All rows of a response, including fillers and unfinished candles.
-struct CandleList {
-    rows: Vec<VenueCandle>,
+pub(crate) struct CandleList {
+    pub rows: Vec<VenueCandle>,
     /// The times for which the list is complete and final, before the venue's clock is considered.
-    complete_us: Range<u64>,
+    pub complete_us: Range<u64>,
 }
 
 impl CandleList {
     /// Returns the list of a venue that responds with the newest candles before the requested end. Such a list says
     /// nothing about the time before its first row: the pair may be older than the venue's archive, or renamed.
-    fn ending_at(request: &CandleRequest, rows: Vec<VenueCandle>) -> Self {
+    pub fn ending_at(request: &CandleRequest, rows: Vec<VenueCandle>) -> Self {
         let first_us = rows.iter().map(|it| it.open_us).min().unwrap_or(u64::MAX);
         Self { rows, complete_us: first_us..request.times_us.end }
     }
 }
 
 pub(crate) fn path(source: &Source, request: &CandleRequest) -> String {
-    match source.venue {
-        VenueId::Kraken => kraken::path(&source.symbol, request),
-        VenueId::Binance => binance::path(&source.symbol, request),
-        VenueId::Coinbase => coinbase::path(&source.symbol, request),
-        VenueId::Okx => okx::path(&source.symbol, request),
-    }
+    (source.venue.spec().candle_api.path)(&source.symbol, request)
 }
 
 /// Decodes a response whose time is the venue's. One unusable candle fails the page, which could not cover its time.
@@ -121,12 +118,8 @@ pub(crate) fn decode(
     response: &RestResponse,
 ) -> Result<CandlePage, HistoryError> {
     let now_us = response.at.0.saturating_mul(1_000);
-    let CandleList { rows: mut candles, complete_us } = match venue {
-        VenueId::Kraken => kraken::decode(request, &response.body, now_us),
-        VenueId::Binance => binance::decode(request, &response.body),
-        VenueId::Coinbase => coinbase::decode(request, &response.body),
-        VenueId::Okx => okx::decode(request, &response.body, now_us),
-    }?;
+    let CandleList { rows: mut candles, complete_us } =
+        (venue.spec().candle_api.decode)(request, &response.body, now_us)?;
     let settled_us = request.floor(now_us.saturating_sub(CandleOffer::of(venue).settle_us));
     let end_us = request.times_us.end.min(request.floor(complete_us.end)).min(settled_us);
     let listed_from_us = request.floor(complete_us.start).min(end_us);
@@ -154,11 +147,15 @@ pub(crate) fn decode(
 
 /// One candle as a JSON array, whose numbers may be quoted.
 #[derive(Deserialize)]
-struct Row<'a>(#[serde(borrow)] Vec<&'a RawValue>);
+pub(crate) struct Row<'a>(#[serde(borrow)] Vec<&'a RawValue>);
 
 impl Row<'_> {
     /// Reads the time from the first column, and open, high, low, close and volume from the given ones.
-    fn candle(&self, time_unit_us: u64, columns: [usize; 5]) -> Result<VenueCandle, DecodeError> {
+    pub fn candle(
+        &self,
+        time_unit_us: u64,
+        columns: [usize; 5],
+    ) -> Result<VenueCandle, DecodeError> {
         let [open, high, low, close, volume] = columns.map(|column| self.decimal(column));
         Ok(VenueCandle {
             open_us: self.integer(0)?.checked_mul(time_unit_us).ok_or_else(malformed)?,
@@ -171,11 +168,11 @@ impl Row<'_> {
         })
     }
 
-    fn decimal(&self, column: usize) -> Result<i128, DecodeError> {
+    pub fn decimal(&self, column: usize) -> Result<i128, DecodeError> {
         parse_wide(self.text(column)?).ok_or_else(malformed)
     }
 
-    fn integer(&self, column: usize) -> Result<u64, DecodeError> {
+    pub fn integer(&self, column: usize) -> Result<u64, DecodeError> {
         self.text(column)?.parse().map_err(|_| malformed())
     }
 
@@ -184,13 +181,13 @@ impl Row<'_> {
     }
 }
 
-fn parse_rows(json: &[u8]) -> Result<Vec<Row<'_>>, DecodeError> {
+pub(crate) fn parse_rows(json: &[u8]) -> Result<Vec<Row<'_>>, DecodeError> {
     serde_json::from_slice(json).map_err(|source| match source.is_data() {
         true => malformed(),
         false => DecodeError::NotJson { source },
     })
 }
 
-fn malformed() -> DecodeError {
+pub(crate) fn malformed() -> DecodeError {
     DecodeError::ErrorResponse { reason: "a list of candles in an unknown format".to_owned() }
 }

@@ -1,6 +1,6 @@
 //! Turns a venue's WebSocket and REST data into ordered, unique trades and verified order books.
 //!
-//! Venue adapters (`kraken/`, `binance.rs`, `coinbase.rs`, `okx.rs`) parse frames without I/O. The intake (`intake.rs`),
+//! Each venue has a folder in `venue/`, whose adapter parses frames without I/O. The intake (`intake.rs`),
 //! also without I/O, tracks books and trade ids and detects gaps. The session loop (`session.rs`) owns the socket and
 //! the clock. Recordings, the simulator and live venues therefore run the same code. `connections.rs` combines a venue's
 //! connections into one feed.

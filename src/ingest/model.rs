@@ -49,15 +49,6 @@ impl VenueId {
         Self::ALL.into_iter().find(|venue| venue.code() == code)
     }
 
-    /// Returns by how much a trade's timestamp may differ between the WebSocket stream and REST. Kraken keeps
-    /// nanoseconds, and its REST API prints them as a binary double, which can round into the next microsecond.
-    pub fn time_tolerance_us(self) -> u64 {
-        match self {
-            Self::Kraken => 1,
-            Self::Binance | Self::Coinbase | Self::Okx => 0,
-        }
-    }
-
     /// Returns the first cluster version in which all nodes and workers support this venue.
     pub fn min_cluster_version(self) -> u32 {
         match self {

@@ -2,11 +2,7 @@
 
 use super::model::{Symbol, VenueId};
 use super::sequence::{FollowedPair, FollowedPairs, ResumePoints};
-use super::venue::{Channel, VenueAdapter};
-use crate::venue::binance::Binance;
-use crate::venue::coinbase::Coinbase;
-use crate::venue::kraken::Kraken;
-use crate::venue::okx::Okx;
+use super::venue::VenueAdapter;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VenueSettings {
@@ -27,19 +23,10 @@ pub struct VenueSettings {
 impl VenueSettings {
     /// Returns the default settings: the venue's public endpoints and no symbols.
     pub fn of(venue: VenueId) -> Self {
-        let (ws_url, rest_url) = match venue {
-            VenueId::Kraken => ("wss://ws.kraken.com/v2", "https://api.kraken.com"),
-            VenueId::Binance => ("wss://stream.binance.us:9443/stream", "https://api.binance.us"),
-            VenueId::Coinbase => {
-                ("wss://advanced-trade-ws.coinbase.com", "https://api.exchange.coinbase.com")
-            }
-            VenueId::Okx => ("wss://wsus.okx.com/ws/v5", "https://us.okx.com"),
-        };
-        let (ws_url, rest_url) = (ws_url.to_owned(), rest_url.to_owned());
         Self {
             venue,
-            ws_url,
-            rest_url,
+            ws_url: venue.spec().ws_url.to_owned(),
+            rest_url: venue.spec().rest_url.to_owned(),
             symbols: Vec::new(),
             depth: None,
             connects: true,
@@ -49,12 +36,7 @@ impl VenueSettings {
 
     /// Returns a new adapter for the venue's trades.
     pub fn adapter(&self) -> Box<dyn VenueAdapter> {
-        match self.venue {
-            VenueId::Kraken => Box::<Kraken>::default(),
-            VenueId::Binance => Box::<Binance>::default(),
-            VenueId::Coinbase => Box::<Coinbase>::default(),
-            VenueId::Okx => Box::new(Okx::new(Channel::Trade)),
-        }
+        (self.venue.spec().connections[0].new_adapter)()
     }
 
     /// Returns the pairs of `symbols`, each with its resume point.
@@ -65,20 +47,16 @@ impl VenueSettings {
 
     /// Returns the URL and adapter of each connection that a pair needs, first the one that carries trades.
     pub(crate) fn connection_kinds(&self) -> Vec<(String, Box<dyn VenueAdapter>)> {
-        match self.venue {
-            VenueId::Okx => vec![
-                (append_path(&self.ws_url, "/business"), self.adapter()),
-                (append_path(&self.ws_url, "/public"), Box::new(Okx::new(Channel::Book))),
-            ],
-            VenueId::Kraken | VenueId::Binance | VenueId::Coinbase => {
-                vec![(self.ws_url.clone(), self.adapter())]
-            }
-        }
+        let kinds = self.venue.spec().connections.iter();
+        kinds.map(|it| (append_path(&self.ws_url, it.path), (it.new_adapter)())).collect()
     }
 }
 
 /// Appends `path` to the URL's path, before any query string.
 fn append_path(url: &str, path: &str) -> String {
+    if path.is_empty() {
+        return url.to_owned();
+    }
     let (base, query) = url.find('?').map_or((url, ""), |at| url.split_at(at));
     format!("{}{path}{query}", base.trim_end_matches('/'))
 }

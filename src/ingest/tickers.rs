@@ -1,23 +1,14 @@
 //! A venue's pairs with their status and their turnover over the last 24 hours.
-//!
-//! | venue | turnover |
-//! | --- | --- |
-//! | Kraken | volume times the volume-weighted average price |
-//! | Binance, OKX | the venue's own figure |
-//! | Coinbase | volume times the last price |
 
-use crate::fields::parse_json;
 use crate::history::HistoryError;
 use crate::model::{Instrument, PairStatus, Symbol, VenueId};
 use crate::rest::{RestClient, RestResponse};
-use crate::venue::kraken::rest::parse_rest_result;
-use crate::venue::okx::parse_rest_response;
-use crate::venue::{Channel, DecodeError};
-use serde::Deserialize;
+use crate::venue::DecodeError;
+use cryptorun_core::types::time::WallTime;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-const DAY_MS: u64 = 24 * 3_600_000;
+pub(crate) const DAY_MS: u64 = 24 * 3_600_000;
 
 /// The turnover of each pair over the last 24 hours, in its quote currency.
 pub type Turnovers = BTreeMap<Symbol, f64>;
@@ -37,6 +28,24 @@ impl VenueMarket {
     }
 }
 
+/// The listed pairs by the names that the venue's tickers have.
+pub(crate) type PairNames = BTreeMap<String, Symbol>;
+/// Each ticker with its pair's name at the venue.
+pub(crate) type TickerRows = Vec<(String, Value)>;
+type Statuses = BTreeMap<Symbol, PairStatus>;
+
+/// How to request and read the tickers of all pairs at a venue.
+pub(crate) struct TickerApi {
+    pub path: &'static str,
+    /// Names the listed pairs. The second argument is the response that listed them.
+    pub names: fn(&Statuses, &[u8]) -> PairNames,
+    pub rows: fn(&[u8]) -> Result<TickerRows, DecodeError>,
+    /// Reads a ticker's turnover, given the time of the response.
+    pub turnover: fn(&Value, WallTime) -> Option<f64>,
+    /// Corrects the statuses that the list of pairs leaves ambiguous.
+    pub correct_statuses: Option<fn(&mut Statuses, &Turnovers)>,
+}
+
 /// Builds a venue's market from its list of pairs, and requests the turnovers if `with_turnover` is set.
 pub(crate) async fn read_market(
     rest: &RestClient,
@@ -49,101 +58,26 @@ pub(crate) async fn read_market(
     if !with_turnover {
         return VenueMarket { pairs, turnovers: None };
     }
-    let response = rest.cached_listing(tickers_path(venue)).await.map_err(HistoryError::from);
-    let turnovers = response.and_then(|it| Ok(decode(venue, &it, &names(venue, &pairs, list))?));
-    if let (VenueId::Binance, Ok(turnovers)) = (venue, &turnovers) {
-        mark_lasting_breaks(&mut pairs, turnovers);
+    let api = &venue.spec().ticker_api;
+    let response = rest.cached_listing(api.path).await.map_err(HistoryError::from);
+    let turnovers = response.and_then(|it| Ok(decode(api, &it, &(api.names)(&pairs, list))?));
+    if let (Some(correct), Ok(turnovers)) = (api.correct_statuses, &turnovers) {
+        correct(&mut pairs, turnovers);
     }
     VenueMarket { pairs, turnovers: Some(turnovers) }
 }
 
-fn tickers_path(venue: VenueId) -> &'static str {
-    match venue {
-        VenueId::Kraken => "/0/public/Ticker",
-        VenueId::Binance => "/api/v3/ticker/24hr",
-        VenueId::Coinbase => "/products/stats",
-        VenueId::Okx => "/api/v5/market/tickers?instType=SPOT",
-    }
-}
-
-/// Binance gives a delisted pair the status of a paused one, so a pause counts as a delisting after a day without
-/// turnover.
-fn mark_lasting_breaks(pairs: &mut BTreeMap<Symbol, PairStatus>, turnovers: &Turnovers) {
-    for (symbol, status) in pairs {
-        if *status == PairStatus::Suspended && turnovers.get(symbol).is_some_and(|it| *it == 0.0) {
-            *status = PairStatus::Delisted;
-        }
-    }
-}
-
-/// Returns the listed pairs by the names that the venue's tickers have.
-fn names(
-    venue: VenueId,
-    pairs: &BTreeMap<Symbol, PairStatus>,
-    list: &[u8],
-) -> BTreeMap<String, Symbol> {
-    #[derive(Deserialize)]
-    struct KrakenPair {
-        wsname: String,
-    }
-    let separator = match venue {
-        // Kraken's names are irregular, such as `XXBTZUSD` and `USDTZUSD`.
-        VenueId::Kraken => {
-            let rows = parse_rest_result(Channel::Instrument, list).into_iter().flatten();
-            let named = rows.filter_map(|(name, row)| {
-                Some((
-                    name,
-                    serde_json::from_str::<KrakenPair>(row.get()).ok()?.wsname.parse().ok()?,
-                ))
-            });
-            return named.collect();
-        }
-        VenueId::Binance => "",
-        VenueId::Coinbase | VenueId::Okx => "-",
-    };
-    pairs.keys().map(|it| (it.as_str().replace('/', separator), it.clone())).collect()
-}
-
 /// Decodes the tickers of all pairs. A pair whose row is unreadable is omitted, so its turnover is unknown, not zero.
 fn decode(
-    venue: VenueId,
+    api: &TickerApi,
     RestResponse { body, at }: &RestResponse,
-    names: &BTreeMap<String, Symbol>,
+    names: &PairNames,
 ) -> Result<Turnovers, DecodeError> {
-    let channel = Channel::Instrument;
-    let by_field = |rows: Vec<Value>, field: &str| -> Vec<(String, Value)> {
-        rows.into_iter().filter_map(|row| Some((row[field].as_str()?.to_owned(), row))).collect()
-    };
-    let rows = match venue {
-        VenueId::Kraken => {
-            let rows = parse_rest_result(channel, body)?.into_iter();
-            rows.filter_map(|(name, row)| Some((name, serde_json::from_str(row.get()).ok()?)))
-                .collect()
-        }
-        VenueId::Binance => by_field(parse_json(channel, body)?, "symbol"),
-        VenueId::Coinbase => parse_json::<BTreeMap<_, _>>(channel, body)?.into_iter().collect(),
-        VenueId::Okx => by_field(parse_rest_response(channel, body)?, "instId"),
-    };
-    let product = |volume: &Value, price: &Value| match number(volume)? {
-        0.0 => Some(0.0), // A pair without trades may have no price.
-        volume => Some(volume * number(price)?),
-    };
-    let turnover = |row: &Value| match venue {
-        // The first element of each list counts from midnight, and the second over 24 hours.
-        VenueId::Kraken => product(&row["v"][1], &row["p"][1]),
-        // A pair that no longer trades may keep the figures of its last day.
-        VenueId::Binance
-            if row["closeTime"].as_u64().is_some_and(|it| it < at.0.saturating_sub(DAY_MS)) =>
-        {
-            Some(0.0)
-        }
-        VenueId::Binance => number(&row["quoteVolume"]),
-        VenueId::Coinbase => product(&row["stats_24hour"]["volume"], &row["stats_24hour"]["last"]),
-        VenueId::Okx => number(&row["volCcy24h"]),
-    };
     let mut turnovers = Turnovers::new();
-    for (name, row) in rows {
-        let Some(turnover) = turnover(&row).filter(|it| it.is_finite()) else { continue };
+    for (name, row) in (api.rows)(body)? {
+        let Some(turnover) = (api.turnover)(&row, *at).filter(|it| it.is_finite()) else {
+            continue;
+        };
         match (names.get(&name), name.parse()) {
             (Some(listed), _) => drop(turnovers.insert(listed.clone(), turnover)),
             // A ticker of a pair that the list lacks shows that the list is incomplete.
@@ -154,7 +88,23 @@ fn decode(
     Ok(turnovers)
 }
 
-fn number(value: &Value) -> Option<f64> {
+/// Names each pair by its two assets with `separator` between them.
+pub(crate) fn regular_names(pairs: &Statuses, separator: &str) -> PairNames {
+    pairs.keys().map(|it| (it.as_str().replace('/', separator), it.clone())).collect()
+}
+
+pub(crate) fn rows_by_field(rows: Vec<Value>, field: &str) -> TickerRows {
+    rows.into_iter().filter_map(|row| Some((row[field].as_str()?.to_owned(), row))).collect()
+}
+
+pub(crate) fn product(volume: &Value, price: &Value) -> Option<f64> {
+    match number(volume)? {
+        0.0 => Some(0.0), // A pair without trades may have no price.
+        volume => Some(volume * number(price)?),
+    }
+}
+
+pub(crate) fn number(value: &Value) -> Option<f64> {
     let number = value.as_f64().or_else(|| value.as_str()?.parse().ok());
     number.filter(|it| *it >= 0.0)
 }
@@ -162,7 +112,6 @@ fn number(value: &Value) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::types::time::WallTime;
 
     const NOW: WallTime = WallTime(10 * DAY_MS);
 
@@ -176,8 +125,9 @@ mod tests {
         list: &str,
         body: &str,
     ) -> Result<String, DecodeError> {
-        let names = names(venue, &pairs(listed, PairStatus::Trading), list.as_bytes());
-        let all = decode(venue, &RestResponse { body: body.to_owned().into(), at: NOW }, &names)?;
+        let api = &venue.spec().ticker_api;
+        let names = (api.names)(&pairs(listed, PairStatus::Trading), list.as_bytes());
+        let all = decode(api, &RestResponse { body: body.to_owned().into(), at: NOW }, &names)?;
         Ok(all.iter().map(|(symbol, it)| format!("{symbol}={it}")).collect::<Vec<_>>().join(" "))
     }
 
@@ -204,7 +154,7 @@ mod tests {
     fn pause_at_binance_is_a_delisting_only_after_a_day_without_turnover() {
         let mut listed = pairs(&["NEW/USDT", "OLD/USDT", "UNKNOWN/USDT"], PairStatus::Suspended);
         let known = listed.keys().cloned().zip([5.0, 0.0]).collect();
-        mark_lasting_breaks(&mut listed, &known);
+        VenueId::Binance.spec().ticker_api.correct_statuses.unwrap()(&mut listed, &known);
         let expected = [PairStatus::Suspended, PairStatus::Delisted, PairStatus::Suspended];
         assert!(listed.into_values().eq(expected));
     }

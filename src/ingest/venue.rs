@@ -11,6 +11,7 @@ pub mod binance;
 pub mod coinbase;
 pub mod kraken;
 pub mod okx;
+pub mod spec;
 
 use std::fmt;
 use std::time::Duration;

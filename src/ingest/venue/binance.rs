@@ -5,32 +5,23 @@
 //! names the range of update ids that it covers.
 
 mod candles;
+pub(super) mod spec;
+mod tickers;
 
 use crate::fields::{FieldParser, parse_json, scale_of_step, symbol_of_assets};
+use spec::{PAGE_SIZE, binance_pair_name};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::{
-    BookExtent, BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging,
-    TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
+    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, TradeCursor, TradePage,
+    UpdateRange, VenueAdapter, VenueEvent,
 };
 use crate::decimal::SCALE_MAX;
 use crate::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
-use crate::rest::RestLimits;
-
-/// The maximum number of trades in one REST response.
-const PAGE_SIZE: usize = 1_000;
-
-/// The maximum number of streams per subscription request. It keeps a request below 4 kB, because Binance has ignored
-/// larger requests without responding.
-const STREAMS_PER_REQUEST: usize = 80;
-
-/// Snapshot depths that the venue offers.
-pub const DEPTHS: [u16; 4] = [100, 500, 1_000, 5_000];
 
 #[derive(Debug, Default)]
 pub struct Binance {
@@ -163,10 +154,6 @@ impl Binance {
     }
 }
 
-pub(crate) fn binance_pair_name(symbol: &Symbol) -> String {
-    format!("{}{}", symbol.base(), symbol.quote())
-}
-
 fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
     let taker = if data.m { Side::Sell } else { Side::Buy };
     let at_us = data.at_ms.checked_mul(1_000);
@@ -182,48 +169,9 @@ fn parse_levels(
     data.iter().map(|(price, qty)| fields.level(price, qty)).collect()
 }
 
-/// Returns how many units of Binance's REST rate limit (its "weight") a request for `path` uses.
-fn request_weight(path: &str) -> u32 {
-    let limit = path.rsplit_once("limit=").and_then(|(_, limit)| limit.parse::<u32>().ok());
-    match (path.starts_with("/api/v3/depth"), limit) {
-        (true, Some(..=100)) => 1,
-        (true, Some(..=500)) => 5,
-        (true, Some(..=1_000)) => 10,
-        (true, _) => 50,
-        (false, _) if path.starts_with("/api/v3/exchangeInfo") => 10,
-        (false, _) if path.starts_with("/api/v3/ticker/24hr") => 40,
-        (false, _) => 1,
-    }
-}
-
 impl VenueAdapter for Binance {
     fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            venue: VenueId::Binance,
-            channels: Channel::ALL,
-            // A connection may have 1 024 streams, and each pair needs two.
-            pairs_max: 500,
-            pairs_per_request: STREAMS_PER_REQUEST,
-            paging: Paging::Forwards(PAGE_SIZE as u64),
-            max_connection_age: Some(Duration::from_secs(24 * 3_600)),
-            streams_instruments: false,
-            book_extent: BookExtent::Fetched,
-            // The venue responds to every ping.
-            silence_max: Duration::from_secs(15),
-            probe_after_no_data_for: Duration::from_secs(15),
-            // The venue allows 300 connection attempts in 5 min per IP address.
-            connect_every: Duration::from_secs(2),
-            connect_burst: 10,
-            message_every: None,
-            // Binance allows 1 200 units of request weight a minute. These limits use at most 900: a burst of 300, plus
-            // 600 a minute.
-            rest: RestLimits {
-                interval_per_weight_unit: Duration::from_millis(100),
-                burst: 300,
-                weight: request_weight,
-                ..RestLimits::per_pair(Duration::from_secs(1))
-            },
-        }
+        spec::capabilities()
     }
 
     fn new_instance(&self) -> Box<dyn VenueAdapter> {

@@ -5,28 +5,26 @@
 //! reports the maker's side, which the adapter inverts.
 
 mod candles;
+pub(super) mod spec;
+mod tickers;
 
 use crate::fields::{
     FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
     symbol_of_assets,
 };
+use spec::PAGE_SIZE;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::{
-    BookExtent, BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, Paging,
-    TradeCursor, TradePage, VenueAdapter, VenueEvent,
+    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES_COUNT, TradeCursor, TradePage,
+    VenueAdapter, VenueEvent,
 };
 use crate::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
-use crate::rest::RestLimits;
 use crate::venue_time::rfc3339_us;
-
-/// The maximum number of trades in one REST response.
-const PAGE_SIZE: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub struct Coinbase {
@@ -232,27 +230,7 @@ fn decode_subscriptions(
 
 impl VenueAdapter for Coinbase {
     fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            venue: VenueId::Coinbase,
-            channels: Channel::ALL,
-            // Coinbase allows 30 order books per connection, and refuses more with "too many L2 streams requested in a
-            // single session".
-            pairs_max: 30,
-            pairs_per_request: usize::MAX,
-            paging: Paging::Backwards(PAGE_SIZE as u64),
-            max_connection_age: None,
-            streams_instruments: false,
-            book_extent: BookExtent::Whole,
-            // The venue sends a heartbeat every second.
-            silence_max: Duration::from_secs(5),
-            probe_after_no_data_for: Duration::from_secs(10),
-            // A new connection sends three messages.
-            connect_every: Duration::from_secs(1),
-            connect_burst: 1,
-            // An IP address may send eight messages a second. With a burst, this allows six and an opening message.
-            message_every: Some(Duration::from_millis(300)),
-            rest: RestLimits::per_pair(Duration::from_millis(200)),
-        }
+        spec::capabilities()
     }
 
     fn new_instance(&self) -> Box<dyn VenueAdapter> {

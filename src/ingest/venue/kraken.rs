@@ -8,27 +8,23 @@
 mod candles;
 pub mod checksum;
 mod decode;
-pub(crate) mod rest;
+mod rest;
+pub(super) mod spec;
+mod tickers;
 pub mod v1;
 
+use spec::SYMBOLS_MAX;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde_json::json;
 
 use super::{
-    BookExtent, Capabilities, Channel, ChecksumResult, DecodeError, Paging, TradeCursor, TradePage,
-    VenueAdapter, VenueEvent,
+    Capabilities, Channel, ChecksumResult, DecodeError, TradeCursor, TradePage, VenueAdapter,
+    VenueEvent,
 };
 use crate::book::Book;
-use crate::model::{Instrument, PairStatus, Symbol, VenueId};
-use crate::rest::RestLimits;
+use crate::model::{Instrument, PairStatus, Symbol};
 
-/// Book depths the venue offers.
-pub const DEPTHS: [u16; 5] = [10, 25, 100, 500, 1000];
-
-/// The maximum number of symbols per request. The venue documents no limit, and responds to each symbol separately.
-const SYMBOLS_MAX: usize = 50;
 /// The number of subscription requests that are remembered, in case one is rejected as a whole.
 const RECENT_SUBSCRIPTIONS_MAX: usize = 64;
 
@@ -125,29 +121,7 @@ fn channel_of_request(req_id: u64) -> Option<Channel> {
 
 impl VenueAdapter for Kraken {
     fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            venue: VenueId::Kraken,
-            channels: Channel::ALL,
-            pairs_max: usize::MAX,
-            pairs_per_request: SYMBOLS_MAX,
-            paging: Paging::ByTime,
-            max_connection_age: None,
-            streams_instruments: true,
-            book_extent: BookExtent::Subscribed,
-            // The venue sends a message every second: a heartbeat if there is no data.
-            silence_max: Duration::from_secs(10),
-            probe_after_no_data_for: Duration::from_secs(10),
-            // Kraken bans an IP address, from REST too, after 150 connection attempts in 10 minutes. These limits allow
-            // at most 130: a burst of 10, plus one every 5 s.
-            connect_every: Duration::from_secs(5),
-            connect_burst: 10,
-            message_every: None,
-            // The `Trades` endpoint is rate-limited per IP address and pair.
-            rest: RestLimits {
-                is_throttled: rest::is_throttled,
-                ..RestLimits::per_pair(Duration::from_secs(1))
-            },
-        }
+        spec::capabilities()
     }
 
     fn new_instance(&self) -> Box<dyn VenueAdapter> {

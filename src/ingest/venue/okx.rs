@@ -6,35 +6,27 @@
 //! that the venue no longer provides it.
 
 mod candles;
+pub(super) mod spec;
+mod tickers;
 
 use crate::fields::{
     FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
     symbol_of_assets,
 };
+use spec::{CHECKSUM_LEVELS, DISCONNECT_NOTICE_CODE, PAGE_SIZE};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::{
-    BookExtent, BookMessage, Capabilities, Channel, ChecksumResult, DecodeError,
-    LATEST_TRADES_COUNT, Paging, TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
+    BookMessage, Capabilities, Channel, ChecksumResult, DecodeError, LATEST_TRADES_COUNT,
+    TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
 use crate::book::Book;
 use crate::decimal::render;
 use crate::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, VenueId};
-use crate::rest::RestLimits;
-
-/// The maximum number of trades in one REST response.
-const PAGE_SIZE: usize = 100;
-/// The number of levels per side in the `books` channel.
-const BOOK_LEVELS: usize = 400;
-/// The number of levels per side that a checksum covers.
-const CHECKSUM_LEVELS: usize = 25;
-/// The code of the notice that the venue sends a minute before it closes a connection.
-const DISCONNECT_NOTICE_CODE: &str = "64008";
 
 #[derive(Debug)]
 pub struct Okx {
@@ -112,7 +104,7 @@ fn millis_to_us(text: &str) -> Option<u64> {
     text.parse::<u64>().ok()?.checked_mul(1_000)
 }
 
-pub(crate) fn parse_rest_response<'a, T: Deserialize<'a>>(
+fn parse_rest_response<'a, T: Deserialize<'a>>(
     channel: Channel,
     body: &'a [u8],
 ) -> Result<Vec<T>, DecodeError> {
@@ -243,28 +235,7 @@ fn checksum(book: &Book, instrument: &Instrument) -> u32 {
 
 impl VenueAdapter for Okx {
     fn capabilities(&self) -> Capabilities {
-        let carries_trades = self.carried_channel == Channel::Trade;
-        Capabilities {
-            venue: VenueId::Okx,
-            channels: if carries_trades { &[Channel::Trade] } else { &[Channel::Book] },
-            // The venue recommends fewer than thirty books per connection.
-            pairs_max: if self.carried_channel == Channel::Book { 29 } else { usize::MAX },
-            pairs_per_request: usize::MAX,
-            paging: Paging::Backwards(PAGE_SIZE as u64),
-            max_connection_age: None,
-            streams_instruments: false,
-            book_extent: BookExtent::Best(BOOK_LEVELS),
-            // The venue responds to every ping.
-            silence_max: Duration::from_secs(15),
-            // Testing a quiet connection by resubscribing to a book uses two of the 480 requests an hour that a
-            // connection may send.
-            probe_after_no_data_for: Duration::from_secs(30),
-            // The venue allows three connection attempts a second per IP address.
-            connect_every: Duration::from_secs(1),
-            connect_burst: 2,
-            message_every: None,
-            rest: RestLimits::per_pair(Duration::from_millis(200)),
-        }
+        spec::capabilities(self.carried_channel)
     }
 
     fn new_instance(&self) -> Box<dyn VenueAdapter> {

@@ -12,8 +12,6 @@ pub use scopes::{DeclaredScope, ScopeSettings};
 use crate::app::backup::BackupSettings;
 use crate::ingest::model::VenueId;
 use crate::ingest::settings::VenueSettings;
-use crate::ingest::venue::binance;
-use crate::ingest::venue::kraken::DEPTHS;
 use crate::storage::event_log;
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::fanout::Fanout;
@@ -314,12 +312,8 @@ fn venues(r: &Reader) -> Vec<VenueSettings> {
         settings.rest_url = url("rest", &settings.rest_url);
         settings.connects = asked.bool("enabled").example("true").default(true);
         settings.processes_sharing_ip = parse_client_count(&asked);
-        match venue {
-            VenueId::Kraken => settings.depth = parse_book_depth(&asked, "Kraken", &DEPTHS),
-            VenueId::Binance => {
-                settings.depth = parse_book_depth(&asked, "Binance", &binance::DEPTHS);
-            }
-            VenueId::Coinbase | VenueId::Okx => {}
+        if !venue.spec().book_depths.is_empty() {
+            settings.depth = parse_book_depth(&asked, venue.spec().title, venue.spec().book_depths);
         }
         settings
     };

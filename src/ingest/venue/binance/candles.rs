@@ -2,22 +2,15 @@
 //!
 //! A row is `[time, open, high, low, close, volume, end, quote volume, trades, taker buy volume, ..]`.
 
-use crate::candles::{
-    CandleList, CandleOffer, CandleRequest, Row, SETTLE_US, VenueCandle, parse_rows,
-};
+use super::spec::binance_pair_name;
+use crate::candles::{CandleApi, CandleList, CandleRequest, Row, VenueCandle, parse_rows};
 use crate::model::Symbol;
 use crate::venue::DecodeError;
-use crate::venue::binance::binance_pair_name;
 
-pub(super) const OFFER: CandleOffer = CandleOffer {
-    intervals: &[1, 5, 15, 60, 240, 1_440],
-    page_size: 1_000,
-    is_newest_only: false,
-    settle_us: SETTLE_US,
-};
+pub(super) const API: CandleApi = CandleApi { path, decode };
 
 /// Omits `startTime`, so that a short list means that the venue has no earlier candle.
-pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
+fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     let interval = match request.minutes {
         1_440 => "1d".to_owned(),
         minutes @ 60.. => format!("{}h", minutes / 60),
@@ -29,7 +22,7 @@ pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     format!("/api/v3/klines?symbol={pair}&interval={interval}&endTime={last_ms}&limit={limit}")
 }
 
-pub(super) fn decode(request: &CandleRequest, body: &[u8]) -> Result<CandleList, DecodeError> {
+fn decode(request: &CandleRequest, body: &[u8], _now_us: u64) -> Result<CandleList, DecodeError> {
     let candle = |row: &Row<'_>| {
         Ok(VenueCandle {
             quote_volume: Some(row.decimal(7)?),

@@ -2,21 +2,15 @@
 //!
 //! A row is `[time, low, high, open, close, volume]`, with unquoted numbers.
 
-use crate::candles::{CandleList, CandleOffer, CandleRequest, MINUTE_US, Row, parse_rows};
+use crate::candles::{CandleApi, CandleList, CandleRequest, Row, parse_rows};
 use crate::fields::format_dashed;
 use crate::model::Symbol;
 use crate::venue::DecodeError;
 use cryptorun_core::types::time::WallTime;
 
-pub(super) const OFFER: CandleOffer = CandleOffer {
-    intervals: &[1, 5, 15, 60, 1_440],
-    page_size: 300,
-    is_newest_only: false,
-    // The venue marks no candle as unfinished, and a candle that is late looks like an interval without trades.
-    settle_us: MINUTE_US,
-};
+pub(super) const API: CandleApi = CandleApi { path, decode };
 
-pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
+fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     // `end` is inclusive. For a single candle it is a second later, so that it differs from `start`.
     let start = WallTime(request.times_us.start / 1_000);
     let end = WallTime(request.times_us.end.saturating_sub(request.interval_us()) / 1_000);
@@ -25,7 +19,7 @@ pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     format!("/products/{product}/candles?granularity={seconds}&start={start}&end={end}")
 }
 
-pub(super) fn decode(request: &CandleRequest, body: &[u8]) -> Result<CandleList, DecodeError> {
+fn decode(request: &CandleRequest, body: &[u8], _now_us: u64) -> Result<CandleList, DecodeError> {
     let candle = |row: &Row<'_>| row.candle(1_000_000, [3, 2, 1, 4, 5]);
     let rows = parse_rows(body)?.iter().map(candle).collect::<Result<_, _>>()?;
     Ok(CandleList { rows, complete_us: request.times_us.clone() })

@@ -3,21 +3,17 @@
 //! A row is `[time, open, high, low, close, vwap, volume, count]`. The average price is rounded, so no quote volume is
 //! derived from it.
 
+use super::rest::parse_rest_result;
+use super::spec::{SPEC, is_tokenized, rest_name};
 use crate::candles::{
-    CandleList, CandleOffer, CandleRequest, Row, SETTLE_US, VenueCandle, malformed, parse_rows,
+    CandleApi, CandleList, CandleRequest, Row, VenueCandle, malformed, parse_rows,
 };
 use crate::model::Symbol;
-use crate::venue::kraken::rest::{is_tokenized, parse_rest_result, rest_name};
 use crate::venue::{Channel, DecodeError};
 
-pub(super) const OFFER: CandleOffer = CandleOffer {
-    intervals: &[1, 5, 15, 60, 240, 1_440],
-    page_size: 719,
-    is_newest_only: true,
-    settle_us: SETTLE_US,
-};
+pub(super) const API: CandleApi = CandleApi { path, decode };
 
-pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
+fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     // `since` is exclusive.
     let since = request.times_us.start.saturating_sub(request.interval_us()) / 1_000_000;
     let class = if is_tokenized(symbol) { "&asset_class=tokenized_asset" } else { "" };
@@ -25,11 +21,7 @@ pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     format!("/0/public/OHLC?pair={pair}&interval={minutes}&since={since}{class}")
 }
 
-pub(super) fn decode(
-    request: &CandleRequest,
-    body: &[u8],
-    now_us: u64,
-) -> Result<CandleList, DecodeError> {
+fn decode(request: &CandleRequest, body: &[u8], now_us: u64) -> Result<CandleList, DecodeError> {
     let result = parse_rest_result(Channel::Trade, body)?;
     let (_, list) = result.iter().find(|(key, _)| *key != "last").ok_or_else(malformed)?;
     let candle = |row: &Row<'_>| {
@@ -44,9 +36,9 @@ pub(super) fn decode(
     // A list that is not full has every candle of the last 720 intervals, even if it begins later.
     let window_us = unfinished_us
         .max(request.floor(now_us))
-        .saturating_sub(OFFER.page_size * request.interval_us());
+        .saturating_sub(SPEC.candle_offer.page_size * request.interval_us());
     let from_us = match opens().min() {
-        Some(first_us) if rows.len() as u64 > OFFER.page_size => first_us,
+        Some(first_us) if rows.len() as u64 > SPEC.candle_offer.page_size => first_us,
         first_us => first_us.unwrap_or(window_us).min(window_us),
     };
     Ok(CandleList { rows, complete_us: from_us..unfinished_us })

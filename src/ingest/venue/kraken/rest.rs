@@ -2,6 +2,7 @@
 //!
 //! REST uses its own pair names: `BTC/USD` is requested as `XBTUSD` and returned as `XXBTZUSD`.
 
+use super::spec::{PAGE_SIZE, SPEC, is_tokenized, rest_name};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -15,14 +16,10 @@ use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
 use crate::venue::{Channel, DecodeError, LATEST_TRADES_COUNT, TradeCursor, TradePage};
 use crate::venue_time::unix_seconds_us;
 
-/// The maximum number of trades in one response.
-const PAGE_SIZE: usize = 1000;
-
 pub(super) fn trades_path(symbol: &Symbol, since_us: u64) -> String {
     // The venue's cursor is exclusive and in nanoseconds, and our time may be rounded up, so start slightly earlier.
     // Trades that are listed again are deduplicated by id.
-    let since_ns =
-        since_us.saturating_sub(1 + VenueId::Kraken.time_tolerance_us()).saturating_mul(1_000);
+    let since_ns = since_us.saturating_sub(1 + SPEC.time_tolerance_us).saturating_mul(1_000);
     trades_query(symbol, &format!("since={since_ns}&count={PAGE_SIZE}"))
 }
 
@@ -48,24 +45,6 @@ pub(super) fn is_throttled(body: &[u8]) -> bool {
 pub(super) fn instrument_path(symbol: &Symbol) -> String {
     let class = if is_tokenized(symbol) { "&aclass_base=tokenized_asset" } else { "" };
     format!("/0/public/AssetPairs?pair={}{class}", rest_name(symbol))
-}
-
-/// Returns whether the pair's base asset is a tokenized share, such as `AAPLx`. REST lists such pairs only if their
-/// asset class is requested.
-pub(crate) fn is_tokenized(symbol: &Symbol) -> bool {
-    symbol.base().strip_suffix('x').is_some_and(|ticker| {
-        !ticker.is_empty() && !ticker.bytes().any(|byte| byte.is_ascii_lowercase())
-    })
-}
-
-/// Returns the pair's REST name, which uses the legacy codes `XBT` for BTC and `XDG` for DOGE.
-pub(crate) fn rest_name(symbol: &Symbol) -> String {
-    let old = |asset: &str| match asset {
-        "BTC" => "XBT".to_owned(),
-        "DOGE" => "XDG".to_owned(),
-        other => other.to_owned(),
-    };
-    format!("{}{}", old(symbol.base()), old(symbol.quote()))
 }
 
 #[derive(Deserialize)]
@@ -172,7 +151,7 @@ pub(super) fn decode_pairs(body: &[u8]) -> Result<Vec<Instrument>, DecodeError> 
     Ok(result.values().filter_map(pair).collect())
 }
 
-pub(crate) fn parse_rest_result(
+pub(super) fn parse_rest_result(
     channel: Channel,
     body: &[u8],
 ) -> Result<BTreeMap<String, &RawValue>, DecodeError> {

@@ -2,25 +2,16 @@
 //!
 //! A row is `[time, open, high, low, close, volume, _, quote volume, is finished]`.
 
-use crate::candles::{
-    CandleList, CandleOffer, CandleRequest, MINUTE_US, Row, SETTLE_US, VenueCandle,
-};
+use super::parse_rest_response;
+use super::spec::LIST_LAG_MAX_US;
+use crate::candles::{CandleApi, CandleList, CandleRequest, Row, VenueCandle};
 use crate::fields::format_dashed;
 use crate::model::Symbol;
-use crate::venue::okx::parse_rest_response;
 use crate::venue::{Channel, DecodeError};
 
-pub(super) const OFFER: CandleOffer = CandleOffer {
-    intervals: &[1, 5, 15, 60, 240, 1_440],
-    page_size: 300,
-    is_newest_only: false,
-    settle_us: SETTLE_US,
-};
+pub(super) const API: CandleApi = CandleApi { path, decode };
 
-/// A candle that is missing at the end of a list counts as late, not as empty, for this long.
-const LIST_LAG_MAX_US: u64 = 2 * MINUTE_US;
-
-pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
+fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     let bar = match request.minutes {
         // The days of `1D` begin at midnight in Hong Kong.
         1_440 => "1Dutc".to_owned(),
@@ -35,11 +26,7 @@ pub(super) fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     )
 }
 
-pub(super) fn decode(
-    request: &CandleRequest,
-    body: &[u8],
-    now_us: u64,
-) -> Result<CandleList, DecodeError> {
+fn decode(request: &CandleRequest, body: &[u8], now_us: u64) -> Result<CandleList, DecodeError> {
     let (mut rows, mut finished_to_us) = (Vec::new(), 0);
     for row in parse_rest_response::<Row<'_>>(Channel::Trade, body)? {
         let candle = row.candle(1_000, [1, 2, 3, 4, 5])?;

@@ -15,9 +15,6 @@ use std::time::Duration;
 const UNVERIFIED_STEP: Duration = Duration::from_secs(15);
 /// Feed delays are compared in steps of this size, so that similar ones tie.
 const DELAY_STEP: Duration = Duration::from_millis(100);
-/// Tie-break order of venues that are otherwise equally good.
-const VENUE_PRIORITY: [VenueId; 4] =
-    [VenueId::Kraken, VenueId::Okx, VenueId::Binance, VenueId::Coinbase];
 
 /// A clock error above this is reported as uncertain timing, because no network delay is this long.
 pub const UNCERTAIN_CLOCK_ERROR_US: u64 = 1_000_000;
@@ -46,7 +43,7 @@ impl HotTier {
                 unverified.as_millis() / UNVERIFIED_STEP.as_millis(),
                 delay.as_millis() / DELAY_STEP.as_millis(),
                 !was_preferred,
-                VENUE_PRIORITY.iter().position(|venue| *venue == source.venue),
+                source.venue.spec().priority,
             )
         });
         for of_symbol in all.chunk_by(|(_, a), (_, b)| map.configured(a) == map.configured(b)) {

@@ -272,13 +272,9 @@ impl Progress {
             return true;
         }
         if walk.is_truncated() {
-            let reason = match source.venue {
-                VenueId::Okx => {
-                    "okx lists the trades of about the last 80 days; for earlier ones, import its \
-                                 daily files with `cryptorun cold import`, or fetch candles"
-                        .to_owned()
-                }
-                venue => format!("{venue} lists no earlier trades of these pairs"),
+            let reason = match source.venue.spec().earlier_trades_advice {
+                Some(advice) => advice.to_owned(),
+                None => format!("{} lists no earlier trades of these pairs", source.venue),
             };
             outlook.omit(source, false, reason);
         }

@@ -39,7 +39,7 @@ pub fn is_same_trade(a: &Trade, b: &Trade) -> bool {
     };
     let price = equal(a.price, a.price_scale, b.price, b.price_scale);
     let qty = equal(a.qty, a.qty_scale, b.qty, b.qty_scale);
-    let time = a.at_us.abs_diff(b.at_us) <= a.source.venue.time_tolerance_us();
+    let time = a.at_us.abs_diff(b.at_us) <= a.source.venue.spec().time_tolerance_us;
     price && qty && time && a.taker == b.taker
 }
 

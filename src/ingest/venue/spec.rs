@@ -1,0 +1,43 @@
+//! Everything that differs between venues, as one value per venue. Each venue's `spec.rs` has its values.
+
+use super::{VenueAdapter, binance, coinbase, kraken, okx};
+use crate::candles::{CandleApi, CandleOffer};
+use crate::model::VenueId;
+use crate::tickers::TickerApi;
+
+pub struct VenueSpec {
+    /// The venue's name in messages.
+    pub title: &'static str,
+    pub ws_url: &'static str,
+    pub rest_url: &'static str,
+    /// The values of the setting `depth`; empty if the venue's books have no choice of depth.
+    pub book_depths: &'static [u16],
+    /// By how much a trade's timestamp may differ between the WebSocket stream and REST.
+    pub time_tolerance_us: u64,
+    /// Of two venues whose prices are equally good, the one with the lower number is preferred.
+    pub priority: u8,
+    /// The advice for a user who asks for earlier trades than REST lists, if the venue has another source of them.
+    pub earlier_trades_advice: Option<&'static str>,
+    pub candle_offer: CandleOffer,
+    /// The connections that a pair needs, first the one that carries trades.
+    pub(crate) connections: &'static [ConnectionKind],
+    pub(crate) candle_api: CandleApi,
+    pub(crate) ticker_api: TickerApi,
+}
+
+pub(crate) struct ConnectionKind {
+    /// The path below the WebSocket address, which may be empty.
+    pub path: &'static str,
+    pub new_adapter: fn() -> Box<dyn VenueAdapter>,
+}
+
+impl VenueId {
+    pub fn spec(self) -> &'static VenueSpec {
+        match self {
+            Self::Kraken => &kraken::spec::SPEC,
+            Self::Binance => &binance::spec::SPEC,
+            Self::Coinbase => &coinbase::spec::SPEC,
+            Self::Okx => &okx::spec::SPEC,
+        }
+    }
+}
