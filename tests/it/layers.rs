@@ -1,7 +1,8 @@
-//! Checks that the top-level modules of `core` and of the worker import each other in one direction only.
+//! Checks that the modules of the largest folders import each other in one direction only.
 
 use crate::printed_commands::source_files;
-use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Punct, TokenStream, TokenTree};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The modules of `core`, lowest layer first. Each module may import only the modules listed before it, so there can be
@@ -9,30 +10,114 @@ use std::path::Path;
 const CORE_LAYERS: &[&str] = &["types", "model", "machine", "controller", "wire"];
 const WORKER_LAYERS: &[&str] =
     &["run_blocking", "ingest", "storage", "replication", "scope", "tiers", "query", "api", "app"];
+const TIER_LAYERS: &[&str] = &[
+    "symbol_map",
+    "sources",
+    "venues",
+    "quality",
+    "ledger",
+    "prover",
+    "hot",
+    "fanout",
+    "coverage",
+    "context",
+    "universe",
+    "hot_scope",
+    "warm",
+    "cold",
+    "store",
+    "handle",
+];
+const ARCHIVE_LAYERS: &[&str] = &[
+    "InvalidOption",
+    "interval",
+    "fetch",
+    "imports",
+    "file",
+    "tables",
+    "delta",
+    "series",
+    "responses",
+    "factors",
+    "export",
+    "import",
+];
+const CONTROL_LAYERS: &[&str] = &[
+    "log",
+    "raft_log",
+    "peer_directory",
+    "problem",
+    "caller",
+    "routes",
+    "authz",
+    "drivers",
+    "settings",
+    "history",
+    "views",
+    "peer_rpc",
+    "validity",
+    "watch",
+    "service",
+    "peer_server",
+    "http",
+    "controller",
+    "detector",
+    "notifier",
+    "clock_sync",
+    "revocations",
+    "upkeep",
+    "metrics",
+    "decoders",
+    "run",
+];
+
+/// Each crate's folder, the module in it whose children are layered, and those layers.
+const PLACES: &[(&str, &[&str], &[&str])] = &[
+    ("src/core", &[], CORE_LAYERS),
+    ("src/worker", &[], WORKER_LAYERS),
+    ("src/worker", &["tiers"], TIER_LAYERS),
+    ("src/archive", &[], ARCHIVE_LAYERS),
+    ("src/control", &[], CONTROL_LAYERS),
+];
 
 #[test]
 fn layers_import_only_lower_layers() {
-    for (folder, layers) in [("src/core", CORE_LAYERS), ("src/worker", WORKER_LAYERS)] {
+    for (folder, parent, layers) in PLACES {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
         let (mut checked, mut violations) = (0, Vec::new());
-        for file in source_files(&root) {
+        for file in source_files(&root.join(parent.join("/"))) {
             let module = file.strip_prefix(&root).unwrap().with_extension("");
             let module: Vec<_> = module.iter().map(|it| it.to_str().unwrap()).collect();
             if module != ["lib"] && !module.contains(&"testkit") {
                 let source = std::fs::read_to_string(&file).unwrap();
-                let upward = upward_imports(layers, &module, &source).into_iter();
+                let upward = upward_imports(parent, layers, &module, &source).into_iter();
                 violations.extend(upward.map(|to| format!("{} imports {to}", file.display())));
                 checked += 1;
             }
         }
-        assert!(checked > 50, "only {checked} files were found in {folder}");
+        assert!(checked > 50, "only {checked} files were found in {folder} {parent:?}");
         assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
 }
 
 #[test]
+fn layers_below_the_crate_root_are_checked() {
+    let upward = |source| upward_imports(&["tiers"], TIER_LAYERS, &["tiers", "hot", "lag"], source);
+    for source in [
+        "use crate::tiers::cold;",
+        "use crate::{scope, tiers::{sources, cold::Folder}};",
+        "use super::super::cold;",
+    ] {
+        assert_eq!(upward(source), ["cold"], "{source}");
+    }
+    for source in ["use crate::api::cold;", "use super::cold;", "use crate::tiers::ledger;"] {
+        assert!(upward(source).is_empty(), "{source}");
+    }
+}
+
+#[test]
 fn upward_import_is_found_in_every_spelling() {
-    let upward = |source| upward_imports(CORE_LAYERS, &["model", "scope"], source);
+    let upward = |source| upward_imports(&[], CORE_LAYERS, &["model", "scope"], source);
     for source in [
         "use crate::wire::Status;",
         "use crate::{types::time, wire::{self, Status}};",
@@ -49,24 +134,27 @@ fn upward_import_is_found_in_every_spelling() {
     }
 }
 
-/// Returns the top-level modules and other crate-root names that a module imports from outside its own layer and the
-/// layers below it.
-fn upward_imports(layers: &[&str], module: &[&str], source: &str) -> Vec<String> {
-    let own = layers.iter().position(|layer| *layer == module[0]).expect("a listed layer");
-    let mut names = root_names(source.parse().unwrap(), module.len());
-    names.retain(|name| !layers[..=own].contains(&name.as_str()));
-    names
+/// Returns the names directly below `parent` that a module imports from outside its own layer and the layers below it.
+fn upward_imports(parent: &[&str], layers: &[&str], module: &[&str], source: &str) -> Vec<String> {
+    let own = layers.iter().position(|layer| *layer == module[parent.len()]);
+    let allowed = &layers[..=own.unwrap_or_else(|| panic!("{module:?} is in no listed layer"))];
+    let module: Vec<String> = module.iter().map(ToString::to_string).collect();
+    let paths = absolute_paths(source.parse().unwrap(), &module).into_iter();
+    let within = paths.filter(|path| path.len() > parent.len() && path[..parent.len()] == *parent);
+    let names = within.map(|mut path| path.swap_remove(parent.len()));
+    let upward: BTreeSet<_> = names.filter(|name| !allowed.contains(&name.as_str())).collect();
+    upward.into_iter().collect()
 }
 
-/// Returns the first segment of each path that reaches the crate's root from `depth` modules below it.
-fn root_names(source: TokenStream, depth: usize) -> Vec<String> {
+/// Returns each path that begins with `crate` or `super` in `module`, as seen from the crate's root.
+fn absolute_paths(source: TokenStream, module: &[String]) -> Vec<Vec<String>> {
     let tokens: Vec<TokenTree> = source.into_iter().collect();
     let is = |at: usize, text: &str| match tokens.get(at) {
         Some(TokenTree::Group(_)) | None => false,
         Some(token) => token.to_string() == text,
     };
     let starts_path = |at, word| is(at, word) && is(at + 1, ":") && is(at + 2, ":");
-    let (mut names, mut is_test_item) = (Vec::new(), false);
+    let (mut paths, mut is_test_item) = (Vec::new(), false);
     for (at, token) in tokens.iter().enumerate() {
         match token {
             TokenTree::Group(group) if is_test_item => {
@@ -80,23 +168,38 @@ fn root_names(source: TokenStream, depth: usize) -> Vec<String> {
                 is_test_item = true
             }
             TokenTree::Group(group) => {
-                let is_module = at >= 2 && is(at - 2, "mod");
-                names.extend(root_names(group.stream(), depth + usize::from(is_module)));
+                let inner = (at >= 2 && is(at - 2, "mod")).then(|| tokens[at - 1].to_string());
+                paths.extend(absolute_paths(group.stream(), &[module, inner.as_slice()].concat()));
             }
-            _ if starts_path(at, "crate") => names.extend(first_segments(&tokens[at + 3])),
-            _ if (0..depth).all(|step| starts_path(at + 3 * step, "super")) => {
-                names.extend(first_segments(&tokens[at + 3 * depth]));
+            _ if starts_path(at, "crate") => paths.extend(expand(&[], &tokens[at + 3..])),
+            _ if starts_path(at, "super") && !(at >= 3 && starts_path(at - 3, "super")) => {
+                paths.extend(expand(module, &tokens[at..]));
             }
             _ => {}
         }
     }
-    names
+    paths
 }
 
-/// Returns the token itself if it is a name, or the first segment of each path if it is a `{...}` import list.
-fn first_segments(token: &TokenTree) -> Vec<String> {
-    let TokenTree::Group(list) = token else { return vec![token.to_string()] };
-    let tokens: Vec<TokenTree> = list.stream().into_iter().collect();
-    let paths = tokens.split(|token| token.to_string() == ",");
-    paths.filter_map(<[_]>::first).flat_map(first_segments).collect()
+/// Returns the path with which `tokens` begin, below `base`; or each of its paths if it ends in a `{...}` import list.
+fn expand(base: &[String], tokens: &[TokenTree]) -> Vec<Vec<String>> {
+    let mut path = base.to_vec();
+    match tokens.first() {
+        None => return Vec::new(),
+        Some(TokenTree::Group(list)) => {
+            let tokens: Vec<TokenTree> = list.stream().into_iter().collect();
+            let items = tokens.split(|token| token.to_string() == ",");
+            return items.flat_map(|item| expand(base, item)).collect();
+        }
+        Some(token) if token.to_string() == "super" => drop(path.pop()),
+        Some(token) => path.push(token.to_string()),
+    }
+    match tokens {
+        [_, TokenTree::Punct(a), TokenTree::Punct(b), rest @ ..]
+            if [a, b].map(Punct::as_char) == [':'; 2] =>
+        {
+            expand(&path, rest)
+        }
+        _ => vec![path],
+    }
 }
