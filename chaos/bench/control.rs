@@ -240,5 +240,6 @@ fn print_progress(row: Row) -> Row {
         "{}, {} clients: p50 {p50_ms:.2} ms, {per_second:.0} op/s{ratio}",
         row.what, row.clients
     );
+    row.floor.iter().for_each(|floor| eprintln!("{floor}"));
     row
 }

@@ -3,6 +3,7 @@
 use crate::host::load_average;
 use crate::load::LoadResult;
 use serde::Serialize;
+use std::fmt;
 use std::time::Duration;
 
 /// The results of one system, one per round.
@@ -97,7 +98,16 @@ impl PerfThreshold {
         Self { text, aim, reached, holds: reached >= aim, limit: aim }
     }
 
-    /// Reports a missed aim, but fails only beyond `limit`. For an aim within the spread between machines or runs.
+    /// Reports a missed aim, and never fails. For a figure that follows the machine's speed; its job detects a regression
+    /// by the ratio to the last release.
+    #[must_use]
+    pub fn aim_only(self) -> Self {
+        let limit = if self.reached < self.aim { f64::MIN } else { f64::MAX };
+        self.failing_beyond(limit)
+    }
+
+    /// Reports a missed aim, but fails only beyond `limit`. The limit must not depend on the machine's speed, so the
+    /// figure is a ratio within one run, or is set by timers.
     #[must_use]
     pub fn failing_beyond(self, limit: f64) -> Self {
         Self { limit, ..self }
@@ -107,12 +117,19 @@ impl PerfThreshold {
         self.holds || (self.aim.min(self.limit)..=self.aim.max(self.limit)).contains(&self.reached)
     }
 
-    fn verdict(&self) -> String {
+    fn verdict(&self) -> &'static str {
         match (self.holds, self.passes()) {
-            (true, _) => "holds".to_owned(),
-            (false, true) => format!("missed, but within the limit of {:.3}", self.limit),
-            (false, false) => "FAILED".to_owned(),
+            (true, _) => "holds",
+            (false, true) => "missed",
+            (false, false) => "FAILED",
         }
+    }
+}
+
+/// The line that `.ci/record.py` and `beside_release.py` read.
+impl fmt::Display for PerfThreshold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}: {:.3}", self.verdict(), self.text, self.reached)
     }
 }
 
@@ -120,7 +137,7 @@ impl PerfThreshold {
 pub fn check_thresholds(load_before: f64, thresholds: &[PerfThreshold]) -> bool {
     println!("load {load_before:.1} before and {:.1} after", load_average());
     for threshold in thresholds {
-        println!("{}: {}: {:.3}", threshold.verdict(), threshold.text, threshold.reached);
+        println!("{threshold}");
     }
     thresholds.iter().all(PerfThreshold::passes)
 }
@@ -226,5 +243,14 @@ mod tests {
             assert_eq!((upper.passes(), lower.passes()), (passes, passes), "{reached}");
         }
         assert!(!PerfThreshold::at_most("", 2.0, 2.1).passes());
+    }
+
+    #[test]
+    fn missed_aim_is_printed_with_its_figure() {
+        let line = |reached| PerfThreshold::at_most("a ≤ 2", 2.0, reached).aim_only().to_string();
+        assert_eq!(
+            [1.0, 9.0, f64::NAN].map(line),
+            ["holds: a ≤ 2: 1.000", "missed: a ≤ 2: 9.000", "FAILED: a ≤ 2: NaN"]
+        );
     }
 }

@@ -16,7 +16,7 @@ import duckdb
 import polars
 
 from data_api import Worker
-from read_bench import command, import_history, worker_peaks
+from read_bench import command, figure, import_history, worker_peaks
 from world import REGIONS, Demo, check, demo
 
 ROWS = 3_000_000
@@ -59,7 +59,8 @@ class Meter:
         samples = [[self.measure(work) for work in (ours, *peers.values())] for _ in range(rounds)]
         own, *others = ([statistics.median(it) for it in zip(*each)] for each in zip(*samples))
         wall, client, workers = own
-        print(f"{label}: {wall:.3f} s, CPU {client + workers:.3f} s, of which {workers:.3f} s in the workers")
+        figure(f"{label}, in s", wall)
+        print(f"      CPU {client + workers:.3f} s, of which {workers:.3f} s in the workers")
         for name, (peer_wall, peer_cpu, _) in zip(peers, others, strict=True):
             ratios = f"{wall / peer_wall:.2f} and {(client + workers) / peer_cpu:.2f} times that"
             print(f"      {name}: {peer_wall:.3f} s, CPU {peer_cpu:.3f} s; ours are {ratios}", flush=True)

@@ -41,6 +41,12 @@ def seconds(work: Callable[[], object]) -> float:
     return time.perf_counter() - begun
 
 
+def figure(name: str, value: float, aim: float | None = None) -> None:
+    """Prints a figure for chaos/bench/beside_release.py, which compares it with the last release's."""
+    verdict = "measured" if aim is None else "holds" if value <= aim else "missed"
+    print(f"{verdict}: {name}{'' if aim is None else f' ≤ {aim}'}: {value:.3f}", flush=True)
+
+
 def command(world: Demo, *arguments: str) -> None:
     """Runs a command, and prints its peak memory. `time` starts it, because a child inherits this process's peak."""
     timed = ["time", "-f", "      %e s, client CPU %U + %S s, peak %M kB", "cryptorun", *arguments]
@@ -90,11 +96,10 @@ def factors(program: Path) -> None:
         p50, p99 = statistics.median(times), statistics.quantiles(times, n=100)[98]
         first = first_request_after_a_start(world, REGIONS[1])
         print(f"factors of {count} sources: p50 {p50:.1f} ms, p99 {p99:.1f} ms; the first request {first:.2f} s")
-        for aim, is_met in (("a p99 of at most 10 ms", p99 <= 10), ("a first request in at most 0.5 s", first <= 0.5)):
-            print(f"{'holds' if is_met else 'missed'}: the aim of {aim}")
-        # The first request computes every factor. A scan that did so again would exceed this limit.
-        check("a scan of 1,000 sources has a p99 of at most 100 ms", count >= 1_000 and p99 <= 100)
-        check("the first request after a start takes at most half of a client's timeout of 10 s", first <= 5)
+        check("the scan has 1,000 sources", count >= 1_000, count)
+        figure("a scan's p50 in ms", p50)
+        figure("a scan's p99 in ms", p99, aim=10)
+        figure("the first request after a start, in s", first, aim=0.5)
 
 
 def sparse_archive(folder: Path, pairs: int, columns: str, has_header: bool) -> Path:
