@@ -1,0 +1,22 @@
+name: Prepare
+description: Installs what the scripts need in the official Rust image, and restores the compiled dependencies.
+inputs:
+  cache:
+    description: The name of the cache. Jobs that build with the same profile share one.
+    required: true
+runs:
+  using: composite
+  steps:
+    - run: .ci/prepare
+      shell: bash
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 22
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none
+        micromamba-binary-path: /usr/local/bin/micromamba
+    - uses: Swatinem/rust-cache@v2
+      with:
+        shared-key: ${{ inputs.cache }}
+        cache-directories: target/released
