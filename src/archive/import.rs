@@ -6,10 +6,11 @@
 //! [`files`] unpacks the input, and [`table`] splits it into cells. [`rows`] and [`collect`] turn these into groups of
 //! trades, and [`candle_rows`] and [`candle_collect`] into groups of candles. The [`spool`] makes each [`batch`] for the
 //! table's writer from the groups of all files. The batches wait in a [`batch_file`] until every file has been read, and
-//! [`compare`] checks their trades against the stored ones.
+//! [`compare`] checks their trades against the stored ones. [`reading`] drives all of this for one file.
 
 pub mod batch;
 pub mod batch_file;
+pub mod batching;
 pub mod candle_batch;
 pub mod candle_collect;
 mod candle_columns;
@@ -25,6 +26,8 @@ mod instrument;
 mod json;
 pub mod numbers;
 mod packing;
+pub mod preview;
+pub mod reading;
 mod records;
 pub mod rows;
 pub mod source;

@@ -3,9 +3,6 @@
 //! Every file is parsed into batches before the first is sent, so that an unreadable file changes nothing.
 //! The holder decides which rows are new, so running the same command again completes an interrupted import.
 
-mod batching;
-mod preview;
-mod reading;
 mod summary;
 mod upload;
 mod writer;
@@ -14,11 +11,12 @@ pub use writer::ColdHolderClient;
 
 use super::parse_cold_scope;
 use crate::{CommandResult, Context, Exit, Failure};
-use batching::StagedRows;
 use clap::Args;
 use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, format_import_id};
+use cryptorun_archive::import::batching::StagedRows;
 use cryptorun_archive::import::columns::{ColumnOverrides, SidePerspective};
 use cryptorun_archive::import::numbers::DecimalSign;
+use cryptorun_archive::import::reading::{FileReport, InputFilter, read_file};
 use cryptorun_archive::import::source::{self, VenueName};
 use cryptorun_archive::import::times::{DayOrder, TimestampUnit, Zone};
 use cryptorun_archive::import::{ImportError, ImportOptions};
@@ -30,7 +28,6 @@ use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_view::client::query;
 use cryptorun_view::render::text::escape_hidden;
 use indicatif::{ProgressBar, ProgressStyle};
-use reading::{FileReport, InputFilter, read_file};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;

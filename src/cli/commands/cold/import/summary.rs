@@ -1,11 +1,11 @@
 //! Renders the detected file formats and the result of an import.
 
 use super::Report;
-use super::reading::{FileReport, ImportProblem};
 use crate::Failure;
 use crate::output::screen::Screen;
 use cryptorun_archive::import::candle_collect::CandleOmissions;
 use cryptorun_archive::import::numbers::DecimalSign;
+use cryptorun_archive::import::reading::{FileReport, ImportProblem};
 use cryptorun_archive::import::table::DetectedFormat;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{format_time, one_line};

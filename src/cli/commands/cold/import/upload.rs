@@ -3,13 +3,13 @@
 //! Each batch names the one before it if that is still unanswered, so the holder stores them in order, and none after
 //! one that it refused. After a transient failure, sending resumes with the first unanswered batch.
 
-use super::batching::temporary_file_error;
 use super::to_failure;
 use super::writer::ColdHolderClient;
 use crate::{Context, Failure};
 use bytes::Bytes;
 use cryptorun_archive::import::batch;
 use cryptorun_archive::import::batch_file::BatchFile;
+use cryptorun_archive::import::batching::temporary_file_error;
 use cryptorun_archive::import::columns::RowKind;
 use cryptorun_archive::import::spool::EncodedBatch;
 use cryptorun_core::wire::ImportedRows;

@@ -1,8 +1,8 @@
 //! A file's first and last row as they would be stored, formatted for display.
 
-use cryptorun_archive::file::SCALE;
-use cryptorun_archive::tables::candles::TableCandle;
-use cryptorun_archive::tables::trades::TableTrade;
+use crate::file::SCALE;
+use crate::tables::candles::TableCandle;
+use crate::tables::trades::TableTrade;
 use cryptorun_core::types::decimal::render;
 use cryptorun_core::types::time::WallTime;
 use serde::Serialize;

@@ -2,14 +2,14 @@
 
 use super::batching::StagedRows;
 use super::preview::RowPreview;
-use cryptorun_archive::import::candle_collect::{CandleCollector, CandleOmissions};
-use cryptorun_archive::import::candle_rows::{CandleReader, CandleState};
-use cryptorun_archive::import::collect::{CollectError, Collector};
-use cryptorun_archive::import::columns::{ColumnRole, RowKind};
-use cryptorun_archive::import::files::{ImportFile, is_by_pair, list_import_files};
-use cryptorun_archive::import::rows::{ImportReader, ImportRow};
-use cryptorun_archive::import::table::{DetectedFormat, ImportTable};
-use cryptorun_archive::import::{ImportError, ImportErrorKind, ImportOptions};
+use crate::import::candle_collect::{CandleCollector, CandleOmissions};
+use crate::import::candle_rows::{CandleReader, CandleState};
+use crate::import::collect::{CollectError, Collector};
+use crate::import::columns::{ColumnRole, RowKind};
+use crate::import::files::{ImportFile, is_by_pair, list_import_files};
+use crate::import::rows::{ImportReader, ImportRow};
+use crate::import::table::{DetectedFormat, ImportTable};
+use crate::import::{ImportError, ImportErrorKind, ImportOptions};
 use glob::Pattern;
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -1,12 +1,12 @@
 //! Turns the groups of rows of all files of an import into the batches to send.
 
-use cryptorun_archive::import::ImportError;
-use cryptorun_archive::import::batch::Group;
-use cryptorun_archive::import::batch_file::BatchFile;
-use cryptorun_archive::import::candle_batch::CandleGroup;
-use cryptorun_archive::import::collect::{CollectError, IdRuns};
-use cryptorun_archive::import::columns::RowKind;
-use cryptorun_archive::import::spool::Spool;
+use crate::import::ImportError;
+use crate::import::batch::Group;
+use crate::import::batch_file::BatchFile;
+use crate::import::candle_batch::CandleGroup;
+use crate::import::collect::{CollectError, IdRuns};
+use crate::import::columns::RowKind;
+use crate::import::spool::Spool;
 use std::io;
 
 /// The rows that have been read, and are not sent before every file is known to be readable.
