@@ -7,6 +7,7 @@
 
 mod error;
 mod https;
+mod read;
 pub mod transport;
 mod unknown_outcome;
 
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::wire::{Accepted, Problem};
 use cryptorun_platform::random::Random;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use read::Read;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
@@ -160,41 +161,17 @@ impl<E: From<ApiError>> Client<E> {
         Ok(sent?)
     }
 
+    /// Only the decoding is compiled for each `T`.
     async fn read<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
-        let hedge_after = self.hedge_after.filter(|_| request.method == Method::Get);
-        let first = hedge_after.map_or(0, |_| self.fastest_endpoint.load(Ordering::Relaxed));
-        let count = self.endpoints.len();
-        let (mut waiting, request) = ((first..first + count).map(|at| at % count), &request);
-        let ask =
-            |at: usize| async move { (at, self.try_endpoint(&self.endpoints[at], request).await) };
-        let (mut in_flight, mut tried) = (FuturesUnordered::new(), Vec::new());
+        let mut read = Read::new(self, &request);
         loop {
-            in_flight.extend(waiting.next().map(ask));
-            let next = match hedge_after.filter(|_| waiting.len() > 0) {
-                Some(delay) => match tokio::time::timeout(delay, in_flight.next()).await {
-                    Ok(next) => next,
-                    Err(_) => continue,
-                },
-                None => in_flight.next().await,
-            };
-            let Some((at, outcome)) = next else { return Err(unreachable_error(tried)) };
-            match outcome {
-                EndpointOutcome::Answer(reply) => match serde_json::from_slice(&reply.body) {
-                    Ok(value) => {
-                        if !in_flight.is_empty() {
-                            self.fastest_endpoint.store(at, Ordering::Relaxed);
-                        }
-                        return Ok(value);
-                    }
-                    Err(e) => tried.push(FailedEndpoint::new(
-                        &self.endpoints[at],
-                        format!("cannot decode its response: {e}"),
-                    )),
-                },
-                EndpointOutcome::Rejected(problem) => return Err(ApiError::Refused(problem)),
-                EndpointOutcome::Retryable(failure) | EndpointOutcome::Unknown(failure) => {
-                    tried.push(failure)
+            let body = read.next_response().await?;
+            match serde_json::from_slice(&body) {
+                Ok(value) => {
+                    read.accept();
+                    return Ok(value);
                 }
+                Err(error) => read.reject(&error),
             }
         }
     }
@@ -206,26 +183,21 @@ impl<E: From<ApiError>> Client<E> {
         path: &str,
         body: &impl Serialize,
     ) -> Result<Accepted, E> {
-        let accepted = self.send_change(method, path, body).await?;
+        let request = match method {
+            // A `DELETE` needs no body, because the path identifies its target.
+            Method::Get | Method::Delete => Request::new(method, path),
+            Method::Post => Request::new(method, path).json(body),
+        };
+        let accepted = self.send_change(request).await?;
         self.changed.store(true, Ordering::Relaxed);
         Ok(accepted)
     }
 
-    async fn send_change(
-        &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<Accepted, ApiError> {
+    async fn send_change(&self, request: Request) -> Result<Accepted, ApiError> {
         let key = self.idempotency_key.clone().unwrap_or_else(|| {
             format!("{:016x}{:016x}", self.random.next_u64(), self.random.next_u64())
         });
-        let request = Request::new(method, path).header("idempotency-key", &key);
-        let request = match method {
-            // A `DELETE` needs no body, because the path identifies its target.
-            Method::Get | Method::Delete => request,
-            Method::Post => request.json(body),
-        };
+        let request = request.header("idempotency-key", &key);
         let mut tried = Vec::new();
         for endpoint in &self.endpoints {
             match self.try_endpoint(endpoint, &request).await {

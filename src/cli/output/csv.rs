@@ -7,9 +7,13 @@ use serde_yaml_ng::Value;
 
 /// Returns the header line and the rows. Nested values are written as JSON.
 pub fn to_csv<T: Serialize>(value: &T) -> Result<(String, String), Failure> {
+    // The pretty form is that of `-o json`, so no further serializer is compiled for `T`.
+    json_to_csv(&serde_json::to_string_pretty(value).map_err(std::io::Error::other)?)
+}
+
+fn json_to_csv(json: &str) -> Result<(String, String), Failure> {
     // Parse into the YAML `Value` type, because it preserves field order.
-    let json = serde_json::to_string(value).map_err(std::io::Error::other)?;
-    let value: Value = serde_json::from_str(&json).map_err(std::io::Error::other)?;
+    let value: Value = serde_json::from_str(json).map_err(std::io::Error::other)?;
     let listed = ["rows", "sources", "scopes", "entries"]
         .into_iter()
         .find_map(|key| value.get(key)?.as_sequence());
