@@ -72,8 +72,10 @@ pub(super) fn update_ids(
         tx.prepare_cached(&format!("SELECT ids FROM {table} WHERE venue = ?1 AND symbol = ?2"))?;
     let known: Option<Vec<u8>> =
         get.query_row(params![venue, symbol], |row| row.get(0)).optional()?;
-    let mut ids =
-        known.and_then(|bytes| decode::<IdSet>(&bytes).ok()).unwrap_or_default().without(removed);
+    let mut ids = known.and_then(|bytes| decode::<IdSet>(&bytes).ok()).unwrap_or_default();
+    if !removed.is_empty() {
+        ids = ids.without(removed);
+    }
     ids.insert_all(added);
     let put = format!("INSERT OR REPLACE INTO {table} (venue, symbol, ids) VALUES (?1, ?2, ?3)");
     tx.prepare_cached(&put)?.execute(params![venue, symbol, &encode(&ids)[..]]).map(drop)
