@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any
 
 # They decide how every crate is built.
-WORKSPACE_FILES = ["Cargo.toml", "Cargo.lock", ".cargo/config.toml"]
+WORKSPACE_FILES = ["Cargo.toml", "Cargo.lock", ".cargo/config.toml", ".cargo/unoptimized-tests"]
 SCRIPTS = [".ci/common", ".ci/jobs"]
-TEST_FILE = re.compile(r"(^|/)tests/|[/_]tests\.rs$|/testkit\.rs$")
+TEST_FILE = re.compile(r"(^|/)tests/|[/_]tests\.rs$|/testkit(/|\.rs$)")
 
 
 @dataclass(frozen=True)

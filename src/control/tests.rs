@@ -5,9 +5,11 @@ mod approvals;
 mod clocks;
 mod configuration;
 mod dry_runs;
+mod examples;
 mod forwarding;
 mod metrics;
 mod notifications;
+#[cfg(feature = "openapi")]
 mod openapi;
 mod promotions;
 mod recorded_day;

@@ -29,3 +29,8 @@ pub use {
     },
     types::{clock_offset as offset, position, region, time, token},
 };
+
+/// As in the program. With the system's allocator, a third of the tests' time would go to it.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

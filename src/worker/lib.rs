@@ -21,6 +21,8 @@ pub mod query;
 pub mod replication;
 pub mod scope;
 pub mod storage;
+#[cfg(feature = "test-util")]
+pub mod testkit;
 pub mod tiers;
 
 pub use cryptorun_ingest as ingest;

@@ -2,6 +2,7 @@
 //!
 //! Whole clusters are tested by `cryptorun demo` and `chaos/e2e/scenarios`.
 
+mod alerts;
 mod bad_input;
 mod deploy;
 mod deployment_folder;

@@ -10,7 +10,6 @@ use axum::{Json, Router};
 use cryptorun_archive::import::batch::{Group, decode, encode_as_rows};
 use cryptorun_archive::import::candle_batch;
 use cryptorun_archive::imports::{self, ImportKind, ImportStatus};
-use cryptorun_archive::tables::external;
 use cryptorun_core::wire::{ImportedRows, Problem, SessionStatus};
 use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;

@@ -35,7 +35,8 @@ impl<'a, E: From<ApiError>> Read<'a, E> {
         let (client, request) = (self.client, self.request);
         loop {
             if let Some(at) = self.waiting.next().map(|at| at % client.endpoints.len()) {
-                let ask = async move { (at, client.try_endpoint(&client.endpoints[at], request).await) };
+                let ask =
+                    async move { (at, client.try_endpoint(&client.endpoints[at], request).await) };
                 self.in_flight.push(Box::pin(ask));
             }
             let next = match self.hedge_after.filter(|_| !self.waiting.is_empty()) {

@@ -1,10 +1,9 @@
 //! Generates `docs/openapi.json` from the route table and the API types, and checks that the file is current.
 //!
-//! Schemas come from the types (`core`'s `openapi` feature), and [`route_schema`] lists each route's request and response. To
-//! regenerate the file: `CRYPTORUN_WRITE_OPENAPI=1 cargo test -p cryptorun-control openapi`.
+//! Schemas come from the types (the feature `openapi`), and [`route_schema`] lists each route's request and response. To
+//! regenerate the file: `CRYPTORUN_WRITE_OPENAPI=1 .ci/full openapi`.
 
-pub mod examples;
-
+use super::examples;
 use crate::caller::{Exception, Permission};
 use crate::routes::{ROUTES, Route};
 use cryptorun_core::model::audit::{Proof, Signed};

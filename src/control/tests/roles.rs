@@ -1,6 +1,6 @@
 //! Tests that each route admits exactly the roles that the route table names.
 
-use super::openapi::examples;
+use super::examples;
 use super::world::{EAST, World, caller, config, person, worker};
 use crate::caller::{Caller, Exception, Permission};
 use crate::problem::ApiResult;

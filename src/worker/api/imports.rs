@@ -18,7 +18,6 @@ use cryptorun_archive::imports::{
 };
 use cryptorun_archive::responses::ImportProgress;
 use cryptorun_archive::tables::candles::CandleOrigin;
-use cryptorun_archive::tables::external;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::feature::{CHECKS_SINCE, UNIVERSE_SINCE};
 use cryptorun_core::types::symbol::Symbol;

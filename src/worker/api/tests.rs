@@ -1,37 +1,26 @@
-mod factors;
-mod fetches;
-mod imports;
-mod liquidity;
+#[cfg(feature = "openapi")]
 mod openapi;
-mod origins;
-mod quality;
-mod retention;
 
 use super::warm::unknown_symbol_error;
 use super::*;
-use crate::app::assembly::testkit::{EAST, TestWorkers, cold};
-use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::test_util::trade;
 use crate::replication::access::enforce_revocations;
-use crate::replication::access::tests::{directive, id, user_table};
 use crate::scope::roster::tests::chain;
+use crate::testkit::EAST;
+use crate::testkit::api::{get_text, make_resident, send, user, worker};
+use crate::testkit::fixtures::{directive, id, user_table};
 use crate::tiers::warm::batch::tests::row;
 use axum::body::Body;
-use axum::extract::ConnectInfo;
 use axum::http::{Method, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::revocation::RevokedCertificate;
-use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, PlainListener};
-use cryptorun_platform::pki::{Authority, Validity};
-use cryptorun_platform::tls::TlsFiles;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tower::ServiceExt as _;
 
 const DATA_ROUTES: [&str; 12] = [
     "/v1/data/candles?format=arrow",
@@ -48,37 +37,6 @@ const DATA_ROUTES: [&str; 12] = [
     "/v1/journal",
 ];
 
-/// Returns the API of a worker in `us-east-1` that serves `warm/global` and lets ana and ben read.
-async fn worker() -> (WorkerApi, tempfile::TempDir) {
-    let worker = TestWorkers::new().open(EAST, "BTC/USD").shared;
-    let cold = Directive { scope: cold(), ..directive(None) };
-    worker.session.direct(vec![directive(None), cold]);
-    worker.hot.on_stored(&[1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed)));
-    api_of(worker)
-}
-
-/// Wraps a worker in an API that the users ana and ben may read.
-fn api_of(worker: WorkerState) -> (WorkerApi, tempfile::TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("test.example", "trial").unwrap();
-    let hour = Validity::from_now(Duration::from_secs(3600));
-    let leaf =
-        authority.issue_with_hosts(&id(IdentityClass::Worker, "w"), &["localhost"], hour).unwrap();
-    leaf.write(&authority, folder.path()).unwrap();
-    worker.session.set_people(user_table(1, &[("ana", None), ("ben", None)]));
-    (WorkerApi::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
-}
-
-fn user(name: &str) -> SpiffeId {
-    id(IdentityClass::Person, name)
-}
-
-/// Sets a data residency rule: the data of the warm and the cold scope must stay in `us-east-1`.
-fn make_resident(api: &WorkerApi) {
-    let warm = Directive { rev: 2, ..directive(Some(EAST)) };
-    api.session.direct(vec![Directive { scope: cold(), ..warm.clone() }, warm]);
-}
-
 /// Serves `routes` on a free loopback port, and connects to it.
 async fn connect_to(routes: Router) -> TcpStream {
     let port =
@@ -86,19 +44,6 @@ async fn connect_to(routes: Router) -> TcpStream {
     let client = TcpStream::connect(port.addr()).await.unwrap();
     tokio::spawn(serve(port, routes, CancellationToken::new()));
     client
-}
-
-async fn send(api: &WorkerApi, who: SpiffeId, method: Method, path: &str) -> Response {
-    let peer = Peer::named(([127, 0, 0, 1], 1).into(), who);
-    let request = hyper::Request::builder().method(method).uri(path).extension(ConnectInfo(peer));
-    super::api_routes(api.clone()).oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
-}
-
-async fn get_text(api: &WorkerApi, who: SpiffeId, path: &str) -> (u16, String) {
-    let response = send(api, who, Method::GET, path).await;
-    let status = response.status().as_u16();
-    let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
-    (status, String::from_utf8_lossy(&body).into_owned())
 }
 
 #[tokio::test]

@@ -1,8 +1,6 @@
 //! Builds a worker from its settings and an [`Environment`], for both the real process and the simulator.
 
 mod running;
-#[cfg(test)]
-pub(crate) mod testkit;
 
 pub use running::RunningWorker;
 
@@ -87,9 +85,9 @@ pub struct Environment {
 pub struct Worker {
     pub shared: WorkerState,
     /// Set while the worker must reload to add or remove a scope: how long it waits for its turn.
-    pub(crate) reload_after: watch::Receiver<Option<Duration>>,
-    #[cfg(test)]
-    reporter: Arc<ReportSources>,
+    pub reload_after: watch::Receiver<Option<Duration>>,
+    #[cfg(feature = "test-util")]
+    pub(crate) reporter: Arc<ReportSources>,
     scope_jobs: Vec<Job>,
     /// Named background jobs, which are stopped together with the scopes.
     jobs: Jobs,
@@ -242,7 +240,7 @@ impl Worker {
         Ok(Self {
             shared,
             reload_after,
-            #[cfg(test)]
+            #[cfg(feature = "test-util")]
             reporter,
             scope_jobs: runners,
             jobs,

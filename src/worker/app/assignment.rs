@@ -4,9 +4,6 @@
 //! place. Only a new or removed scope needs a reload (`docs/adr/0015-pairs-change-in-place.md`); regions reload in turn,
 //! so the others keep ingesting.
 
-#[cfg(test)]
-mod tests;
-
 use crate::app::settings::WorkerSettings;
 use crate::query::worker_state::WorkerState;
 use crate::storage::save_json;
@@ -29,7 +26,7 @@ use tokio::time::{sleep, timeout};
 const ASSIGNMENT_FILE: &str = "assignment.json";
 /// The delay between the reloads of two regions' workers. It is long enough for one worker to stop, start and subscribe
 /// to its venues again.
-const RELOAD_STAGGER: Duration = Duration::from_secs(10);
+pub const RELOAD_STAGGER: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The last assignment of scopes and symbols that this worker received from the cluster.

@@ -208,7 +208,7 @@ fn ratio(part: u64, all: u64) -> f64 {
 impl WorkerState {
     /// Returns, for each tier and data origin, whether data arrives with more delay than `lag_threshold_ms` allows. The
     /// origin is a venue for the hot tier, and the lease holder's region for the other tiers.
-    pub(crate) fn lagging_links(&self) -> BTreeMap<(Tier, String), bool> {
+    pub fn lagging_links(&self) -> BTreeMap<(Tier, String), bool> {
         let (mut links, (active_active, active_passive)) = (BTreeMap::new(), self.lag_thresholds);
         for source in self.hot.current_sources().iter() {
             *links.entry((Tier::Hot, source.venue.to_string())).or_default() |=

@@ -38,10 +38,10 @@ pub struct ReadPool {
     file_cache: Arc<FileCache>,
 }
 
-#[cfg(test)]
+#[cfg(feature = "test-util")]
 impl ReadPool {
     /// Delays all reads until the permit is dropped.
-    pub(crate) async fn occupy(&self) -> tokio::sync::SemaphorePermit<'_> {
+    pub async fn occupy(&self) -> tokio::sync::SemaphorePermit<'_> {
         self.threads.acquire_many(THREADS_MAX as u32).await.unwrap()
     }
 }

@@ -4,8 +4,6 @@
 //! schedule, and more often while a check fails. Its scrub covers older data, using a bounded share of one core.
 
 mod enhanced_alerting;
-#[cfg(test)]
-mod tests;
 
 use crate::replication::peers::Regions;
 use crate::replication::protocol::COMPARE_ROWS;
@@ -23,10 +21,9 @@ use cryptorun_core::types::feature::{PAST_FAILURES_SINCE, STORAGE_CHECKS_SINCE};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_platform::boxed;
-use cryptorun_platform::lock;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::{Peer, ServiceError};
+use cryptorun_platform::{boxed, lock};
 use enhanced_alerting::EnhancedAlerting;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

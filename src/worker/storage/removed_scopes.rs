@@ -54,9 +54,9 @@ fn is_isolated(disk: &dyn Disk, region: &RegionName, scope: &ScopeId) -> io::Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::assembly::testkit::instant_writer;
     use crate::storage::event_log::EventLogSettings;
     use crate::storage::fenced_log::record::BatchKind;
+    use crate::testkit::instant_writer;
     use crate::tiers::warm::batch::tests::batch;
     use bytes::Bytes;
     use cryptorun_core::types::position::Position;

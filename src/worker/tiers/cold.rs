@@ -31,7 +31,7 @@ pub mod samples;
 pub mod sharing;
 pub mod storage;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod throttle;
 pub mod transfer;
 mod validator;
@@ -87,7 +87,7 @@ fn parse_source(name: &str) -> Option<Source> {
 }
 
 /// Converts a decimal to the tables' fixed scale, truncating extra digits.
-fn to_table_scale(mantissa: i128, scale: u8) -> i128 {
+pub(crate) fn to_table_scale(mantissa: i128, scale: u8) -> i128 {
     let finer = 10_i128.checked_pow(scale.saturating_sub(SCALE).into());
     let cut = finer.map_or(0, |finer| mantissa / finer);
     rescale(cut, scale.min(SCALE), SCALE).unwrap_or_default()

@@ -11,8 +11,6 @@ pub mod exchange;
 mod facts;
 pub mod log_scrubber;
 mod repair;
-#[cfg(test)]
-mod tests;
 
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;

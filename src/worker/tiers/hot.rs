@@ -347,7 +347,7 @@ impl HotTier {
     }
 
     /// Starts timing the lag of the ids that another region has announced.
-    pub(super) fn on_announced(&self, gained: &[(Source, IdRange)]) {
+    pub fn on_announced(&self, gained: &[(Source, IdRange)]) {
         let current = self.current_sources();
         let gained = gained.iter().filter(|(source, _)| current.contains(source));
         let (recent, now) = (self.recent(), self.now());

@@ -649,3 +649,27 @@ fn oldest_trades(
     }
     Ok(found)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingest::feed::Via;
+    use crate::testkit::{TestWorkersState, WEST, source};
+
+    #[test]
+    fn earlier_trades_become_overdue_after_the_backfill_grace() {
+        let (ledger, btc) = (Ledger::default(), source("BTC/USD"));
+        let trade = Trade { id: 50, ..TestWorkersState::default().issue_trade(btc.clone(), 1) };
+        ledger.record_events(&[FeedEvent::Trade(trade, Via::Feed)]);
+        let (available, lost) = (IdSet::span(10, 50), IdSet::new());
+        let theirs = SourceSummary { source: btc.clone(), available, lost, ends: None };
+        let (worker, conflicts, resident) = Default::default();
+        let summary = CoverageSummary { worker, sources: vec![theirs], conflicts, resident };
+        ledger.record_summary(&WEST.into(), summary, WallTime(0));
+        let at = |seconds| {
+            ledger.advance_expected_ranges(BootTime(0) + Duration::from_secs(seconds))[&btc].first
+        };
+        assert_eq!((at(0), at(14), ledger.overdue_ids(&btc).count()), (50, 50, 0));
+        assert_eq!((at(15), ledger.overdue_ids(&btc)), (10, IdSet::span(10, 49)));
+    }
+}

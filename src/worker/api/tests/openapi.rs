@@ -1,6 +1,6 @@
 //! Generates `docs/openapi-worker.json` from the table of routes and their response types.
 //!
-//! After a change: `CRYPTORUN_WRITE_OPENAPI=1 cargo test -p cryptorun-worker openapi`.
+//! After a change: `CRYPTORUN_WRITE_OPENAPI=1 .ci/full openapi`.
 
 use crate::api::routes::Route;
 use crate::api::{OPENAPI, routes};

@@ -1,40 +1,17 @@
 use super::*;
-use crate::app::assembly::testkit::{EAST, EU, WEST, warm};
 use crate::storage::fenced_log::fence::tests::Host;
-use cryptorun_core::controller::directive::{Directive, Want};
+use crate::testkit::fixtures::{directive, id, user_table};
+use crate::testkit::{EAST, EU, WEST, warm};
+use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::command::Renewed;
 use cryptorun_core::model::config::{ClusterId, Limits};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::session::SessionKey;
-use cryptorun_core::model::users::{Grant, PeopleTable, Person};
 use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_platform::clock::ManualClock;
 
-/// Returns an identity in the east region.
-pub(crate) fn id(class: IdentityClass, name: &str) -> SpiffeId {
-    SpiffeId::new("test.example", "trial", class, EAST, name).unwrap()
-}
-
 pub(crate) fn session() -> Arc<SessionState> {
     SessionState::new(Arc::new(ManualClock::new(WallTime(0))))
-}
-
-/// Returns a user table of readers, each optionally limited to one tier.
-pub(crate) fn user_table(version: u64, readers: &[(&str, Option<Tier>)]) -> KnownPeople {
-    let line = |(name, tier): &(&str, Option<Tier>)| {
-        let grants = vec![Grant { role: Role::Reader, tier: *tier, region: None }];
-        (OperatorId::from(*name), Person { grants })
-    };
-    let people = readers.iter().map(line).collect();
-    KnownPeople {
-        cluster: ClusterId(1),
-        table: PeopleTable { version, people, ..PeopleTable::default() },
-    }
-}
-
-pub(crate) fn directive(residency: Option<&str>) -> Directive {
-    let residency = residency.map(RegionName::from);
-    Directive { residency, cluster_version: 3, ..Directive::new(warm(), 1, Want::Idle) }
 }
 
 fn access(session: &Arc<SessionState>, home: Option<&str>) -> Arc<Access> {

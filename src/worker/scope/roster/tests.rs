@@ -1,7 +1,7 @@
 use super::file::ROSTER_FILE;
 use super::*;
-use crate::app::assembly::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, warm};
-use crate::storage::fenced_log::fence::tests::epoch_of;
+use crate::testkit::fixtures::epoch_of;
+use crate::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, warm};
 use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::controller::directive::HandOver;
 use cryptorun_core::model::checks::Check;

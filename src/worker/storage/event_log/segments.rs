@@ -68,7 +68,7 @@ impl SegmentStarts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::assembly::testkit::source;
+    use crate::testkit::source;
 
     /// Returns an index of ten segments, each with ten trades one second apart.
     fn ten_segments() -> SegmentStarts {

@@ -257,7 +257,7 @@ pub(crate) fn decode_fork_file(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), LogF
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::fenced_log::fence::tests::{epoch_of, token};
+    use crate::testkit::fixtures::{epoch_of, token};
     use crate::tiers::warm::batch::tests::{batch, row};
     use cryptorun_core::model::scope::Tier;
     use cryptorun_platform::disk::SimDisk;

@@ -658,7 +658,7 @@ fn decode_entry(body: &Bytes) -> Result<NewRecord, RecordError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::assembly::testkit::instant_writer;
+    use crate::testkit::instant_writer;
     use crate::tiers::warm::batch::tests::batch;
     use cryptorun_platform::disk::SimDisk;
     use cryptorun_platform::segments::{Owner, Settings};

@@ -200,7 +200,7 @@ impl<T: TierTables> SqliteStore<T> {
     }
 
     /// Returns the connection, for queries on the tier's own tables.
-    pub(crate) fn connection(&self) -> &Connection {
+    pub fn connection(&self) -> &Connection {
         &self.db
     }
 

@@ -219,10 +219,9 @@ pub(crate) fn to_table_candle(candle: &Candle) -> candles::TableCandle {
 mod tests {
     use super::*;
     use crate::replication::access::tests::session;
-    use crate::storage::fenced_log::fence::tests::{
-        CandleSink, Host, begin_epoch, epoch_of, token,
-    };
+    use crate::storage::fenced_log::fence::tests::{CandleSink, Host, begin_epoch};
     use crate::storage::fenced_log::record::BatchKind;
+    use crate::testkit::fixtures::{epoch_of, token};
     use crate::tiers::warm::batch::tests::{batch, row};
     use cryptorun_core::types::position::Position;
 

@@ -447,7 +447,7 @@ impl Copier {
     }
 
     /// Returns the files of a table's latest version.
-    pub(crate) async fn live_files(&self, table: &str) -> Result<Vec<DataFile>, StoreError> {
+    pub async fn live_files(&self, table: &str) -> Result<Vec<DataFile>, StoreError> {
         let live = self.query_table(table, VersionStore::live_files).await?;
         Ok(live.into_iter().map(|kept| kept.file).collect())
     }

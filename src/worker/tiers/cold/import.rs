@@ -182,11 +182,7 @@ pub struct ImportQueue {
 }
 
 impl ImportQueue {
-    pub(crate) fn add(
-        &self,
-        work: ImportJob,
-        answer: ImportResultSender,
-    ) -> Result<(), BatchImportError> {
+    pub fn add(&self, work: ImportJob, answer: ImportResultSender) -> Result<(), BatchImportError> {
         let mut waiting = lock(&self.waiting);
         if waiting.len() >= QUEUED_JOBS_MAX {
             return Err(BatchImportError::Busy);

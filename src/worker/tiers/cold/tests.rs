@@ -2,9 +2,9 @@
 
 mod assembled;
 mod datasets;
-pub(crate) mod external;
+mod external;
 mod full_disk;
-pub(crate) mod imports;
+mod imports;
 
 use super::closed::ClosedCandles;
 use super::copier::{Copier, MissingFile};
@@ -20,16 +20,16 @@ use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Side, Trade};
 use crate::ingest::test_util::source;
 use crate::replication::access::Access;
-use crate::replication::access::tests::{directive, session};
+use crate::replication::access::tests::session;
 use crate::replication::follower::{BlobCopier, FollowStep, Follower};
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::replication::server::DataService;
 use crate::scope::tier::{EventReader as _, Maintenance as _, PendingWrite, TierWriter as _};
 use crate::storage::event_log::{EventLog, EventLogSettings};
-use crate::storage::fenced_log::fence::tests::{epoch_of, token};
 use crate::storage::fenced_log::fence::{Sink, SinkConfig};
 use crate::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
+use crate::testkit::fixtures::{directive, epoch_of, token};
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -439,7 +439,7 @@ fn to_id_spans(ids: IdsBySource) -> Ids {
         .collect()
 }
 
-pub(crate) fn to_table_trade(trade: &model::Trade) -> TableTrade {
+pub fn to_table_trade(trade: &model::Trade) -> TableTrade {
     TableTrade {
         venue: trade.source.venue.as_str().into(),
         symbol: trade.source.symbol.clone(),

@@ -56,7 +56,7 @@ impl HotTier {
     }
 
     /// Makes the feeds follow the scopes' sources. Call this after the sources of a scope have changed.
-    pub(crate) fn follow_scopes(&self) {
+    pub fn follow_scopes(&self) {
         let mut removed = BTreeSet::new();
         self.subscriptions.send_modify(|subscriptions| {
             let mut next = Subscriptions::of(&self.config.scopes);

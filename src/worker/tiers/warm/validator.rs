@@ -4,8 +4,6 @@
 
 mod rows;
 mod samples;
-#[cfg(test)]
-mod tests;
 
 use crate::scope::validation::{CheckResults, PeerRegions, Validator};
 use crate::storage::codec::{decode, encode};
@@ -20,9 +18,8 @@ use bytes::Bytes;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::types::feature::CHECKS_SINCE;
-use cryptorun_platform::Platform;
-use cryptorun_platform::lock;
 use cryptorun_platform::net::ServiceError;
+use cryptorun_platform::{Platform, lock};
 use futures_util::future::join_all;
 use rows::BucketResult;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,13 @@
 use super::*;
-use crate::app::assembly::testkit::{EAST, WEST};
 use crate::storage::fenced_log::record::BatchKind::{self, Barrier, Data, EpochStart, Reopen};
 use crate::storage::findings::StoredPart;
+use crate::testkit::fixtures::{epoch_of, token};
+use crate::testkit::{EAST, WEST};
 use crate::tiers::warm::batch::tests::{batch, row};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::store::CandleDigest;
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::types::time::{Stamp, WallTime};
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{CrashSurvival, Disk, DiskFault, SimDisk};
 use cryptorun_platform::random::SeededRandom;
@@ -86,20 +87,6 @@ impl Host {
     pub(crate) fn crash(&mut self, keep: CrashSurvival) {
         self.disk.crash(keep);
         self.disk = self.disk.restarted();
-    }
-}
-
-pub(crate) fn token(epoch: u64) -> Token {
-    Token { incarnation: 0, epoch }
-}
-
-pub(crate) fn epoch_of(epoch: u64, region: &str, start: Position) -> Epoch {
-    Epoch {
-        token: token(epoch),
-        region: region.into(),
-        start,
-        at: Stamp::default(),
-        promotion: None,
     }
 }
 

@@ -1,8 +1,8 @@
 //! Cold tier tests on fully assembled workers.
 
-use super::imports::{batch, group_with_ids};
-use crate::app::assembly::testkit::{EAST, EU, TestWorkers, WEST, cold};
 use crate::app::run::WorkerError;
+use crate::testkit::imports::{batch, group_with_ids};
+use crate::testkit::{EAST, EU, TestWorkers, WEST, cold};
 use crate::tiers::cold::import::{BatchImportError, ImportJob};
 use crate::tiers::cold::replica::damage::DamageTotals;
 use cryptorun_core::model::checks::{Check, CheckResult};

@@ -1,82 +1,24 @@
 //! Tests of the table `external_candles`, and of the states of imports.
 
-use super::imports::{Holder, batch, group_with_ids, import_note};
+use super::imports::Holder;
 use super::*;
+use crate::testkit::imports::{
+    DAY_US, batch, candle_batch, daily, group_with_ids, import_note, stored_candles, stored_spans,
+};
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
 use cryptorun_archive::delta::version::ImportNote;
-use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
-use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
-use cryptorun_archive::tables::external;
 use std::ops::Range;
 
-pub(crate) const DAY_US: u64 = 86_400_000_000;
 /// 2023-01-01, in days since 1970.
 const FIRST_DAY: u64 = 19_358;
 const BTC: &str = "BTC/USD";
 
-/// Returns a daily candle for each of these days since 1970.
-pub(crate) fn daily(symbol: &str, days: Range<u64>) -> CandleGroup {
-    let symbol: Symbol = symbol.parse().unwrap();
-    let candle = |day: u64| TableCandle {
-        venue: "kraken".into(),
-        symbol: symbol.clone(),
-        open_us: day * DAY_US,
-        open: 5,
-        high: day.into(),
-        low: 2,
-        close: 7,
-        volume: 30,
-        quote_volume: None,
-        trades: day.is_multiple_of(2).then_some(day),
-        taker_buy_volume: None,
-        origin: CandleOrigin::File,
-        complete: true,
-        revision: 0,
-    };
-    let covers = Vec::from_iter(Some(days.start * DAY_US..days.end * DAY_US));
-    let rows = days.map(candle).collect();
-    CandleGroup { venue: "kraken".to_owned(), symbol, interval: Interval::Day, covers, rows }
-}
-
 /// Returns daily candles for days that count from [`FIRST_DAY`].
 fn days(symbol: &str, days: Range<u64>) -> CandleGroup {
     daily(symbol, FIRST_DAY + days.start..FIRST_DAY + days.end)
-}
-
-pub(crate) fn candle_batch(import: u64, groups: Vec<CandleGroup>) -> CandleBatch {
-    let note = ImportNote { kind: Some(ImportKind::Candles), ..import_note(import) };
-    CandleBatch {
-        groups,
-        origin: CandleOrigin::File,
-        note,
-        is_dry_run: false,
-        skips_conflicts: false,
-    }
-}
-
-/// Returns a region's daily candles of one symbol, in time order.
-pub(crate) fn stored_candles(copier: &Copier, symbol: &str, times: Range<u64>) -> Vec<TableCandle> {
-    let selection = Selection::of_sources([&format!("kraken:{symbol}")]).during(times);
-    let files = copier.versions.run_query_blocking(|store| {
-        store.files_during(EXTERNAL, WallTime(u64::MAX), &selection.times)
-    });
-    let read = |file| {
-        let file = copier.folder.open_file(EXTERNAL, &file).unwrap();
-        external::read(file, Interval::Day, &selection).unwrap()
-    };
-    let mut rows: Vec<_> = files.unwrap().into_iter().flat_map(read).collect();
-    rows.sort_by_key(|it| (it.open_us, it.origin));
-    rows
-}
-
-/// Returns the first day and the end of each of BTC/USD's spans, in days since 1970.
-pub(crate) fn stored_spans(copier: &Copier, versions: u64) -> Vec<(u64, u64)> {
-    let spans = copier.versions.run_query_blocking(|it| it.external_spans(versions)).unwrap();
-    let spans = spans.get("kraken:BTC/USD").into_iter().flatten();
-    spans.map(|it| (it.times.start / DAY_US, it.times.end / DAY_US)).collect()
 }
 
 fn spans(site: &Site, versions: u64) -> Vec<(u64, u64)> {

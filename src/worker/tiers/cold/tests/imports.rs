@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::query::history::TableSnapshot;
+use crate::testkit::imports::{batch, group_with_ids, import_note};
 use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
-use crate::tiers::cold::to_table_scale;
 use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::file::scan::Selection;
-use cryptorun_archive::import::batch::{Group, format_import_id};
+use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::trades::synthetic_ids::synthetic_id_at;
 use cryptorun_archive::tables::trades::{self, Taker, TradeValues as Row};
@@ -14,24 +14,6 @@ use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::segments;
 use proptest::prelude::*;
 use tokio::sync::oneshot;
-
-/// Returns an import group with the same trades that `Site::ingest_trades` produces.
-pub(crate) fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
-    let row = |id: u64| Row {
-        id,
-        at_us: 1_766_015_990_000_000 + id * 1_000_000,
-        price: to_table_scale(452_811, 1),
-        quantity: to_table_scale(5_100, 8),
-        taker: Taker::Buy,
-    };
-    let (venue, symbol) = ("kraken".parse().unwrap(), source().symbol);
-    Group {
-        venue,
-        symbol,
-        synthetic_id_ranges: Vec::new(),
-        trades: ids.into_iter().map(row).collect(),
-    }
-}
 
 /// Returns an import group whose trades have no ids, and are identified by time.
 fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
@@ -43,14 +25,6 @@ fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
 
 fn change_each(group: &mut Group, change: impl FnMut(&mut Row)) {
     group.trades.edit(|rows| rows.iter_mut().for_each(change));
-}
-
-pub(crate) fn import_note(import: u64) -> ImportNote {
-    ImportNote { id: format_import_id(import << 24), by: "ana".to_owned(), ..ImportNote::default() }
-}
-
-pub(crate) fn batch(import: u64, group: Group) -> ImportBatch {
-    ImportBatch { groups: vec![group], note: Some(import_note(import)), ..ImportBatch::default() }
 }
 
 /// A table writer with its region and fencing token.

@@ -1,19 +1,20 @@
 //! Tests of three workers whose pairs change while they run. The truth is the fake venue's list of trades.
 
-use crate::app::assembly::testkit::{
-    EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
-};
-use crate::ingest::feed::{Fact, FeedEvent};
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::IdRange;
-use crate::query::minutes::{self, ServedMinutes};
-use crate::tiers::coverage::StoredIds;
-use crate::tiers::warm::candle::CandleState;
 use cryptorun_core::model::config::market::{Assignment, Listing, Market};
 use cryptorun_core::model::universe::{UniverseRule, UniverseSpan};
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::CoverageState;
+use cryptorun_worker::app::assignment::RELOAD_STAGGER;
+use cryptorun_worker::ingest::feed::{Fact, FeedEvent};
+use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::model::IdRange;
+use cryptorun_worker::query::minutes::{self, ServedMinutes};
+use cryptorun_worker::testkit::{
+    EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
+};
+use cryptorun_worker::tiers::coverage::StoredIds;
+use cryptorun_worker::tiers::warm::candle::CandleState;
 
 const BTC: &str = "BTC/USD";
 const SOL: &str = "SOL/USD";
@@ -262,7 +263,7 @@ async fn only_a_removed_or_added_scope_asks_for_a_reload() {
     assignment.regions = REGIONS.map(Into::into).into();
     worker.shared.session.set_assignment(assignment);
     lab.run(1, &[]).await;
-    assert_eq!(*worker.reload_after.borrow(), Some(super::RELOAD_STAGGER));
+    assert_eq!(*worker.reload_after.borrow(), Some(RELOAD_STAGGER));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,11 +2,11 @@
 
 use super::quality::{add_earlier_trades, candles, get, import, start_workers};
 use super::*;
-use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use cryptorun_archive::responses::{DataCandles, DataTrades};
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
+use cryptorun_worker::testkit::{REGIONS, START_MS, WEST, source, warm};
 
 const BTC: &str = "BTC/USD";
 const MINUTE_MS: u64 = 60_000;

@@ -6,11 +6,11 @@ mod split_brain;
 mod stores;
 mod table_logs;
 
-use crate::app::assembly::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, source, warm};
-use crate::storage::findings::StoredPart;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::disk::{self, Disk, SimDisk};
+use cryptorun_worker::storage::findings::StoredPart;
+use cryptorun_worker::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, source, warm};
 use std::path::{Path, PathBuf};
 
 const BTC: &str = "BTC/USD";

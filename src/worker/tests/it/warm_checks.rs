@@ -1,12 +1,12 @@
-use crate::app::assembly::testkit::{
-    EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
-};
-use crate::tiers::warm::batch::encode_row;
-use crate::tiers::warm::candle::Candle;
-use crate::tiers::warm::store::CandleStore;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
+use cryptorun_worker::testkit::{
+    EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
+};
+use cryptorun_worker::tiers::warm::batch::encode_row;
+use cryptorun_worker::tiers::warm::candle::Candle;
+use cryptorun_worker::tiers::warm::store::CandleStore;
 use std::sync::atomic::Ordering;
 
 const BTC: &str = "BTC/USD";

@@ -1,14 +1,5 @@
 //! Tests of the look-back and of requested fetches, on assembled workers with a mock of Kraken's REST API.
 
-use super::{api_of, user};
-use crate::api::{WorkerApi, api_routes};
-use crate::app::assembly::testkit::{EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, warm};
-use crate::ingest::history::VenueHistory;
-use crate::ingest::model::VenueId;
-use crate::ingest::rest::RestClient;
-use crate::ingest::settings::VenueSettings;
-use crate::replication::access::tests::user_table;
-use crate::tiers::cold::{EXTERNAL, TRADES};
 use async_trait::async_trait;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
@@ -23,6 +14,15 @@ use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::web::Web;
+use cryptorun_worker::api::{WorkerApi, api_routes};
+use cryptorun_worker::ingest::history::VenueHistory;
+use cryptorun_worker::ingest::model::VenueId;
+use cryptorun_worker::ingest::rest::RestClient;
+use cryptorun_worker::ingest::settings::VenueSettings;
+use cryptorun_worker::testkit::api::{api_of, user};
+use cryptorun_worker::testkit::fixtures::user_table;
+use cryptorun_worker::testkit::{EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, warm};
+use cryptorun_worker::tiers::cold::{EXTERNAL, TRADES};
 use hyper::{Request, Response};
 use serde_json::{Value, json};
 use std::io;
@@ -419,7 +419,7 @@ async fn requested_trades_continue_under_the_next_holder() {
         .versions
         .run_query_blocking(|it| it.ids(TRADES))
         .unwrap();
-    assert_eq!(ids["kraken:XRP/USD"], crate::ingest::ids::IdSet::span(500, 12_344));
+    assert_eq!(ids["kraken:XRP/USD"], cryptorun_worker::ingest::ids::IdSet::span(500, 12_344));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,17 @@
-use super::*;
-use crate::app::assembly::testkit::{
-    EAST, EU, REGIONS, TestWorkers, TestWorkersState, WEST, cold, source, warm,
-};
-use crate::ingest::feed::Via;
-use crate::ingest::model::{IdRange, Trade};
-use crate::scope::conflict::Decider;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
 use cryptorun_platform::disk::Disk;
+use cryptorun_worker::ingest::feed::{FeedEvent, Via};
+use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::model::{IdRange, Trade};
+use cryptorun_worker::scope::conflict::Decider;
+use cryptorun_worker::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, source, warm};
+use cryptorun_worker::tiers::ledger::Ledger;
+use std::time::Duration;
+use tokio::time::sleep;
 
 const BTC: &str = "BTC/USD";
 const ETH: &str = "ETH/USD";
@@ -84,23 +89,6 @@ async fn quiet_pairs_earlier_trades_reach_the_holder_in_time() {
     lab.run(200, &[BTC]).await;
     assert_eq!(REGIONS.map(|region| lab.consistency_error_count(region, "coverage")), [0; 3]);
     lab.assert_matches_venue(ETH).await;
-}
-
-#[test]
-fn earlier_trades_become_overdue_after_the_backfill_grace() {
-    let (ledger, btc) = (Ledger::default(), source(BTC));
-    let trade = Trade { id: 50, ..TestWorkersState::default().issue_trade(btc.clone(), 1) };
-    ledger.record_events(&[FeedEvent::Trade(trade, Via::Feed)]);
-    let (available, lost) = (IdSet::span(10, 50), IdSet::new());
-    let theirs = exchange::SourceSummary { source: btc.clone(), available, lost, ends: None };
-    let (worker, conflicts, resident) = Default::default();
-    let summary = exchange::CoverageSummary { worker, sources: vec![theirs], conflicts, resident };
-    ledger.record_summary(&WEST.into(), summary, WallTime(0));
-    let at = |seconds| {
-        ledger.advance_expected_ranges(BootTime(0) + Duration::from_secs(seconds))[&btc].first
-    };
-    assert_eq!((at(0), at(14), ledger.overdue_ids(&btc).count()), (50, 50, 0));
-    assert_eq!((at(15), ledger.overdue_ids(&btc)), (10, IdSet::span(10, 49)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,13 +2,13 @@
 //! merge.
 
 use super::*;
-use crate::replication::forks;
-use crate::tiers::cold::import::{ImportJob, ImportJobResult};
-use crate::tiers::cold::tests::imports::{batch, group_with_ids, import_note};
 use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_client::session::client::Reporter as _;
 use cryptorun_core::model::reconcile::{End, ForksByRegion, Order, digest};
 use cryptorun_core::model::report::ScopeReport;
+use cryptorun_worker::replication::forks;
+use cryptorun_worker::testkit::imports::{batch, group_with_ids, import_note};
+use cryptorun_worker::tiers::cold::import::{ImportJob, ImportJobResult};
 
 async fn report(lab: &TestWorkers, region: &str) -> ScopeReport {
     lab.site(region).reporter.report().await.scopes.remove(&cold()).unwrap()

@@ -3,8 +3,8 @@
 use cryptorun_core::model::slo::Objective;
 use serde_yaml_ng::Value;
 
-const RULES: &str = include_str!("../../../../config/prometheus/alerts.yaml");
-const TESTS: &str = include_str!("../../../../config/prometheus/alerts.test.yaml");
+const RULES: &str = include_str!("../../config/prometheus/alerts.yaml");
+const TESTS: &str = include_str!("../../config/prometheus/alerts.test.yaml");
 const FIRING_ALERTS_QUERY: &str = r#"count by (alertname) (ALERTS{alertstate="firing"})"#;
 
 fn items(list: &Value) -> &[Value] {

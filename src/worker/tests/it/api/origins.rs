@@ -2,15 +2,15 @@
 
 use super::quality::{get, run_import_job};
 use super::*;
-use crate::app::assembly::testkit::{START_MS, WEST, source, warm};
-use crate::ingest::model::Trade;
-use crate::tiers::cold::import::{CandleBatch, ImportJob};
-use crate::tiers::cold::tests::external::candle_batch;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandle, DataCandles};
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_core::types::quality::Quality;
+use cryptorun_worker::ingest::model::Trade;
+use cryptorun_worker::testkit::imports::candle_batch;
+use cryptorun_worker::testkit::{START_MS, WEST, source, warm};
+use cryptorun_worker::tiers::cold::import::{CandleBatch, ImportJob};
 use std::ops::Range;
 
 pub(super) const BTC: &str = "BTC/USD";

@@ -2,17 +2,17 @@
 
 use super::quality::{add_earlier_trades, get, import, start_workers};
 use super::*;
-use crate::app::assembly::testkit::{EU, REGIONS, START_MS, WEST};
-use crate::replication::forks;
-use crate::tiers::cold::import::{BatchImportError, BatchOrder, ImportJob};
-use crate::tiers::cold::tests::external::{
-    DAY_US, candle_batch, daily, stored_candles, stored_spans,
-};
-use crate::tiers::cold::{CANDLES, INTERVALS};
 use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{ImportPhase, ImportStatus};
 use cryptorun_core::model::reconcile::{Order, digest};
+use cryptorun_worker::replication::forks;
+use cryptorun_worker::testkit::imports::{
+    DAY_US, candle_batch, daily, stored_candles, stored_spans,
+};
+use cryptorun_worker::testkit::{EU, REGIONS, START_MS, WEST};
+use cryptorun_worker::tiers::cold::import::{BatchImportError, BatchOrder, ImportJob};
+use cryptorun_worker::tiers::cold::{CANDLES, INTERVALS};
 
 const BTC: &str = "BTC/USD";
 const TODAY: u64 = START_MS * 1000 / DAY_US;

@@ -1,13 +1,13 @@
 //! Tests of the liquidity route, and of the table `liquidity` on assembled workers.
 
 use super::*;
-use crate::app::assembly::testkit::{WEST, source};
-use crate::tiers::cold::LIQUIDITY;
-use crate::tiers::sources::SourceSet;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::tables::liquidity::{self, HotLiquidity, Liquidity};
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_platform::disk::Disk;
+use cryptorun_worker::testkit::{WEST, source};
+use cryptorun_worker::tiers::cold::LIQUIDITY;
+use cryptorun_worker::tiers::sources::SourceSet;
 
 #[tokio::test(start_paused = true)]
 async fn liquidity_is_filtered_and_stays_in_its_home_region() {

@@ -3,13 +3,13 @@
 use super::origins::{BTC, HOUR_US, LIVE_US, MINUTE_US, Market};
 use super::quality::{factors, get, import, start_workers};
 use super::*;
-use crate::app::assembly::testkit::{START_MS, WEST, source};
-use crate::ingest::model::Trade;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataFactors, FactorRow};
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_worker::ingest::model::Trade;
+use cryptorun_worker::testkit::{START_MS, WEST, source};
 
 async fn rows(lab: &TestWorkers, query: &str) -> Vec<FactorRow> {
     get::<DataFactors>(lab, WEST, &format!("/v1/data/factors?{query}")).await.rows

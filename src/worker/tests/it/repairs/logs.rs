@@ -1,10 +1,10 @@
 //! Tests of damage to the event log, the scopes' batch logs, and `coverage.json`, the record of received trade ids.
 
 use super::*;
-use crate::ingest::feed::FeedEvent;
-use crate::ingest::ids::IdSet;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::segments::LogOffset;
+use cryptorun_worker::ingest::feed::FeedEvent;
+use cryptorun_worker::ingest::ids::IdSet;
 
 fn segment_path(folder: &str, number: u64) -> PathBuf {
     Path::new(folder).join(format!("{number:020}.seg"))

@@ -1,17 +1,17 @@
 //! Tests that the completeness and age reported by the routes agree with the venue's own trade list.
 
 use super::*;
-use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::Trade;
-use crate::tiers::cold::import::{ImportBatch, ImportJob};
-use crate::tiers::cold::writer;
-use crate::tiers::sources::SourceSet;
 use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades, FactorRow};
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
+use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::model::Trade;
+use cryptorun_worker::testkit::{REGIONS, START_MS, WEST, source, warm};
+use cryptorun_worker::tiers::cold::import::{ImportBatch, ImportJob};
+use cryptorun_worker::tiers::cold::writer;
+use cryptorun_worker::tiers::sources::SourceSet;
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::Ordering;

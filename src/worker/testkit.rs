@@ -1,14 +1,17 @@
 //! Test harness that runs three workers in one process on paused time, with a fake control plane and a fake venue.
 
-use super::{Environment, RunningWorker, Worker};
+pub mod api;
+pub mod fixtures;
+pub mod imports;
+
+use crate::app::assembly::{Environment, RunningWorker, Worker};
 use crate::app::assignment::KnownAssignment;
 use crate::app::run::WorkerError;
 use crate::app::settings::read_worker_text;
 use crate::ingest::feed::{Fact, FeedEvent, FeedReport, Latest, Via};
 use crate::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::VenueId;
-use crate::ingest::model::{IdRange, Side, Source, Trade};
+use crate::ingest::model::{IdRange, Side, Source, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::sequence::ResumePoints;
 use crate::ingest::session::Feed;
@@ -16,7 +19,6 @@ use crate::ingest::settings::VenueSettings;
 use crate::query::minutes;
 use crate::query::worker_state::WorkerState;
 use crate::replication::server::DataService;
-use crate::storage::fenced_log::fence::tests::epoch_of;
 use crate::storage::fenced_log::sqlite::{SqliteStore, TierTables};
 use crate::tiers::cold::transfer::FILES_STREAM_KIND;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
@@ -54,6 +56,7 @@ use cryptorun_platform::net::{CallError, Duplex, Peer, PeerHandler, Peers};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
+use fixtures::epoch_of;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -176,9 +179,15 @@ impl TestRegion {
     }
 }
 
+impl Default for TestWorkers {
+    fn default() -> Self {
+        Self { started_at: Instant::now(), state: Arc::default() }
+    }
+}
+
 impl TestWorkers {
     pub fn new() -> Self {
-        Self { started_at: Instant::now(), state: Arc::default() }
+        Self::default()
     }
 
     /// Starts three workers with the given symbols, and grants the warm and cold scopes to `EAST`.

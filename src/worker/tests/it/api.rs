@@ -1,0 +1,19 @@
+//! Tests of the data API.
+
+mod factors;
+mod fetches;
+mod imports;
+mod liquidity;
+mod origins;
+mod quality;
+mod retention;
+
+use axum::http::Method;
+use cryptorun_archive::import::batch::Group;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::HotStream;
+use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_worker::testkit::api::{api_of, get_text, make_resident, send, user, worker};
+use cryptorun_worker::testkit::fixtures::id;
+use cryptorun_worker::testkit::{EAST, TestWorkers, cold};
+use std::time::Duration;

@@ -1,0 +1,12 @@
+//! Tests that run assembled workers for minutes or days of paused time. They are integration tests because those link
+//! the optimized library, whereas the unit tests compile it again without optimization.
+
+mod api;
+mod assignment;
+mod coverage;
+mod repairs;
+mod warm_checks;
+
+/// As in the program. With the system's allocator, a quarter of the time would go to it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
