@@ -30,7 +30,7 @@ pub use {
     types::{clock_offset as offset, position, region, time, token},
 };
 
-/// As in the program. With the system's allocator, a third of the tests' time would go to it.
+/// As in the program. The tests copy the state machine often, which makes many small allocations.
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -7,6 +7,6 @@ mod coverage;
 mod repairs;
 mod warm_checks;
 
-/// As in the program. With the system's allocator, a quarter of the time would go to it.
+/// As in the program. Workers make many small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
