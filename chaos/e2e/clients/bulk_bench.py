@@ -59,8 +59,9 @@ class Meter:
         samples = [[self.measure(work) for work in (ours, *peers.values())] for _ in range(rounds)]
         own, *others = ([statistics.median(it) for it in zip(*each)] for each in zip(*samples))
         wall, client, workers = own
-        figure(f"{label}, in s", wall)
-        print(f"      CPU {client + workers:.3f} s, of which {workers:.3f} s in the workers")
+        # A machine's speed can change by half within a minute, and the peer's time changes with it.
+        figure(f"{label}, as a multiple of {next(iter(peers))}'s time", wall / others[0][0])
+        print(f"      {wall:.3f} s, CPU {client + workers:.3f} s, of which {workers:.3f} s in the workers")
         for name, (peer_wall, peer_cpu, _) in zip(peers, others, strict=True):
             ratios = f"{wall / peer_wall:.2f} and {(client + workers) / peer_cpu:.2f} times that"
             print(f"      {name}: {peer_wall:.3f} s, CPU {peer_cpu:.3f} s; ours are {ratios}", flush=True)
