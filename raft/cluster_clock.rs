@@ -3,6 +3,9 @@
 //! A node and the worker on the same host share one clock, so they cannot detect its error by comparing their times.
 //! This module therefore records each peer's wall time and extrapolates it with this host's boot clock. A jump of any
 //! single wall clock does not change the result.
+//!
+//! Several hosts can share a wrong time source. So a single node's clock wins if the venues' timestamps confirm it and
+//! contradict the majority. The venues only choose among the nodes' clocks: a delayed feed must not set the time.
 
 use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, CLOCK_WARN_MS};
 use cryptorun_core::types::clock_offset::Offset;
@@ -12,6 +15,12 @@ use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+/// The venues confirm a clock that is this close to their time, which lags by the feeds' delay. They contradict a clock
+/// that is twice as far off.
+const VENUE_TOLERANCE_MS: u64 = CLOCK_CRITICAL_MS;
+/// How long a report of the venues' time counts.
+const VENUE_READING_TTL: Duration = Duration::from_secs(60);
 
 /// A clock that reports the host's wall time, unless a majority of the nodes disagrees with the host. In that case it
 /// reports the median of the nodes' times.
@@ -26,6 +35,8 @@ struct PeerClocks {
     readings: BTreeMap<u64, PeerClockReading>,
     /// The number of peers needed to outvote this host's clock.
     majority: usize,
+    /// The venues' time according to the workers of each peer, and under `None` according to this node's own.
+    venue_readings: BTreeMap<Option<u64>, PeerClockReading>,
 }
 
 struct PeerClockReading {
@@ -61,6 +72,19 @@ impl ClusterClock {
         lock(&self.peers).readings.insert(node, reading);
     }
 
+    /// Records the venues' time as a worker has just reported it: to `peer`, or with `None` to this node.
+    pub fn record_venue_time(&self, peer: Option<u64>, wall: WallTime) {
+        let reading = PeerClockReading { wall, at: self.host.boot(), uncertainty_ms: 0 };
+        lock(&self.peers).venue_readings.insert(peer, reading);
+    }
+
+    /// Returns the venues' time according to this node's own workers.
+    pub fn venue_time(&self) -> Option<WallTime> {
+        let (now, peers) = (self.host.boot(), lock(&self.peers));
+        let recent = peers.venue_readings.get(&None).filter(|it| now - it.at < VENUE_READING_TTL);
+        recent.map(|it| it.wall + Millis::from(now - it.at))
+    }
+
     /// Returns whether this host's clock is so far off that its node must not lead.
     pub fn is_host_wrong(&self) -> bool {
         self.correction(self.host.wall()).lower_bound_ms() > CLOCK_CRITICAL_MS
@@ -85,7 +109,14 @@ impl ClusterClock {
             let mut same_side = offsets.iter().filter(|it| it.ms.signum() == sign);
             same_side.nth(peers.majority.checked_sub(1)?).copied()
         };
-        median(1).or_else(|| median(-1)).unwrap_or_default()
+        let agreed = median(1).or_else(|| median(-1)).unwrap_or_default();
+        let recent = peers.venue_readings.values().filter(|it| now - it.at < VENUE_READING_TTL);
+        // The latest reading is the one that was delayed least.
+        let Some(venues) = recent.map(|it| it.offset(host, now).ms).max() else { return agreed };
+        let error = |it: &Offset| it.ms.abs_diff(venues);
+        let mut clocks = [Offset::default()].into_iter().chain(offsets);
+        let confirmed = clocks.find(|it| error(it) <= VENUE_TOLERANCE_MS);
+        confirmed.filter(|_| error(&agreed) > 2 * VENUE_TOLERANCE_MS).unwrap_or(agreed)
     }
 }
 
@@ -170,6 +201,23 @@ mod tests {
             wall_time_off_by(600_020),
             "a clock within its target is not corrected"
         );
+    }
+
+    #[test]
+    fn venues_choose_the_one_correct_clock_but_never_set_the_time() {
+        for ms in [3_000, -150_000, EIGHT_HOURS_MS] {
+            let ((_, right), (host, wrong)) = (clock(0, &[ms, ms]), clock(ms, &[ms, 0]));
+            assert_eq!([right.wall(), wrong.wall()], [wall_time_off_by(ms); 2]);
+            right.record_venue_time(None, wall_time_off_by(-200));
+            wrong.record_venue_time(Some(3), wall_time_off_by(-200));
+            assert_eq!([right.wall(), wrong.wall()], [wall_time_off_by(0); 2], "{ms}");
+            assert!(wrong.is_host_wrong() && !right.is_host_wrong());
+            host.advance(VENUE_READING_TTL);
+            assert!(!wrong.is_host_wrong(), "the reading has expired");
+        }
+        let (_, clock) = clock(0, &[0, -8_000]);
+        clock.record_venue_time(None, wall_time_off_by(-30_000));
+        assert_eq!(clock.wall(), wall_time_off_by(0), "the feeds are merely late");
     }
 
     #[test]

@@ -22,10 +22,10 @@ pub const ALL: &[(&str, Decoder)] = &[
     ("raft_envelope", raft_envelope),
 ];
 
-/// Calls `read` on the raw bytes, then on a valid frame that has them as its body.
+/// Calls `read` on the raw bytes, then on valid frames that have them as their body.
 fn fuzz<T>(kind: FrameKind, bytes: &[u8], read: fn(&[u8]) -> T) {
     read(bytes);
-    if let Ok(framed) = frame::wrap(kind, 1, bytes) {
+    for framed in [1, 2].into_iter().flat_map(|version| frame::wrap(kind, version, bytes)) {
         read(&framed);
     }
 }

@@ -166,6 +166,8 @@ pub enum MemberError {
     /// Another change is in progress, or the new voters cannot form a quorum.
     #[error("membership change refused: {0}")]
     Refused(String),
+    #[error("node {id} cannot lead: it {condition}")]
+    CannotLead { id: u64, condition: cryptorun_core::model::node_condition::NodeCondition },
     /// The change timed out, but may still take effect.
     #[error("the membership change was not confirmed; check with: cryptorun cluster status")]
     OutcomeUnknown,

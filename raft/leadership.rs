@@ -3,9 +3,11 @@
 //!
 //! A new leader first applies its own first entry. By then everything that earlier leaders committed is applied, so the
 //! state machine's time is the highest timestamp so far. The leader takes that time as its base, adds [part of the
-//! election's duration](counted_election_time), and advances the result with its own `CLOCK_BOOTTIME`, read after the
+//! election's duration](counted_election_time), and advances the result with its own [clock](LeaderClock), read after the
 //! base was taken. So `LogTime` never runs ahead of real time by more than the clock's rate error, and a long period
 //! without a leader does not count.
+//!
+//! Nor does a period in which entries do not commit, beyond the profile's stall limit: holders cannot renew then.
 //!
 //! A restored cluster jumps to its backup's time in one step, and its leader counts from there.
 //!
@@ -13,8 +15,10 @@
 //! timestamp, and openraft rejects the proposal once that leadership has ended.
 
 use crate::types::LeaderId;
-use cryptorun_core::types::time::{LogTime, Millis, Stamp, Timing};
-use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_core::types::time::{LogTime, Millis, Timing, WallTime};
+use cryptorun_platform::clock::{BootTime, Clock, SlewMeter};
+use cryptorun_platform::lock;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The `LogTime` from which a leader counts, and the boot clock reading that corresponds to it.
@@ -26,10 +30,47 @@ pub(crate) struct LogTimeAnchor {
 }
 
 impl LogTimeAnchor {
-    pub fn stamp(&self, clock: &dyn Clock) -> Stamp {
-        let since = (clock.boot() - self.at).as_millis();
-        let since = Millis(u64::try_from(since).unwrap_or(u64::MAX));
-        Stamp { log: self.base + since, wall: clock.wall() }
+    pub fn time_at(&self, now: BootTime) -> LogTime {
+        self.base + Millis::from(now - self.at)
+    }
+}
+
+/// The host's clock, except that its boot time never advances more than the oscillator. A time daemon that slews the
+/// clock then cannot make leases expire early.
+pub(crate) struct LeaderClock {
+    host: Arc<dyn Clock>,
+    state: Mutex<LeaderClockState>,
+}
+
+#[derive(Default)]
+struct LeaderClockState {
+    meter: SlewMeter,
+    gained: Duration,
+    last: BootTime,
+}
+
+impl LeaderClock {
+    pub fn new(host: Arc<dyn Clock>) -> Self {
+        Self { host, state: Mutex::default() }
+    }
+}
+
+impl Clock for LeaderClock {
+    fn boot(&self) -> BootTime {
+        let mut state = lock(&self.state);
+        let slew = state.meter.observe(&*self.host);
+        state.gained += slew.gained;
+        let corrected = BootTime::default() + (slew.now - (BootTime::default() + state.gained));
+        state.last = state.last.max(corrected);
+        state.last
+    }
+
+    fn raw(&self) -> Duration {
+        self.host.raw()
+    }
+
+    fn wall(&self) -> WallTime {
+        self.host.wall()
     }
 }
 
@@ -63,23 +104,23 @@ pub struct Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::types::time::WallTime;
     use cryptorun_platform::clock::ManualClock;
 
     #[test]
-    fn log_time_counts_from_the_base_and_ignores_the_wall_clock() {
-        let clock = ManualClock::new(WallTime(1_000_000));
-        let anchor = LogTimeAnchor {
-            leader: LeaderId { term: 1, node_id: 1 },
-            base: LogTime(7_000),
-            at: clock.boot(),
-        };
-        clock.advance(Duration::from_micros(2_999));
-        assert_eq!(anchor.stamp(&clock).log, LogTime(7_002));
-        clock.set_wall(WallTime(5));
-        let stamp = anchor.stamp(&clock);
-        assert_eq!((stamp.log, stamp.wall), (LogTime(7_002), WallTime(5)));
-        clock.set_boot(BootTime(0));
-        assert_eq!(anchor.stamp(&clock).log, LogTime(7_000));
+    fn log_time_counts_from_the_base_on_the_slower_clock() {
+        let host = Arc::new(ManualClock::new(WallTime(1_000_000)));
+        let clock = LeaderClock::new(host.clone());
+        let leader = LeaderId { term: 1, node_id: 1 };
+        let anchor = LogTimeAnchor { leader, base: LogTime(7_000), at: clock.boot() };
+        let now = || anchor.time_at(clock.boot()).0;
+        host.advance(Duration::from_micros(2_999));
+        host.set_wall(WallTime(5));
+        assert_eq!(now(), 7_002);
+        host.advance_slewed(Duration::from_secs(10), -100_000);
+        assert_eq!(now(), 16_002);
+        host.advance_slewed(Duration::from_secs(10), 100_000);
+        assert_eq!(now(), 26_002, "a fast slew does not make up for a slow one");
+        host.sleep(Duration::from_secs(3600));
+        assert_eq!(now(), 26_002);
     }
 }

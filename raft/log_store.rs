@@ -7,6 +7,7 @@
 //!  3. Each new segment starts with the disk id, vote, commit mark, purge mark and the peers' progress. So older
 //!     segments are needed only for their entries, and may be removed once those are purged.
 //!  4. An entry is purged only if a durable snapshot covers it and its audit entries are durable.
+//!  5. A committed entry is never truncated.
 //!
 //! Entries since the last purge are cached in memory, and read from disk only at startup: there are few between
 //! snapshots.
@@ -14,8 +15,10 @@
 use crate::codec::log::{LogRecord, decode_record, last_appended_index, purged_log_id, put_record};
 use crate::disk_id::DiskId;
 use crate::error::RaftStartError;
-use crate::types::{LogEntry, LogId, TypeConfig, Vote};
-use async_trait::async_trait;
+use crate::types::{EntryPayload, LogEntry, LogId, TypeConfig, Vote};
+use crate::write_times::WriteTimes;
+use cryptorun_core::model::node_condition::NodeCondition;
+use cryptorun_core::types::time::{LogTime, Timing};
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::{Disk, SyncMode};
 use cryptorun_platform::lock;
@@ -30,6 +33,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// The only segment record kind that this log writes. The frame inside the record identifies its content.
 const RAFT_RECORD_KIND: u8 = 1;
@@ -41,19 +45,17 @@ pub const APPEND_ENTRIES_MAX: u64 = 256;
 const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// A check that must pass before Raft log entries are purged.
-#[async_trait]
 pub trait PurgeGate: Send + Sync {
-    /// Waits until all entries up to `id` can be recovered without the log.
-    async fn prepare_purge(&self, id: LogId) -> io::Result<()>;
+    /// Fails unless all entries up to `id` can be recovered without the log.
+    fn check_purge(&self, id: LogId) -> io::Result<()>;
 }
 
 /// A [`PurgeGate`] that allows every purge, for testing the log on its own.
 #[derive(Debug)]
 pub struct AllowAllPurges;
 
-#[async_trait]
 impl PurgeGate for AllowAllPurges {
-    async fn prepare_purge(&self, _id: LogId) -> io::Result<()> {
+    fn check_purge(&self, _id: LogId) -> io::Result<()> {
         Ok(())
     }
 }
@@ -86,6 +88,9 @@ struct LogCache {
     peer_batches: BTreeMap<u64, u64>,
     /// The consecutive entries that follow the last purged entry.
     entries: VecDeque<CachedEntry>,
+    /// The segments below this number have only entries whose purge is durable.
+    first_needed_segment: u64,
+    write_times: WriteTimes,
 }
 
 struct CachedEntry {
@@ -142,6 +147,33 @@ impl LogStore {
         lock(&self.cache).vote
     }
 
+    /// Returns the last entry that is known to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        lock(&self.cache).committed
+    }
+
+    /// Returns the timestamp of the first command after `index`.
+    pub(crate) fn first_stamp_after(&self, index: u64) -> Option<LogTime> {
+        let cache = lock(&self.cache);
+        (index + 1..).map_while(|index| cache.entry(index)).find_map(|it| match &it.entry.payload {
+            EntryPayload::Normal(payload) => Some(payload.entry().stamp.log),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        })
+    }
+
+    /// Returns whether the disk is slow or hung, and the write time that shows it. A full disk is reported separately.
+    pub(crate) fn disk_problem(&self, timing: &Timing) -> Option<(NodeCondition, Duration)> {
+        let now = self.clock.as_ref()?.boot();
+        let problem = lock(&self.cache).write_times.problem(now, timing);
+        problem.filter(|_| self.log.no_space().is_none())
+    }
+
+    /// Deletes the segments that have only purged entries. This blocks, and syncs the folder for each one.
+    pub(crate) fn remove_purged_segments(&self) -> io::Result<u64> {
+        let first_needed = lock(&self.cache).first_needed_segment;
+        self.log.remove_segments_below(first_needed)
+    }
+
     /// Returns, for each node id, how many write batches that node's log is known to have synced.
     pub(crate) fn peer_batches(&self) -> BTreeMap<u64, u64> {
         lock(&self.cache).peer_batches.clone()
@@ -155,7 +187,7 @@ impl LogStore {
         }
     }
 
-    /// Makes this handle and its clones record when they append an entry.
+    /// Makes this handle and its clones record when they append an entry, and time their writes.
     pub(crate) fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
         Self { clock: Some(clock), ..self }
     }
@@ -178,11 +210,6 @@ impl LogStore {
         }
     }
 
-    /// Returns up to [`APPEND_ENTRIES_MAX`] entries, starting at `index`.
-    pub fn entries_from(&self, index: u64) -> Vec<LogEntry> {
-        lock(&self.cache).range(index, index.saturating_add(APPEND_ENTRIES_MAX))
-    }
-
     /// Returns the ids of the last entry and of the last purged entry.
     pub fn last_and_purged(&self) -> (Option<LogId>, Option<LogId>) {
         let cache = lock(&self.cache);
@@ -192,7 +219,20 @@ impl LogStore {
     async fn append_durable(&self, record: &LogRecord) -> io::Result<()> {
         let mut body = Vec::with_capacity(64);
         encode_record(&mut body, record);
-        self.log.append_durable(RAFT_RECORD_KIND, &body).await.map(drop)
+        let (sender, durable) = tokio::sync::oneshot::channel();
+        self.append_synced(body, move |result| drop(sender.send(result)));
+        durable.await.map_err(io::Error::other)?
+    }
+
+    /// Queues a record and a sync, and calls `done` once the record is durable.
+    fn append_synced(&self, body: Vec<u8>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+        let start = |clock: &&Arc<dyn Clock>| lock(&self.cache).write_times.start(clock.boot());
+        let timer = self.clock.as_ref().filter(start).map(|it| (it.clone(), self.cache.clone()));
+        let done = Box::new(move |result| {
+            timer.inspect(|(clock, cache)| lock(cache).write_times.finish(clock.boot()));
+            done(result);
+        });
+        self.log.append(RAFT_RECORD_KIND, |out| *out = body, Some(done));
     }
 
     fn append_unsynced(&self, record: &LogRecord) {
@@ -202,8 +242,18 @@ impl LogStore {
 
 impl LogCache {
     fn new(disk_id: DiskId) -> Self {
-        let (peer_batches, entries) = Default::default();
-        Self { disk_id, vote: None, committed: None, purged: None, peer_batches, entries }
+        let (vote, committed, purged, peer_batches, entries, write_times) = Default::default();
+        let first_needed_segment = 0;
+        Self {
+            disk_id,
+            vote,
+            committed,
+            purged,
+            peer_batches,
+            entries,
+            first_needed_segment,
+            write_times,
+        }
     }
 
     fn last(&self) -> Option<LogId> {
@@ -381,25 +431,35 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 entries.into_iter().map(|entry| CachedEntry { entry, segment, appended_at });
             lock(&self.cache).entries.extend(cached);
         }
-        let done = Box::new(move |result| done.io_completed(result));
-        self.log.append(RAFT_RECORD_KIND, |out| *out = body, Some(done));
+        self.append_synced(body, move |result| done.io_completed(result));
         Ok(())
     }
 
     async fn truncate_after(&mut self, id: Option<LogId>) -> Result<(), io::Error> {
+        let kept = id.map(|id| id.index);
+        if let Some(committed) = self.committed().filter(|it| Some(it.index) > kept) {
+            return Err(io::Error::other(format!("entry {committed} is committed and must stay")));
+        }
         lock(&self.cache).truncate_after(id);
         self.append_durable(&LogRecord::Truncate(id)).await
     }
 
+    /// Does not wait for the disk: openraft handles no heartbeat during this call, and all nodes purge at the same time.
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        self.purge_gate.prepare_purge(id).await?;
+        self.purge_gate.check_purge(id)?;
         lock(&self.cache).purge(id);
-        self.append_durable(&LogRecord::Purge(id)).await?;
         let oldest = lock(&self.cache).entries.front().map(|cached| cached.segment);
-        // Never remove the current segment: it stores the purge position, either as an appended record or among its
-        // first records.
+        // The current segment stays, because it or a later one will store the purge position.
         let keep = oldest.unwrap_or(u64::MAX).min(self.log.current_segment());
-        self.log.remove_segments_below(keep).map(drop)
+        let (mut body, cache) = (Vec::new(), self.cache.clone());
+        encode_record(&mut body, &LogRecord::Purge(id));
+        // A failed write stops the log, and with it the node.
+        self.append_synced(body, move |result| {
+            if result.is_ok() {
+                lock(&cache).first_needed_segment = keep;
+            }
+        });
+        Ok(())
     }
 }
 

@@ -109,6 +109,11 @@ impl Node {
         if to == self.0.id {
             return Ok(());
         }
+        if let Some(condition) =
+            self.node_conditions().remove(&to).filter(|it| !it.counts_as_voter())
+        {
+            return Err(MemberError::CannotLead { id: to, condition });
+        }
         let triggered = self.0.raft.trigger().transfer_leader(to).await;
         triggered.map_err(|_| MemberError::Stopped)?;
         let taken = leadership.wait_for(|now| now.leader.is_some_and(|id| id != self.0.id));
@@ -157,20 +162,23 @@ impl Inner {
             responded.chain(now.current_leader.filter(|id| *id == self.id)).collect();
         let conditions = self.recovery.conditions();
         let voters = now.membership_config.voter_ids();
-        voters.filter(|id| up.contains(id) && !conditions.contains_key(id)).collect()
+        let counts = |id: &u64| conditions.get(id).is_none_or(|it| it.counts_as_voter());
+        voters.filter(|id| up.contains(id) && counts(id)).collect()
     }
 
     /// Returns the best voter to transfer leadership to, among the healthy ones that responded within an election
-    /// timeout. Prefers a correct clock, then the longest log.
+    /// timeout. Prefers a correct clock, then a fast disk, then the longest log.
     pub fn best_successor(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         let voters_up = self.voters_up(&now);
-        let peers = now.replication.iter().flatten();
+        let (conditions, peers) = (self.recovery.conditions(), now.replication.iter().flatten());
         peers
             .filter(|(id, _)| **id != self.id && voters_up.contains(id))
             .max_by_key(|(id, matched)| {
-                (self.clock.is_peer_clock_accurate(**id), matched.as_ref().map(|id| id.index))
+                let (has_fast_disk, matched) =
+                    (!conditions.contains_key(id), matched.map(|id| id.index));
+                (self.clock.is_peer_clock_accurate(**id), has_fast_disk, matched)
             })
             .map(|(id, _)| *id)
     }

@@ -7,9 +7,10 @@
 //! Connections are managed by `Peers`, and retries by openraft.
 
 use crate::codec::log::entry_size;
-use crate::codec::rpc::{self, AppendRequest, Chunk, ChunkReply, RequestVote, VoteReply};
+use crate::codec::rpc::{
+    self, AppendReply, AppendRequest, Chunk, ChunkReply, RequestVote, VoteReply,
+};
 use crate::codec::{MESSAGE_MAX, RaftCodecError};
-use crate::next_index::NextIndex;
 use crate::recovery::Recovery;
 use crate::types::{LogId, Member, SnapshotData, SnapshotOf, TypeConfig, Vote};
 use bytes::Bytes;
@@ -20,8 +21,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -72,33 +73,39 @@ const CHUNK_TRIES: usize = 3;
 #[derive(Clone)]
 pub(crate) struct Network {
     pub peers: Arc<dyn Peers>,
-    pub next_index: NextIndex,
     pub recovery: Arc<Recovery>,
+    /// How long a response may take that waits for the peer's disk. openraft proposes less than a heartbeat for an
+    /// append, after which a slow disk would count as a lost peer.
+    pub response_timeout: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, _: &Member) -> Connection {
-        let Self { peers, next_index, recovery } = self.clone();
-        Connection { peers, next_index, recovery, to: target }
+        let Self { peers, recovery, response_timeout } = self.clone();
+        Connection { peers, recovery, response_timeout, to: target }
     }
 }
 
 /// The Raft RPC client for one peer.
-#[derive(Clone)]
 pub(crate) struct Connection {
     peers: Arc<dyn Peers>,
-    next_index: NextIndex,
     recovery: Arc<Recovery>,
+    response_timeout: Duration,
     to: u64,
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Connection {
-    async fn call(&self, lane: u8, body: Vec<u8>, ttl: Duration) -> Rpc<Bytes> {
-        self.peers.call(self.to, lane, body.into(), ttl).await.map_err(to_rpc_error)
+    async fn call(&self, lane: u8, body: Vec<u8>) -> Rpc<Bytes> {
+        let response = self.peers.call(self.to, lane, body.into(), self.response_timeout);
+        response.await.map_err(to_rpc_error)
+    }
+
+    fn ensure_same_history(&self) -> Result<(), CallError> {
+        self.recovery.divergence.allows(self.to).then_some(()).ok_or(CallError::Unreachable)
     }
 
     /// Sends a snapshot in chunks. Each response gives the offset to continue from.
@@ -111,6 +118,7 @@ impl Connection {
         let (mut at, mut failures) = (0, 0);
         let refused = |error: RaftCodecError| CallError::Refused(error.to_string());
         loop {
+            self.ensure_same_history()?;
             let end = whole.len().min(at + CHUNK_BYTES);
             let next_chunk = Chunk {
                 vote,
@@ -144,51 +152,25 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let last = last_log_id_of(&request);
-        let one = futures_util::stream::iter([request]);
-        let mut responses = self.stream_append(one, option).await?;
-        match responses.next().await {
-            Some(Ok(Ok(matched))) if matched >= last => Ok(AppendEntriesResponse::Success),
-            Some(Ok(Ok(matched))) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
-            Some(Ok(Err(StreamAppendError::Conflict(_)))) => Ok(AppendEntriesResponse::Conflict),
-            Some(Ok(Err(StreamAppendError::HigherVote(vote)))) => {
-                Ok(AppendEntriesResponse::HigherVote(vote))
-            }
-            Some(Err(error)) => Err(error),
-            None => Err(to_rpc_error(CallError::TimedOut)),
-        }
+    ) -> Rpc<AppendReply> {
+        let mut responses =
+            self.stream_append(futures_util::stream::iter([request]), option).await?;
+        responses.next().await.unwrap_or_else(|| Err(to_rpc_error(CallError::TimedOut)))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendReply>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let connection = self.clone();
         Box::pin(async move {
-            let pipe = AppendPipeline {
-                input,
-                connection,
-                duplex: None,
-                pending: VecDeque::new(),
-                deferred: None,
-                timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
-                is_timer_armed: false,
-                original_last_log_id: None,
-                input_ended: false,
-                idle_timeout: option.soft_ttl(),
-            };
-            let responses = futures_util::stream::unfold(Some(pipe), |pipe| async move {
-                let mut pipe = pipe?;
-                let response = pipe.next().await?;
-                let go_on = matches!(response, Ok(Ok(_)));
-                Some((response, go_on.then_some(pipe)))
-            });
-            let responses: BoxStream<'s, _> = Box::pin(responses);
+            self.ensure_same_history().map_err(to_rpc_error)?;
+            let pipe =
+                AppendPipeline::new(input, self.peers.clone(), self.to, self.response_timeout);
+            let responses: BoxStream<'s, _> = Box::pin(pipe.into_responses());
             Ok(responses)
         })
     }
@@ -196,19 +178,17 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let response = self.request_vote(lane::VOTE, &request, option).await?;
-        self.next_index.record_vote(self.to, &request, &response);
-        Ok(response)
+        self.request_vote(lane::VOTE, &request).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(lane::PRE_VOTE, &request, option).await
+        self.request_vote(lane::PRE_VOTE, &request).await
     }
 
     async fn full_snapshot(
@@ -230,37 +210,30 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let body = rpc::encode_transfer(&request).map_err(codec_rpc_error)?;
-        let response = self.call(lane::TRANSFER, body, option.soft_ttl()).await?;
+        let response = self.call(lane::TRANSFER, body).await?;
         rpc::decode_transfer_reply(&response).map_err(codec_rpc_error)
     }
 }
 
 impl Connection {
-    async fn request_vote(
-        &self,
-        lane: u8,
-        request: &RequestVote,
-        option: RPCOption,
-    ) -> Rpc<VoteReply> {
-        if !(self.recovery.check_for_restore_with(self.to).await && self.recovery.may_vote()) {
+    async fn request_vote(&self, lane: u8, request: &RequestVote) -> Rpc<VoteReply> {
+        if !self.recovery.may_vote_with(self.to).await {
             return Err(to_rpc_error(CallError::Unreachable));
         }
         let body = rpc::encode_vote_request(request).map_err(codec_rpc_error)?;
-        rpc::decode_vote_reply(&self.call(lane, body, option.soft_ttl()).await?)
-            .map_err(codec_rpc_error)
+        rpc::decode_vote_reply(&self.call(lane, body).await?).map_err(codec_rpc_error)
     }
 }
 
 /// A stream of append requests to one peer, sent without waiting for earlier responses.
-///
-/// The network stream is opened only when the first request arrives. openraft waits for its retry backoff inside the
-/// `input` stream, so an error returned before `input` is first polled would be retried immediately and forever.
+/// The network stream is opened when the first request arrives.
 struct AppendPipeline<S> {
     input: S,
-    connection: Connection,
+    peers: Arc<dyn Peers>,
+    to: u64,
     duplex: Option<Duplex>,
     /// The number of unanswered messages of each pending request, oldest first. A large request is split into several
     /// messages; only the last response is then reported, unless an earlier one is a rejection.
@@ -272,16 +245,38 @@ struct AppendPipeline<S> {
     /// because resetting the timer for every request would wake the runtime each time.
     timer: Pin<Box<Sleep>>,
     is_timer_armed: bool,
-    /// The last log id of openraft's original request, if [`NextIndex`] replaced that request with one that starts
-    /// later in the log. Debug builds of openraft assert that a response does not acknowledge entries beyond this id.
-    original_last_log_id: Option<LogId>,
     input_ended: bool,
     /// How long the stream may be idle while responses are outstanding.
     idle_timeout: Duration,
 }
 
 impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
-    async fn next(&mut self) -> Option<Rpc<StreamAppendResult<TypeConfig>>> {
+    fn new(input: S, peers: Arc<dyn Peers>, to: u64, idle_timeout: Duration) -> Self {
+        Self {
+            input,
+            peers,
+            to,
+            duplex: None,
+            pending: VecDeque::new(),
+            deferred: None,
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            is_timer_armed: false,
+            input_ended: false,
+            idle_timeout,
+        }
+    }
+
+    /// Returns the responses up to the first error or rejection.
+    fn into_responses(self) -> impl Stream<Item = Rpc<AppendReply>> {
+        futures_util::stream::unfold(Some(self), |pipe| async move {
+            let mut pipe = pipe?;
+            let response = pipe.next().await?;
+            let go_on = matches!(response, Ok(Ok(_)));
+            Some((response, go_on.then_some(pipe)))
+        })
+    }
+
+    async fn next(&mut self) -> Option<Rpc<AppendReply>> {
         loop {
             if self.input_ended
                 && let Err(error) = self.send_deferred().await
@@ -303,7 +298,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
                         Err(error) => return Some(Err(codec_rpc_error(error))),
                     }
                 }
-                request = self.input.next(), if more => match request.map(|request| self.skip_ahead(request)) {
+                request = self.input.next(), if more => match request {
                     None => self.input_ended = true,
                     Some(request) if request.entries.is_empty() => self.defer(request),
                     Some(request) => {
@@ -325,31 +320,14 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         }
     }
 
-    fn on_response(
-        &mut self,
-        response: StreamAppendResult<TypeConfig>,
-    ) -> Option<StreamAppendResult<TypeConfig>> {
-        if let Err(StreamAppendError::Conflict(at)) = &response {
-            self.connection.next_index.record_conflict(self.connection.to, *at);
-        }
+    fn on_response(&mut self, response: AppendReply) -> Option<AppendReply> {
         let messages = self.pending.front_mut()?;
         *messages -= 1;
         if *messages == 0 || response.is_err() {
             self.pending.pop_front();
-            let original_last = self.original_last_log_id.take().filter(|_| cfg!(debug_assertions));
-            let limit = |matched: Option<LogId>| matched.min(original_last.or(matched));
-            return Some(response.map(limit));
+            return Some(response);
         }
         None
-    }
-
-    fn skip_ahead(&mut self, request: AppendRequest) -> AppendRequest {
-        let Some(rewritten) = self.connection.next_index.skip_ahead(self.connection.to, &request)
-        else {
-            return request;
-        };
-        self.original_last_log_id = last_log_id_of(&request);
-        rewritten
     }
 
     /// Holds back a request without entries. If a request is already held back, the new request replaces it and
@@ -392,8 +370,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         let duplex = match &mut self.duplex {
             Some(duplex) => duplex,
             empty => {
-                let Connection { peers, to, .. } = &self.connection;
-                empty.insert(peers.stream(*to, lane::APPEND).await.map_err(to_rpc_error)?)
+                empty.insert(self.peers.stream(self.to, lane::APPEND).await.map_err(to_rpc_error)?)
             }
         };
         let mut messages = 0;
@@ -407,11 +384,6 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         self.pending.push_back(messages);
         Ok(())
     }
-}
-
-/// Returns the last entry that the leader and the follower share once the request is accepted.
-fn last_log_id_of(request: &AppendRequest) -> Option<LogId> {
-    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 async fn receive(duplex: &mut Option<Duplex>) -> Option<Bytes> {

@@ -10,11 +10,11 @@ use crate::audit_log::AuditLog;
 use crate::cluster_clock::ClusterClock;
 use crate::codec::{FrameKind, RaftCodecError, rpc};
 use crate::disk_id::{DiskId, MemberDisks, PeersWithDiskIds};
+use crate::divergence::Divergence;
 use crate::error::{MemberError, RaftStartError};
-use crate::leadership::{Leadership, LogTimeAnchor};
+use crate::leadership::{LeaderClock, Leadership, LogTimeAnchor};
 use crate::log_store::{LogStore, PurgeGate};
 use crate::network::{Network, lane};
-use crate::next_index::NextIndex;
 use crate::propose::ProposalQueues;
 use crate::recovery::Recovery;
 use crate::server::PeerService;
@@ -23,7 +23,6 @@ use crate::snapshot::Snapshots;
 use crate::state_machine::{StateMachine, StateMachineConfig};
 use crate::state_store::{self, StateStore, StateStoreError};
 use crate::types::{LogId, Member, TypeConfig};
-use crate::vote_promise::VotePromise;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::machine::Machine;
@@ -65,7 +64,7 @@ pub(crate) struct Inner {
     pub peers: Arc<dyn Peers>,
     pub disks: Arc<MemberDisks>,
     pub configured_nodes: BTreeMap<u64, Member>,
-    pub vote_promise: VotePromise,
+    pub divergence: Arc<Divergence>,
     pub recovery: Arc<Recovery>,
     pub proposals: ProposalQueues,
     pub log_time_anchor: watch::Receiver<Option<LogTimeAnchor>>,
@@ -77,6 +76,8 @@ pub(crate) struct Inner {
     pub quorum_lost_since: Mutex<Option<BootTime>>,
     /// Set while this node is the leader and its pending entries have not committed for a whole lease TTL.
     pub is_stalled: AtomicBool,
+    /// Set while this node must not act as the leader, even if openraft still takes it for one.
+    pub is_unfit: watch::Sender<bool>,
     pub members: watch::Sender<Members>,
     /// The reason why this program is too old for the cluster, once that is detected.
     outdated_reason: watch::Sender<Option<String>>,
@@ -134,11 +135,10 @@ pub struct Members {
 #[derive(Default)]
 struct DeferredPurgeGate(OnceLock<Arc<dyn PurgeGate>>);
 
-#[async_trait]
 impl PurgeGate for DeferredPurgeGate {
-    async fn prepare_purge(&self, id: LogId) -> io::Result<()> {
+    fn check_purge(&self, id: LogId) -> io::Result<()> {
         let gate = self.0.get().ok_or_else(|| io::Error::other("the node is still starting"))?;
-        gate.prepare_purge(id).await
+        gate.check_purge(id)
     }
 }
 
@@ -160,13 +160,14 @@ impl Node {
         let config = settings.openraft_config()?;
         let (disk, dir) = (&platform.disk, &settings.dir);
         let gate = Arc::new(DeferredPurgeGate::default());
+        let clock = Arc::new(LeaderClock::new(platform.clock.clone()));
         let open_logs = || {
             let (owner, bytes) = (settings.owner(), settings.segment_bytes);
             let (id, mode) = (DiskId::generate(&*platform.random), settings.writer_mode(&platform));
             let (path, gate) = (dir.join("log"), gate.clone());
             let log = LogStore::open(disk.clone(), &path, owner, bytes, mode.clone(), gate, id)?;
             let audit = AuditLog::open(disk.clone(), &dir.join("audit"), owner, bytes, mode)?;
-            Ok::<_, RaftStartError>((log.with_clock(platform.clock.clone()), audit))
+            Ok::<_, RaftStartError>((log.with_clock(clock.clone()), audit))
         };
         // Load the state store and open the logs concurrently. Both can be slow: the store grows with the number of
         // promotions, and the logs grow with the number of entries.
@@ -179,7 +180,8 @@ impl Node {
         let disks = Arc::new(MemberDisks::new(log.disk_id()));
         let parts = StateMachineConfig {
             id: settings.id,
-            clock: platform.clock.clone(),
+            clock,
+            stall_limit: settings.timing.stall_limit(),
             store,
             loaded_state,
             snapshots: Snapshots::open(disk.clone(), &dir.join("snapshots"))?,
@@ -197,12 +199,14 @@ impl Node {
         }
         let peers: Arc<dyn Peers> = Arc::new(PeersWithDiskIds { peers, disks: disks.clone() });
         drop(gate.0.set(machine.purge_gate()));
-        let vote_promise = VotePromise::at_start(settings.id, log.vote(), &settings.timing);
-        let applied = machine.inner().applied.subscribe();
+        let divergence =
+            Arc::new(Divergence::open(log.clone(), machine.clone(), disk.clone(), dir)?);
+        let (id, timing) = (settings.id, settings.timing);
         let recovery =
-            Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);
-        let (recovery, next_index) = (Arc::new(recovery), NextIndex::new(log.clone()));
-        let network = Network { peers: peers.clone(), next_index, recovery: recovery.clone() };
+            Arc::new(Recovery::new(id, log.clone(), peers.clone(), divergence.clone(), timing));
+        let response_timeout = timing.stall_limit().to_duration();
+        let network =
+            Network { peers: peers.clone(), recovery: recovery.clone(), response_timeout };
         let raft = Raft::new(settings.id, config, network, log.clone(), machine.clone())
             .await
             .map_err(|error| match machine.inner().outdated() {
@@ -222,7 +226,7 @@ impl Node {
             peers,
             disks,
             configured_nodes: settings.configured_nodes,
-            vote_promise,
+            divergence,
             recovery,
             proposals: ProposalQueues::default(),
             leadership: watch::Sender::new(Leadership::default()),
@@ -230,6 +234,7 @@ impl Node {
             last_quorum_contact: Mutex::default(),
             quorum_lost_since: Mutex::default(),
             is_stalled: AtomicBool::default(),
+            is_unfit: watch::Sender::new(false),
             members: watch::Sender::new(Members::default()),
             outdated_reason: watch::Sender::new(None),
             forward_handler: watch::Sender::default(),
@@ -314,10 +319,24 @@ impl Node {
         self.0.log.segments().synced_batches()
     }
 
-    /// Returns the nodes, possibly including this one, that are reachable but do not count as voters because they are
-    /// behind or their disk was wiped or restored.
+    /// Returns the nodes, possibly including this one, that are reachable but have a problem.
     pub fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
         self.0.recovery.conditions()
+    }
+
+    /// Returns this node's own problem, if it has one.
+    pub fn condition(&self) -> Option<NodeCondition> {
+        self.0.recovery.condition()
+    }
+
+    /// Returns how long this node's log writes take to become durable, if its disk is slow or hung.
+    pub fn slow_write_time(&self) -> Option<Millis> {
+        self.0.log.disk_problem(&self.0.timing).map(|(_, took)| took.into())
+    }
+
+    /// Returns whether a peer has recently reported that it has a quorum.
+    pub fn does_a_peer_have_a_quorum(&self) -> bool {
+        self.0.recovery.does_a_peer_have_a_quorum()
     }
 
     /// Reads up to `max` entries from this node's audit log, starting at sequence number `from`.

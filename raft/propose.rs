@@ -10,13 +10,14 @@
 //!  5. `OutcomeUnknown` is returned whenever a command may have been appended but no result arrived.
 
 use crate::error::ProposeError;
-use crate::leadership::Leadership;
+use crate::leadership::{Leadership, LogTimeAnchor};
 use crate::node::{Inner, Node};
 use crate::types::{Payload, TypeConfig};
 use cryptorun_core::model::command::{Command, CommandResult, Entry};
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::time::{LogTime, Stamp};
+use cryptorun_platform::clock::Clock;
 use cryptorun_platform::{boxed, lock};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::ProgressResponder;
@@ -144,7 +145,7 @@ impl Node {
     pub fn log_time(&self) -> Option<LogTime> {
         let anchor = (*self.0.log_time_anchor.borrow())
             .filter(|_| self.0.leadership.borrow().may_propose)?;
-        Some(anchor.stamp(&self.0.clock).log)
+        Some(self.0.stamp(&anchor).log)
     }
 
     /// Returns the entries that this leader has appended and that await a result. Call this before reading the state
@@ -175,7 +176,7 @@ impl Inner {
             let Some(anchor) = anchor.filter(|_| self.leadership.borrow().may_propose) else {
                 return Err(not_leader_error(&self.leadership.borrow()));
             };
-            let stamp = anchor.stamp(&self.clock);
+            let stamp = self.stamp(&anchor);
             let payload = Payload::new(Entry { stamp, actor, via, request, command })
                 .map_err(|error| ProposeError::TooLarge(error.to_string()))?;
             let entry = payload.shared_entry();
@@ -202,7 +203,7 @@ impl Inner {
         let _order = self.proposals.append_lock.lock().await;
         let Some(anchor) = *self.log_time_anchor.borrow() else { return };
         let entry = Entry {
-            stamp: anchor.stamp(&self.clock),
+            stamp: self.stamp(&anchor),
             actor: Actor::Node(self.id),
             via: None,
             request: None,
@@ -211,6 +212,15 @@ impl Inner {
         if let Ok(payload) = Payload::new(entry) {
             drop(self.raft.write(payload).with_leader(anchor.leader).await);
         }
+    }
+
+    /// Returns the current time, except that `LogTime` stops while the oldest pending entry is overdue.
+    fn stamp(&self, anchor: &LogTimeAnchor) -> Stamp {
+        let machine = self.machine.inner();
+        let now = anchor.time_at(machine.clock.boot());
+        let pending = self.log.first_stamp_after(*machine.applied.borrow());
+        let limit = pending.map_or(now, |oldest| oldest + self.timing.stall_limit());
+        Stamp { log: now.min(limit.max(anchor.base)), wall: self.clock.wall() }
     }
 
     /// Waits until this leader has the anchor from which it timestamps entries. The leader must first apply its own

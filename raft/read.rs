@@ -3,7 +3,7 @@
 //! - Linearizable: the leader confirms its leadership with a round of heartbeats, and returns the index that a reader
 //!   must have applied. A follower requests that index and waits for it.
 //! - Lease: the leader relies on acknowledgements younger than four fifths of its lease. The rest is a margin for clock
-//!   drift.
+//!   drift, and covers two hosts that slew their clocks by 11 % in opposite directions.
 //! - Stale: the local state, with its age.
 
 use crate::codec::rpc;
@@ -65,6 +65,9 @@ impl Node {
     async fn read_confirmed(&self, lease: bool) -> Result<ReadInfo, RaftReadError> {
         let now = *self.0.leadership.borrow();
         let (index, term) = match now.leader {
+            Some(leader) if !self.0.divergence.allows(leader) => {
+                return Err(RaftReadError::NoLeader);
+            }
             Some(leader) if leader != self.0.id => self.request_read_index(leader, lease).await?,
             _ => self.0.confirm_leadership(lease).await?,
         };

@@ -2,18 +2,24 @@
 //!
 //! Such a node has forgotten votes and acknowledgements, and cannot detect that itself. Its peers can: every second,
 //! nodes exchange the number of batches that their logs have synced, and each stores the others' batch counts in its
-//! own log. A node that starts with fewer batches than a peer remembers has been restored.
+//! own log. A node that starts with fewer batches than a peer remembers has been restored. The same exchange carries
+//! each node's condition, and the end of its history for [`crate::divergence`].
 //!
 //! Invariants:
 //!  1. After a start, a node exchanges no vote or append with a peer before it has seen the count that peer remembers.
 //!  2. A restored node neither votes nor campaigns until it has the log and the vote of a leader that a quorum
 //!     confirmed without it. That log has every entry that the node once acknowledged and that was committed.
+//!
+//! A peer that was away during the restore cannot report it, so the node may vote before the restore is detected. If
+//! that has lost committed entries, the returning peer differs from the new history, and is the one that stops.
 
-use crate::codec::rpc::{self, Floor, Progress};
+use crate::codec::rpc::{self, Floor, HistoryReport, Progress};
+use crate::divergence::Divergence;
 use crate::log_store::LogStore;
 use crate::network::lane;
 use crate::node::Inner;
 use crate::types::Vote;
+use bytes::Bytes;
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::time::Timing;
 use cryptorun_platform::lock;
@@ -30,8 +36,8 @@ const BATCH_COUNTS_SINCE_VERSION: u32 = 5;
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// A node counts as lagging if it has still not applied an entry that a peer had applied this long ago.
 const LAG_THRESHOLD: Duration = Duration::from_secs(10);
-/// A peer's reported problem (lagging, wiped or restored) is forgotten if it is not reported again within this time.
-const PEER_CONDITION_TTL: Duration = Duration::from_secs(10);
+/// A peer's report about itself is forgotten if it is not repeated within this time.
+const PEER_REPORT_TTL: Duration = Duration::from_secs(10);
 /// A sentinel that a node stores as its own synced-batch count while it recovers from a restored disk, so that a
 /// restart does not end the recovery.
 const RECOVERING_SENTINEL: u64 = u64::MAX;
@@ -40,8 +46,8 @@ pub(crate) struct Recovery {
     id: u64,
     log: LogStore,
     peers: Arc<dyn Peers>,
-    applied: tokio::sync::watch::Receiver<u64>,
-    election_max: Duration,
+    pub divergence: Arc<Divergence>,
+    timing: Timing,
     started: Instant,
     synced_batches_at_start: u64,
     state: Mutex<State>,
@@ -53,10 +59,29 @@ struct State {
     checked_peers: BTreeSet<u64>,
     /// Each peer's number of synced batches.
     peer_synced_batches: BTreeMap<u64, u64>,
-    conditions: BTreeMap<u64, (NodeCondition, Instant)>,
+    /// What each peer said about itself, and when.
+    reports: BTreeMap<u64, (PeerReport, Instant)>,
+    has_quorum: bool,
     /// A log index that a peer had applied before this node, and when the peer reported it. Used to detect that this
     /// node lags.
     peer_applied_ahead: Option<(u64, Instant)>,
+}
+
+#[derive(Clone, Copy)]
+struct PeerReport {
+    condition: Option<NodeCondition>,
+    history: Option<HistoryReport>,
+}
+
+impl State {
+    fn recent_reports(&self) -> impl Iterator<Item = (u64, PeerReport)> {
+        let recent = self.reports.iter().filter(|(_, (_, at))| at.elapsed() < PEER_REPORT_TTL);
+        recent.map(|(peer, (report, _))| (*peer, *report))
+    }
+
+    fn last_history_report(&self, peer: u64) -> Option<HistoryReport> {
+        self.reports.get(&peer)?.0.history
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -75,28 +100,29 @@ impl Recovery {
         id: u64,
         log: LogStore,
         peers: Arc<dyn Peers>,
-        applied: tokio::sync::watch::Receiver<u64>,
-        timing: &Timing,
+        divergence: Arc<Divergence>,
+        timing: Timing,
     ) -> Self {
         let mut peer_synced_batches = log.peer_batches();
         let phase = match peer_synced_batches.remove(&id) {
             Some(RECOVERING_SENTINEL) => Phase::Fenced,
             _ => Phase::Normal,
         };
-        let (checked_peers, conditions) = Default::default();
+        let (checked_peers, reports) = Default::default();
         Self {
             id,
             synced_batches_at_start: log.segments().synced_batches(),
             log,
             peers,
-            applied,
-            election_max: timing.election_max.to_duration(),
+            divergence,
+            timing,
             started: Instant::now(),
             state: Mutex::new(State {
                 phase,
                 checked_peers,
                 peer_synced_batches,
-                conditions,
+                reports,
+                has_quorum: false,
                 peer_applied_ahead: None,
             }),
         }
@@ -111,8 +137,26 @@ impl Recovery {
         self.is_peer_checked(peer)
     }
 
-    /// Returns whether this node may vote, campaign or take over the leadership.
-    pub fn may_vote(&self) -> bool {
+    /// Returns whether this node may give `peer` its vote, ask for the peer's, or take over its leadership.
+    pub async fn may_vote_with(&self, peer: u64) -> bool {
+        self.check_for_restore_with(peer).await && self.may_vote() && self.divergence.allows(peer)
+    }
+
+    /// Returns whether a peer's last message came from a program of cluster version 6 or later.
+    pub fn has_current_program(&self, peer: u64) -> bool {
+        lock(&self.state).last_history_report(peer).is_some()
+    }
+
+    pub fn set_has_quorum(&self, has_quorum: bool) {
+        lock(&self.state).has_quorum = has_quorum;
+    }
+
+    /// Returns whether a peer has recently reported that it has a quorum.
+    pub fn does_a_peer_have_a_quorum(&self) -> bool {
+        lock(&self.state).recent_reports().any(|(_, it)| it.history.is_some_and(|it| it.has_quorum))
+    }
+
+    fn may_vote(&self) -> bool {
         matches!(lock(&self.state).phase, Phase::Normal | Phase::Recovered)
     }
 
@@ -125,96 +169,151 @@ impl Recovery {
         }
     }
 
-    /// Returns the nodes, possibly including this one, that are reachable but do not count as voters because they are
-    /// behind or their disk was wiped or restored.
+    /// Returns the nodes, possibly including this one, that are reachable but have a problem.
     pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
         let state = lock(&self.state);
-        let recent =
-            state.conditions.iter().filter(|(_, (_, at))| at.elapsed() < PEER_CONDITION_TTL);
+        let reported = state.recent_reports().filter_map(|(peer, it)| Some((peer, it.condition?)));
+        // A peer that differs from a quorum has diverged, whether or not it knows that.
+        let differing = self.divergence.differing_peers().into_iter().filter(|_| state.has_quorum);
+        let diverged = differing.map(|peer| (peer, NodeCondition::Diverged));
         let own = self.own_condition(&state).map(|condition| (self.id, condition));
-        recent.map(|(node, (condition, _))| (*node, *condition)).chain(own).collect()
+        reported.chain(diverged).chain(own).collect()
+    }
+
+    /// Returns this node's own problem, if it has one.
+    pub fn condition(&self) -> Option<NodeCondition> {
+        self.own_condition(&lock(&self.state))
     }
 
     /// Records that a member's disk was wiped: its message carried a different disk id than the one it joined with.
     pub fn mark_wiped(&self, peer: u64) {
-        lock(&self.state).conditions.insert(peer, (NodeCondition::Wiped, Instant::now()));
+        let report = PeerReport { condition: Some(NodeCondition::Wiped), history: None };
+        lock(&self.state).reports.insert(peer, (report, Instant::now()));
+        self.divergence.forget(peer);
     }
 
     /// Processes a peer's [`Progress`] message, and returns this node's own.
     pub async fn respond(&self, node: &Inner, peer: u64, request: &Progress) -> Progress {
+        if request.history.is_some_and(|it| it.is_first) {
+            self.divergence.forget(peer);
+        }
         self.receive(peer, request);
         let floor = if request.wants_floor { confirm_catch_up_target(node).await } else { None };
-        Progress { floor, ..self.progress_message_for(peer) }
+        let own = self.progress_message_for(peer);
+        Progress { floor, history: request.history.and(own.history), ..own }
     }
 
     /// Exchanges [`Progress`] messages with a peer. Returns the peer's vote and last log id if they were requested and
     /// the peer is the leader.
     async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
-        let request =
-            rpc::encode_progress(&Progress { wants_floor, ..self.progress_message_for(peer) })
-                .ok()?;
-        match self.peers.call(peer, lane::PROGRESS, request.into(), self.election_max * 2).await {
+        let request = Progress { wants_floor, ..self.progress_message_for(peer) };
+        let response = match self.call(peer, &request).await {
+            Err(CallError::Refused(_)) => {
+                self.call(peer, &Progress { history: None, ..request }).await
+            }
+            response => response,
+        };
+        match response {
             Ok(response) => {
                 let response = rpc::decode_progress(&response).ok()?;
+                if response.history.is_some_and(|it| it.differs) {
+                    self.divergence.record_difference(peer, request.applied.min(response.applied));
+                }
                 self.receive(peer, &response);
+                self.check_batch_count(peer, response.peer_batches);
                 response.floor
             }
             // A peer that runs an older program, or does not know this node, remembers no batch count for it.
             Err(CallError::Refused(_)) => {
-                lock(&self.state).checked_peers.insert(peer);
+                self.check_batch_count(peer, 0);
                 None
             }
             Err(CallError::Unreachable | CallError::TimedOut) => None,
         }
     }
 
+    async fn call(&self, peer: u64, request: &Progress) -> Result<Bytes, CallError> {
+        let request = rpc::encode_progress(request).map_err(|_| CallError::Unreachable)?;
+        let timeout = self.timing.stall_limit().to_duration();
+        self.peers.call(peer, lane::PROGRESS, request.into(), timeout).await
+    }
+
     fn progress_message_for(&self, peer: u64) -> Progress {
-        let state = lock(&self.state);
-        let is_valid = state.checked_peers.contains(&peer)
-            && matches!(state.phase, Phase::Normal | Phase::Recovered);
+        let (state, end) = (lock(&self.state), self.divergence.history_end());
+        let is_checked = state.checked_peers.contains(&peer);
+        let is_valid = is_checked && matches!(state.phase, Phase::Normal | Phase::Recovered);
         Progress {
             own_batches: is_valid.then(|| self.log.segments().synced_batches()),
             peer_batches: state.peer_synced_batches.get(&peer).copied().unwrap_or_default(),
-            applied: *self.applied.borrow(),
+            applied: end.map_or(0, |end| end.id.index),
             condition: self.own_condition(&state),
             wants_floor: false,
             floor: None,
+            history: Some(HistoryReport {
+                end,
+                differs: self.divergence.differing_peers().contains(&peer),
+                is_first: !is_checked,
+                is_outvoted: self.divergence.is_outvoted(),
+                has_quorum: state.has_quorum,
+            }),
         }
     }
 
-    fn receive(&self, peer: u64, message: &Progress) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
-        let is_first = state.checked_peers.insert(peer);
-        if is_first
+    /// Compares, once for each peer, the batch count that the peer remembers with the count at this node's start.
+    fn check_batch_count(&self, peer: u64, remembered: u64) {
+        let mut state = lock(&self.state);
+        // If the peer differs, the restore has already done its harm. This node is then needed for a quorum, and a
+        // leader that waited for the peer to confirm it would wait forever.
+        if state.checked_peers.insert(peer)
             && state.phase == Phase::Normal
-            && message.peer_batches > self.synced_batches_at_start
+            && remembered > self.synced_batches_at_start
+            && self.divergence.allows(peer)
         {
             tracing::warn!(
                 peer,
                 batches = self.synced_batches_at_start,
-                remembered = message.peer_batches,
+                remembered,
                 "the disk was restored to an earlier state; not voting until this node has caught up"
             );
             state.phase = Phase::Fenced;
         }
+    }
+
+    fn receive(&self, peer: u64, message: &Progress) {
+        let Progress { condition, history, .. } = *message;
+        history.and_then(|it| it.end).inspect(|end| self.divergence.compare(peer, end));
+        let (mut state, now) = (lock(&self.state), Instant::now());
         state.peer_synced_batches.extend(message.own_batches.map(|batches| (peer, batches)));
-        match message.condition {
-            Some(condition) => state.conditions.insert(peer, (condition, now)),
-            None => state.conditions.remove(&peer),
-        };
-        let applied = *self.applied.borrow();
-        let ahead = (message.applied > applied).then_some((message.applied, now));
+        state.reports.insert(peer, (PeerReport { condition, history }, now));
+        let applied = self.applied();
+        let is_ahead = message.applied > applied && self.divergence.allows(peer);
+        let ahead = is_ahead.then_some((message.applied, now));
         state.peer_applied_ahead =
             state.peer_applied_ahead.filter(|(index, _)| *index > applied).or(ahead);
     }
 
     fn own_condition(&self, state: &State) -> Option<NodeCondition> {
+        let is_outvoted =
+            |peer: &u64| state.last_history_report(*peer).is_some_and(|it| it.is_outvoted);
+        let is_disputed = !self.divergence.differing_peers().iter().all(is_outvoted);
+        if self.divergence.is_outvoted() || is_disputed && !state.has_quorum {
+            return Some(NodeCondition::Diverged);
+        }
         if matches!(state.phase, Phase::Fenced | Phase::CatchingUp(_)) {
             return Some(NodeCondition::Restored);
         }
-        let (index, since) = state.peer_applied_ahead?;
-        (*self.applied.borrow() < index && since.elapsed() > LAG_THRESHOLD)
-            .then_some(NodeCondition::Behind)
+        let lags = |(index, since): (u64, Instant)| {
+            self.applied() < index && since.elapsed() > LAG_THRESHOLD
+        };
+        match self.log.disk_problem(&self.timing).map(|(condition, _)| condition) {
+            Some(NodeCondition::DiskHung) => Some(NodeCondition::DiskHung),
+            _ if state.peer_applied_ahead.is_some_and(lags) => Some(NodeCondition::Behind),
+            disk => disk,
+        }
+    }
+
+    fn applied(&self) -> u64 {
+        self.divergence.history_end().map_or(0, |end| end.id.index)
     }
 
     /// Ends the recovery once this node's disk has caught up with the leader's vote and last log id, given in `floor`.
@@ -222,7 +321,7 @@ impl Recovery {
         let has_vote = self.log.vote().is_some_and(|vote| vote.leader_id >= floor.vote.leader_id);
         // Wait one election timeout: before the restore, this node may have promised a leader not to vote for that
         // long.
-        let is_free = self.started.elapsed() >= self.election_max;
+        let is_free = self.started.elapsed() >= self.timing.election_max.to_duration();
         if has_vote
             && is_free
             && self.log.last_and_purged().0 >= floor.last
@@ -260,8 +359,10 @@ pub(crate) async fn run(node: Arc<Inner>) {
             recovery.persist_batch_counts();
         }
         let wants_floor = phase == Phase::Fenced;
-        let peers = peers_of(&node).into_iter();
-        let floors = join_all(peers.map(|peer| recovery.exchange(peer, wants_floor))).await;
+        let peers = peers_of(&node);
+        let floors = join_all(peers.iter().map(|peer| recovery.exchange(*peer, wants_floor))).await;
+        let voters = node.members.borrow().voters.clone();
+        recovery.divergence.update(&peers, &voters).await;
         match phase {
             Phase::Fenced => {
                 // If no peer is the leader, this node may be. That happens only if the peer that could reveal the

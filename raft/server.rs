@@ -16,6 +16,7 @@ use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::lock;
 use cryptorun_platform::net::{Duplex, Peer, PeerHandler, ServiceError};
 use futures_util::StreamExt;
+use openraft::raft::AppendError;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -27,6 +28,7 @@ const AUDIT_ENTRIES_MAX: usize = 1000;
 const QUEUED_APPENDS_MAX: usize = 64;
 
 const DISK_NOT_CURRENT: &str = "its disk is not known to be current";
+const OTHER_HISTORY: &str = "its committed history differs";
 
 /// Handles all calls and streams from peers.
 pub(crate) struct PeerService {
@@ -79,8 +81,7 @@ impl PeerService {
 
     /// Fails if this node's disk may have been restored from a backup, in which case the node must not vote.
     async fn ensure_may_vote(&self, from: u64) -> Result<(), ServiceError> {
-        let recovery = &self.node.recovery;
-        match recovery.check_for_restore_with(from).await && recovery.may_vote() {
+        match self.node.recovery.may_vote_with(from).await {
             true => Ok(()),
             false => Err(DISK_NOT_CURRENT.into()),
         }
@@ -113,10 +114,13 @@ impl PeerService {
             arriving.remove(&from).map(|done| done.bytes).unwrap_or_default()
         };
         // Validate the snapshot first: once openraft acts on it, this node's own records are gone.
-        crate::codec::snapshot::decode(&whole).map_err(|error| {
+        let (state, _) = crate::codec::snapshot::decode(&whole).map_err(|error| {
             self.node.fail_if_newer(from, &error);
             to_service_error(error)
         })?;
+        if !self.node.divergence.admits_snapshot(from, &state) {
+            return Err(OTHER_HISTORY.into());
+        }
         let snapshot = SnapshotOf { meta: chunk.meta, snapshot: Bytes::from(whole) };
         let raft = &self.node.raft;
         let response =
@@ -130,16 +134,15 @@ impl PeerHandler for PeerService {
     async fn call(&self, peer: &Peer, kind: u8, message: Bytes) -> Result<Bytes, ServiceError> {
         let from = self.authenticate(peer, kind)?;
         let body = self.open_envelope(from, message)?;
+        if !matches!(kind, lane::PROGRESS | lane::FORWARD) && !self.node.divergence.allows(from) {
+            return Err(OTHER_HISTORY.into());
+        }
         let raft = &self.node.raft;
         let response = match kind {
             lane::VOTE | lane::PRE_VOTE => {
                 let request = rpc::decode_vote_request(&body).map_err(to_service_error)?;
                 Self::ensure_vote_matches_sender(from, &request.vote)?;
                 self.ensure_may_vote(from).await?;
-                if self.node.vote_promise.forbids(&request) {
-                    let reason = "it has just started and may have promised its vote to the leader";
-                    return Err(reason.into());
-                }
                 let voted = if kind == lane::VOTE {
                     raft.vote(request).await.map_err(to_service_error)?
                 } else {
@@ -162,6 +165,9 @@ impl PeerHandler for PeerService {
                 let request = rpc::decode_transfer(&body).map_err(to_service_error)?;
                 if let Some(short) = self.node.no_space() {
                     return Err(ServiceError(format!("it declined leadership: {short}")));
+                }
+                if *self.node.is_unfit.borrow() {
+                    return Err("it declined leadership: its disk hangs".into());
                 }
                 Self::ensure_vote_matches_sender(from, request.from_leader())?;
                 self.ensure_may_vote(from).await?;
@@ -224,6 +230,7 @@ impl PeerHandler for PeerService {
                 };
                 if Self::ensure_vote_matches_sender(from, &request.vote).is_err()
                     || !node.recovery.may_follow(&request.vote)
+                    || !node.divergence.admits_append(from, &request)
                 {
                     return;
                 }
@@ -236,7 +243,12 @@ impl PeerHandler for PeerService {
         let responses = self.node.raft.stream_append(requests);
         let response = async move {
             let mut responses = std::pin::pin!(responses);
-            while let Some(Ok(response)) = responses.next().await {
+            while let Some(Ok(mut response)) = responses.next().await {
+                if let Err(AppendError::Conflict { hint, .. }) = &mut response
+                    && !self.node.recovery.has_current_program(from)
+                {
+                    *hint = None;
+                }
                 let Ok(bytes) = rpc::encode_append_reply(&response) else { return };
                 if tx.send(bytes.into()).await.is_err() {
                     return;

@@ -125,7 +125,7 @@ impl RaftSettings {
             max_in_snapshot_log_to_keep: self.keep_entries,
             replication_lag_threshold: 2 * self.snapshot_every,
             purge_batch_size: (self.snapshot_every / 8).clamp(1, 256),
-            backoff: backoff(heartbeat),
+            backoff: Some(backoff(heartbeat)),
             ..Config::default()
         }
         .validate()

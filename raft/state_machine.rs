@@ -27,13 +27,13 @@ use crate::types::{
     ApplyResponse, EntryPayload, LogEntry, LogId, SnapshotData, SnapshotMeta, SnapshotOf,
     StoredMembership, TypeConfig,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use changes::Subscribers;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::CommandResult;
 use cryptorun_core::model::record::{RecordKey, RecordRef};
 use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::is_full;
 use cryptorun_platform::lock;
@@ -63,7 +63,9 @@ pub struct StateMachine(Arc<Inner>);
 
 pub(crate) struct Inner {
     id: u64,
-    clock: Arc<dyn Clock>,
+    /// The clock on which `LogTime` is counted.
+    pub clock: Arc<dyn Clock>,
+    stall_limit: Millis,
     state: RwLock<MachineState>,
     /// The lock serializes writers, so that the last write to the store is the newest.
     store: Mutex<Arc<dyn StateStore>>,
@@ -134,6 +136,7 @@ impl Blocking {
 pub(crate) struct StateMachineConfig {
     pub id: u64,
     pub clock: Arc<dyn Clock>,
+    pub stall_limit: Millis,
     pub store: Arc<dyn StateStore>,
     /// The result of loading the state machine from `store`.
     pub loaded_state: Result<Option<(AppliedState, Machine)>, StateStoreError>,
@@ -178,6 +181,7 @@ impl StateMachine {
         let inner = Inner {
             id: config.id,
             clock: config.clock,
+            stall_limit: config.stall_limit,
             state: RwLock::new(MachineState { machine, applied_state, ..MachineState::default() }),
             store: Mutex::new(config.store),
             store_failed: AtomicBool::new(false),
@@ -229,6 +233,10 @@ impl StateMachine {
 impl Inner {
     pub fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         read(&self.read().machine)
+    }
+
+    pub fn with_applied_state<T>(&self, read: impl FnOnce(&AppliedState) -> T) -> T {
+        read(&self.read().applied_state)
     }
 
     pub fn with_machine_at<T>(&self, read: impl FnOnce(&Machine, u64) -> T) -> T {
@@ -304,7 +312,7 @@ impl Inner {
         let mut held = self.write();
         let MachineState { machine, applied_state, unsaved_keys, hash_buffer } = &mut *held;
         self.ensure_version_supported(machine, entry)?;
-        applied_state.meta.last_log_id = Some(log_id);
+        let previous = applied_state.meta.last_log_id.replace(log_id);
         let mut answer = None;
         let mut chain = StateHasher::after(applied_state.hash, log_id.index, hash_buffer);
         match &entry.payload {
@@ -332,29 +340,14 @@ impl Inner {
             }
         }
         applied_state.hash = chain.finish();
+        applied_state.lineage.record(previous, log_id, applied_state.hash);
         self.remember_hash(log_id.index, applied_state.hash);
         if let Some(probe) = &self.probe {
             let hash = applied_state.hash;
             probe.applied(AppliedEntry { log_id: &log_id, entry, hash, machine });
         }
-        if log_id.leader_id.node_id == self.id
-            && (!self.has_anchor_for(entry) || log_time_jumped(machine, entry))
-        {
-            let mut base = machine.now().log;
-            // Read the boot clock only after `base`, because `LogTime` may fall behind real time but must not run ahead
-            // of it.
-            let at = self.clock.boot();
-            if matches!(entry.payload, EntryPayload::Blank)
-                && let Some(timing) = machine.timing()
-                && let Some(arrived) = self.append_times.of(log_id.index.saturating_sub(1))
-            {
-                base = base + counted_election_time(timing, at - arrived);
-            }
-            self.log_time_anchor.send_replace(Some(LogTimeAnchor {
-                leader: log_id.leader_id,
-                base,
-                at,
-            }));
+        if log_id.leader_id.node_id == self.id {
+            self.update_anchor(machine, entry);
         }
         let changed = held.machine.last_change() == log_id.index;
         drop(held);
@@ -365,9 +358,35 @@ impl Inner {
         Ok(answer)
     }
 
-    /// Returns whether the current `LogTime` anchor was set by the same leadership that appended `entry`.
-    fn has_anchor_for(&self, entry: &LogEntry) -> bool {
-        self.log_time_anchor.borrow().is_some_and(|anchor| anchor.leader == entry.log_id.leader_id)
+    /// Sets the anchor of `LogTime` where needed, after an entry that this node appended as leader was applied.
+    fn update_anchor(&self, machine: &Machine, entry: &LogEntry) {
+        let (leader, applied) = (entry.log_id.leader_id, machine.now().log);
+        let anchor = self.log_time_anchor.borrow().filter(|anchor| anchor.leader == leader);
+        // Read the clock only after the state machine's time, because `LogTime` may fall behind real time but must not
+        // run ahead of it.
+        let at = self.clock.boot();
+        let base = match (anchor, &entry.payload) {
+            (None, EntryPayload::Blank) => {
+                let arrived = self.append_times.of(entry.log_id.index.saturating_sub(1));
+                let election = machine.timing().zip(arrived);
+                applied
+                    + election
+                        .map_or(Millis::ZERO, |(it, since)| counted_election_time(it, at - since))
+            }
+            (None, _) => applied,
+            // A restored cluster continues from its backup's time.
+            (Some(_), EntryPayload::Normal(payload)) if applied > payload.entry().stamp.log => {
+                applied
+            }
+            // The entry took too long to commit, and the excess is not counted.
+            (Some(anchor), EntryPayload::Normal(_))
+                if anchor.time_at(at) > applied + self.stall_limit =>
+            {
+                applied + self.stall_limit
+            }
+            (Some(_), _) => return,
+        };
+        self.log_time_anchor.send_replace(Some(LogTimeAnchor { leader, base, at }));
     }
 
     /// Writes the unsaved changes to the state store.
@@ -466,22 +485,12 @@ fn can_resume_from(log: &LogStore, snapshot: Option<LogId>, stored: Option<LogId
     stored >= snapshot && stored <= end && stored.is_none_or(is_there)
 }
 
-/// Returns whether the state machine's time is ahead of the entry's stamp. This happens when a restored cluster
-/// continues from its backup's `LogTime`, and the leader must then count from there.
-fn log_time_jumped(machine: &Machine, entry: &LogEntry) -> bool {
-    match &entry.payload {
-        EntryPayload::Normal(payload) => machine.now().log > payload.entry().stamp.log,
-        EntryPayload::Blank | EntryPayload::Membership(_) => false,
-    }
-}
-
-#[async_trait]
 impl PurgeGate for Inner {
-    async fn prepare_purge(&self, id: LogId) -> io::Result<()> {
+    fn check_purge(&self, id: LogId) -> io::Result<()> {
         if self.durable_snapshot_end.load(Ordering::Acquire) <= id.index {
             return Err(io::Error::other(format!("no durable snapshot holds entry {}", id.index)));
         }
-        self.audit.sync().await
+        Ok(())
     }
 }
 
@@ -527,9 +536,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         Outdated::check(&machine).map_err(io::Error::other)?;
         let inner = self.0.clone();
+        inner.import_audit_entries(&machine);
         inner.save_snapshot(meta.clone(), bytes).await?;
         let (last, hash) = (meta.last_log_id, applied_state.hash);
-        inner.import_audit_entries(&machine);
         inner.disks.set_membership(applied_state.meta.last_membership.membership());
         {
             let mut held = inner.write();
@@ -593,10 +602,11 @@ impl Inner {
         }
     }
 
-    /// Writes a snapshot durably, then makes it the current one.
+    /// Makes a snapshot and the audit entries before it durable, which allows a purge. Then makes it the current one.
     async fn save_snapshot(self: &Arc<Self>, meta: SnapshotMeta, bytes: Bytes) -> io::Result<()> {
         let last = meta.last_log_id;
         self.write_snapshot_when_space_allows(last, &bytes).await?;
+        self.audit.sync().await?;
         self.durable_snapshot_end.fetch_max(last.map_or(0, |id| id.index + 1), Ordering::AcqRel);
         let mut current = lock(&self.current_snapshot);
         // A locally built snapshot may finish after a newer one from the leader was installed, and must not replace it.

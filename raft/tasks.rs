@@ -1,5 +1,5 @@
-//! A node's background tasks. They enable elections, publish the leadership, advance `LogTime`, monitor the quorum and
-//! the clock rate, save the state store, and fetch missing audit entries.
+//! A node's background tasks. They enable elections, publish the leadership, advance `LogTime`, monitor the quorum,
+//! save the state store, delete old segments, and fetch missing audit entries.
 
 use crate::codec::rpc;
 use crate::leadership::Leadership;
@@ -12,7 +12,6 @@ use cryptorun_core::model::audit::{self, AuditEntry};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
-use cryptorun_platform::clock::RateMeter;
 use cryptorun_platform::lock;
 use openraft_rt::{Instant, WatchReceiver};
 use std::io;
@@ -34,9 +33,10 @@ pub(crate) fn start(node: &Arc<Inner>) {
     spawn("raft leadership", Box::pin(publish_leadership(node.clone())));
     spawn("raft members", Box::pin(crate::members::publish_members(node.clone())));
     spawn("raft tick", Box::pin(tick(node.clone())));
+    spawn("raft resignation", Box::pin(crate::resignation::run(node.clone())));
     spawn("raft quorum", Box::pin(watch_quorum(node.clone())));
     spawn("raft recovery", Box::pin(crate::recovery::run(node.clone())));
-    spawn("raft audit", Box::pin(maintain_audit_log(node.clone())));
+    spawn("raft audit", Box::pin(maintain_logs(node.clone())));
     spawn("raft state", Box::pin(save_state(node.clone())));
     spawn("raft elections", Box::pin(enable_elections(node.clone())));
 }
@@ -56,19 +56,19 @@ async fn enable_elections(node: Arc<Inner>) {
 /// entries as that leader.
 async fn publish_leadership(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
-    let mut anchors = node.log_time_anchor.clone();
+    let (mut anchors, mut is_unfit) = (node.log_time_anchor.clone(), node.is_unfit.subscribe());
     loop {
         let now = {
             let seen = metrics.borrow_watched();
             let vote = &seen.vote;
-            let leading = vote.committed
-                && vote.leader_id.node_id == node.id
-                && seen.current_leader == Some(node.id);
+            let is_unfit = *is_unfit.borrow_and_update();
+            let leader = seen.current_leader.filter(|id| !(is_unfit && *id == node.id));
+            let leading =
+                vote.committed && vote.leader_id.node_id == node.id && leader == Some(node.id);
             let anchor = *anchors.borrow_and_update();
             let may_propose =
                 leading && anchor.is_some_and(|anchor| anchor.leader == vote.leader_id);
-            let (leader, term) = (seen.current_leader, vote.leader_id.term);
-            Leadership { leader, term, leading, may_propose }
+            Leadership { leader, term: vote.leader_id.term, leading, may_propose }
         };
         let before = *node.leadership.borrow();
         if now.may_propose && !(before.may_propose && before.term == now.term) {
@@ -83,44 +83,16 @@ async fn publish_leadership(node: Arc<Inner>) {
             biased;
             changed = metrics.changed() => if changed.is_err() { return },
             changed = anchors.changed() => if changed.is_err() { return },
+            changed = is_unfit.changed() => if changed.is_err() { return },
         }
     }
 }
 
-/// Advances `LogTime` while something can expire. Transfers leadership if this host's clock rate is too far off to
-/// measure `LogTime`, its wall clock is wrong, or its disk is full.
+/// Advances `LogTime` while something can expire.
 async fn tick(node: Arc<Inner>) {
-    let mut meter = RateMeter::default();
-    // The limit is half of the clock rate error that the lease protocol tolerates, in parts per million.
-    let tolerated = i64::from(node.timing.rate_error_permille) * 1000 / 2;
     loop {
         tokio::time::sleep(TICK_INTERVAL).await;
-        let rate = meter.observe(node.platform.clock.as_ref());
-        if !node.leadership.borrow().may_propose {
-            continue;
-        }
-        if rate.is_some_and(|rate| rate.abs() > tolerated)
-            && let Some(to) = node.best_successor()
-        {
-            tracing::error!(rate_ppm = rate, "clock rate is off; transferring leadership");
-            drop(node.raft.trigger().transfer_leader(to).await);
-            continue;
-        }
-        if node.clock.is_host_wrong()
-            && let Some(to) =
-                node.best_successor().filter(|to| node.clock.is_peer_clock_accurate(*to))
-        {
-            tracing::error!(to, "wall clock is off; transferring leadership");
-            drop(node.raft.trigger().transfer_leader(to).await);
-            continue;
-        }
-        if let Some(shortage) = node.no_space()
-            && let Some(to) = node.best_successor()
-        {
-            tracing::error!(short = %shortage, to, "disk is full; transferring leadership");
-            drop(node.raft.trigger().transfer_leader(to).await);
-        }
-        if node.machine.inner().with_machine(needs_ticks) {
+        if node.leadership.borrow().may_propose && node.machine.inner().with_machine(needs_ticks) {
             let actor = Actor::Node(node.id);
             if let Err(error) = node.propose(Proposal::new(actor, Command::Tick)).await {
                 tracing::debug!(%error, "tick");
@@ -149,7 +121,6 @@ async fn save_state(node: Arc<Inner>) {
 /// entries commit. A follower has a quorum while it receives the leader's appends. The last such contact stays valid
 /// across a change of leader, so a leadership transfer is no loss of quorum.
 async fn watch_quorum(node: Arc<Inner>) {
-    let election_max = node.timing.election_max.to_duration();
     // While the log has uncommitted entries, this holds the commit index and the time since which it has not advanced.
     let mut waiting = None;
     loop {
@@ -166,7 +137,9 @@ async fn watch_quorum(node: Arc<Inner>) {
             tracing::error!(committed, "nothing commits; check the nodes' disks");
         }
         node.is_stalled.store(is_stalled, Ordering::Relaxed);
-        let has_quorum = !is_stalled && age.is_some_and(|age| age < election_max * 2);
+        let has_quorum =
+            !is_stalled && age.is_some_and(|age| age < node.timing.stall_limit().to_duration());
+        node.recovery.set_has_quorum(has_quorum);
         let mut lost = lock(&node.quorum_lost_since);
         *lost = if has_quorum { None } else { lost.or(Some(now)) };
     }
@@ -213,14 +186,18 @@ impl Inner {
     }
 }
 
-/// Fetches from peers the audit entries that this node skipped by installing a snapshot, and removes pruned entries.
-async fn maintain_audit_log(node: Arc<Inner>) {
+/// Deletes the segments of purged and pruned entries, and fetches from peers the audit entries that this node skipped by
+/// installing a snapshot.
+async fn maintain_logs(node: Arc<Inner>) {
     loop {
         let gap = node.machine.inner().audit_gap_detected.notified();
         drop(tokio::time::timeout(AUDIT_FETCH_INTERVAL, gap).await);
+        let (log, blocking) = (node.log.clone(), node.machine.inner().blocking);
+        if let Err(error) = blocking.run(move || log.remove_purged_segments()).await {
+            tracing::warn!(%error, "cannot delete old segments of the Raft log");
+        }
         let audit = node.machine.inner().audit.clone();
-        let removed =
-            node.machine.inner().blocking.run(move || audit.remove_pruned_segments()).await;
+        let removed = blocking.run(move || audit.remove_pruned_segments()).await;
         match removed {
             Ok(0) => {}
             Ok(segments) => tracing::info!(segments, "pruning audit entries past their retention"),

@@ -13,6 +13,7 @@ use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::RequestFailure;
 use cryptorun_control::service::{KnownVersions, Service};
 use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::RenewRequest;
 use cryptorun_platform::https::SseStream;
 use serde::Serialize;
@@ -150,8 +151,11 @@ async fn route(
         let named = |pair: &str| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok();
         query.split('&').find_map(named).filter(|_| !sends_all)
     };
-    let known =
-        KnownVersions { directives_index: known("directed"), users_version: known("people") };
+    let known = KnownVersions {
+        directives_index: known("directed"),
+        users_version: known("people"),
+        venue_time: known("venues").map(WallTime),
+    };
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     let session = |key: &str| key.parse::<SessionKey>().map_err(RequestFailure::bad_request);
     Ok(match (call.method.as_str(), parts.as_slice()) {

@@ -13,26 +13,26 @@ use std::time::Duration;
 /// The simulated clocks of one host: the boot clock (monotonic), the raw hardware clock and the wall clock.
 pub(crate) struct SimClock {
     start: tokio::time::Instant,
-    /// Whether the raw hardware clock drifts together with the boot clock, in which case the host cannot detect the
-    /// drift.
-    hides_drift: bool,
     params: Mutex<ClockParams>,
 }
 
-/// The boot clock's reading at true time `at_ns`, its rate since then, and the wall clock's offset.
+/// The clocks' readings at true time `at_ns`, their rates since then, and the wall clock's offset.
 #[derive(Clone, Copy)]
 struct ClockParams {
     at_ns: i128,
     boot_ns: i128,
+    raw_ns: i128,
+    /// The oscillator's error, which no process can measure.
     rate_ppm: i64,
+    /// The correction that a time daemon applies to the boot clock.
+    slew_ppm: i64,
     wall_offset_ms: i64,
 }
 
 /// The wall clock at the start of a run: ten seconds before midnight, so that tables span two days and one whole candle
 /// falls within the fault phase.
 pub(crate) const START_WALL_MS: i64 = 1_735_689_590_000;
-/// The largest clock rate error of a healthy simulated host. It is below half of the protocol's tolerance, which is
-/// the error from which a process reports its clock as faulty.
+/// The largest clock rate error of a healthy simulated host. It is below half of the protocol's tolerance.
 pub(crate) const MAX_DRIFT_PPM: u64 = 4000;
 
 impl SimClock {
@@ -46,11 +46,12 @@ impl SimClock {
             - i64::try_from(max_offset_ms).unwrap_or(0);
         Self {
             start: tokio::time::Instant::now() - world.now(),
-            hides_drift: world.random_below(2) == 0,
             params: Mutex::new(ClockParams {
                 at_ns: 0,
                 boot_ns: i128::from(offset_s) * 1_000_000_000,
+                raw_ns: 0,
                 rate_ppm: rate,
+                slew_ppm: 0,
                 wall_offset_ms: wall,
             }),
         }
@@ -64,12 +65,25 @@ impl SimClock {
         lock(&self.params)
     }
 
-    /// Sets the boot clock's rate error from this moment on.
+    /// Sets the oscillator's error from this moment on.
     pub fn set_rate(&self, rate_ppm: i64) {
-        let now = self.now_ns();
-        let mut params = self.params();
-        params.boot_ns = params.boot_at(now);
-        (params.at_ns, params.rate_ppm) = (now, rate_ppm);
+        let params = self.current();
+        *self.params() = ClockParams { rate_ppm, ..params };
+    }
+
+    /// Slews the boot clock from this moment on.
+    pub fn set_slew(&self, slew_ppm: i64) {
+        let params = self.current();
+        *self.params() = ClockParams { slew_ppm, ..params };
+    }
+
+    /// Returns the parameters with the clocks' readings at this moment.
+    fn current(&self) -> ClockParams {
+        let (at_ns, params) = (self.now_ns(), *self.params());
+        let scale = |ns: i128, ppm: i64| ns + ns * i128::from(ppm) / 1_000_000;
+        let raw = scale(at_ns - params.at_ns, params.rate_ppm);
+        let (boot_ns, raw_ns) = (params.boot_ns + scale(raw, params.slew_ppm), params.raw_ns + raw);
+        ClockParams { at_ns, boot_ns, raw_ns, ..params }
     }
 
     pub fn step_wall(&self, by_ms: i64) {
@@ -81,33 +95,23 @@ impl SimClock {
         self.params().wall_offset_ms = offset_ms;
     }
 
-    /// Returns the true time at which the boot clock reads `boot_ns`, assuming its current rate.
+    /// Returns the true time at which the oscillator has run for as long as `boot_ns` lies ahead. No slew may let a
+    /// deadline pass later than that.
     pub fn true_time(&self, boot_ns: u64) -> Duration {
-        let params = *self.params();
+        let params = self.current();
         let ahead = i128::from(boot_ns) - params.boot_ns;
         let real = params.at_ns + ahead * 1_000_000 / (1_000_000 + i128::from(params.rate_ppm));
         Duration::from_nanos(u64::try_from(real).unwrap_or(0))
     }
 }
 
-impl ClockParams {
-    fn boot_at(&self, now_ns: i128) -> i128 {
-        let real = now_ns - self.at_ns;
-        self.boot_ns + real + real * i128::from(self.rate_ppm) / 1_000_000
-    }
-}
-
 impl Clock for SimClock {
     fn boot(&self) -> BootTime {
-        let own = self.params().boot_at(self.now_ns());
-        BootTime(u64::try_from(own).unwrap_or(0))
+        BootTime(u64::try_from(self.current().boot_ns).unwrap_or(0))
     }
 
     fn raw(&self) -> Duration {
-        if self.hides_drift {
-            return Duration::from_nanos(self.boot().0);
-        }
-        self.start.elapsed()
+        Duration::from_nanos(u64::try_from(self.current().raw_ns).unwrap_or(0))
     }
 
     fn wall(&self) -> WallTime {

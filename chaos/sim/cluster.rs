@@ -105,7 +105,7 @@ fn config(world: &World) -> ClusterConfig {
     // would start too early.
     let needs_approval = world.theme.is_directed() || world.random_below(2) > 0;
     let mode = if needs_approval { Mode::Approve } else { Mode::Auto };
-    let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
+    let quiet = world.theme.is_quiet();
     let people_needed = if world.random_below(4) == 0 && !directed { 1 } else { 2 };
     let mut scopes = BTreeMap::from([(warm_scope(), policy(&REGIONS, mode, people_needed))]);
     let application = (!world.theme.is_directed()).then(application::scope);
@@ -554,6 +554,22 @@ pub(crate) async fn simulate(world: Arc<World>) {
         );
         return;
     }
+    match world.theme {
+        Theme::LateRestore => crate::late_restore::run(&world, &mut cluster).await,
+        _ => run_with_workers(&world, &mut cluster).await,
+    }
+    for worker in std::mem::take(&mut world.state().workers).into_values() {
+        worker.tasks.abort_all();
+    }
+    let nodes = std::mem::take(&mut world.state().nodes);
+    for handle in nodes.into_values() {
+        handle.tasks.abort_all();
+        handle.node.abandon().await;
+    }
+}
+
+/// Starts the workers, injects the theme's faults, heals the cluster and checks its final state.
+async fn run_with_workers(world: &Arc<World>, cluster: &mut Cluster) {
     let mut nemesis = Nemesis::new(world.clone());
     let late = nemesis.pick_late_joiner();
     for region_id in NODES.into_iter().filter(|region_id| Some(*region_id) != late) {
@@ -561,17 +577,17 @@ pub(crate) async fn simulate(world: Arc<World>) {
     }
     let mut clients = Vec::new();
     match world.theme {
-        Theme::Label(label) => diagnosis::run(&world, &mut cluster, label).await,
-        Theme::Boundary(boundary) => boundaries::run(&world, &mut cluster, boundary).await,
-        Theme::Story(story) => stories::run(&world, &mut cluster, story).await,
+        Theme::Label(label) => diagnosis::run(world, cluster, label).await,
+        Theme::Boundary(boundary) => boundaries::run(world, cluster, boundary).await,
+        Theme::Story(story) => stories::run(world, cluster, story).await,
         _ => {
-            clients = workload::start(&world);
+            clients = workload::start(world);
             for region_id in NODES {
-                spawn(&world, application::supervise(world.clone(), region_id));
+                spawn(world, application::supervise(world.clone(), region_id));
             }
             let end = world.now() + Duration::from_secs(world.options.fault_seconds);
             while world.now() < end && !world.has_violation() {
-                nemesis.step(&mut cluster).await;
+                nemesis.step(cluster).await;
             }
         }
     }
@@ -581,27 +597,19 @@ pub(crate) async fn simulate(world: Arc<World>) {
         cluster.heal_and_converge(&mut nemesis, clients).await;
     }
     if !world.has_violation() && matches!(world.theme, Theme::Boundary(_) | Theme::Story(_)) {
-        boundaries::check_final_state(&world, &cluster).await;
+        boundaries::check_final_state(world, cluster).await;
     }
     if !world.has_violation() && !world.theme.is_directed() {
-        data_complete::wait_for_complete_data(&world).await;
+        data_complete::wait_for_complete_data(world).await;
         // A hot scope may have begun to move back to its home region during the data check, so wait for convergence
         // again.
         cluster.converge().await;
     }
     if !world.has_violation() {
-        run_final_checks(&world).await;
+        run_final_checks(world).await;
     }
     if world.theme == Theme::Label(Label::IsolatedSelf) && !world.has_violation() {
-        diagnosis::check_late_reports(&world, &cluster);
-    }
-    for worker in std::mem::take(&mut world.state().workers).into_values() {
-        worker.tasks.abort_all();
-    }
-    let nodes = std::mem::take(&mut world.state().nodes);
-    for handle in nodes.into_values() {
-        handle.tasks.abort_all();
-        handle.node.abandon().await;
+        diagnosis::check_late_reports(world, cluster);
     }
 }
 

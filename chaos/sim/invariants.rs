@@ -15,8 +15,10 @@ pub(crate) mod durable_at_send;
 mod fence_holds;
 mod grants_sealed;
 mod hashes_agree;
+mod histories_apart;
 mod leases_stay;
 mod linearizable;
+mod losses_reported;
 pub(crate) mod moves_accepted;
 mod no_false_failover;
 mod one_holder;
@@ -26,6 +28,7 @@ mod pauses_respected;
 mod people_agree;
 mod promotions_end;
 mod reads_fresh;
+mod scopes_stay;
 mod steps_in_time;
 mod tokens_grow;
 mod vacancies_reported;
@@ -60,6 +63,8 @@ pub enum Event<'a> {
         /// The state hash at that index.
         hash: Hash,
     },
+    /// One node received the other's response to a comparison of their progress.
+    NodesMet([u64; 2]),
     /// A node became leader and may propose entries.
     BecameLeader { node: u64, term: u64 },
     /// The log acknowledged a command as committed.
@@ -100,6 +105,8 @@ pub enum Event<'a> {
     Died { worker: u64 },
     /// A node's or worker's disk is about to fail its writes.
     DiskFails { address: u64 },
+    /// A sync starts on a slow disk.
+    SlowSync { address: u64, takes: Duration },
     /// A disk that failed accepts writes again.
     DiskWorks { address: u64 },
     /// A dead worker's disk was replaced with an empty or an older one.
@@ -108,6 +115,8 @@ pub enum Event<'a> {
     SinkChanged { worker: u64, lifetime_id: u64, view: &'a SinkView },
     /// A worker's own write became visible to readers.
     WriteVisible { worker: u64, token: Token, at: Position },
+    /// A run without workers is over, and `leader` has this state.
+    EndOfNodes { leader: u64, machine: &'a Machine },
     /// The run is over and the nodes have converged on this state.
     End { machine: &'a Machine },
 }
@@ -143,6 +152,12 @@ impl Invariants {
     /// Creates the invariants that apply to a run with this theme (choice of faults).
     pub fn new(theme: Theme, scopes: &[ScopeId]) -> Self {
         let mut all = Self { all: Vec::new(), drift_bounded: theme != Theme::Wild };
+        if theme == Theme::LateRestore {
+            // The other invariants presume a single history.
+            all.add::<histories_apart::HistoriesApart>("histories_apart", None);
+            all.add::<losses_reported::LossesReported>("losses_reported", None);
+            return all;
+        }
         all.add::<one_leader::OneLeader>("one_leader", None);
         all.add::<hashes_agree::HashesAgree>("hashes_agree", None);
         all.add::<answers_kept::AcknowledgedCommandsKept>("answers_kept", None);
@@ -179,7 +194,9 @@ impl Invariants {
             if all.drift_bounded && id.tier != Tier::Hot {
                 all.add::<no_false_failover::NoFalseFailover>("no_false_failover", scope);
             }
-            if matches!(theme, Theme::OneLink | Theme::ControlOnly) {
+            if theme == Theme::SickNodes {
+                all.add::<scopes_stay::ScopesStay>("scopes_stay", scope);
+            } else if theme.is_quiet() {
                 all.add::<leases_stay::HealthyHolderKeepsLease>("leases_stay", scope);
             }
         }

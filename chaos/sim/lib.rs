@@ -27,6 +27,7 @@ pub mod explain;
 mod faults;
 mod final_checks;
 pub mod invariants;
+mod late_restore;
 mod log;
 mod market;
 pub mod mutants;

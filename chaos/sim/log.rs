@@ -106,6 +106,11 @@ impl ReplicatedLog for SimLog {
         let began = self.world.now();
         let request = match consistency {
             Consistency::Linearizable if mutants::is_active("stale_read") => Consistency::Stale,
+            _ if mutants::is_active("diverged_node_serves")
+                && self.inner.condition() == Some(NodeCondition::Diverged) =>
+            {
+                Consistency::Stale
+            }
             other => other,
         };
         let read = self.inner.read(request).await?;
@@ -179,8 +184,24 @@ impl ReplicatedLog for SimLog {
         self.inner.state_hash()
     }
 
+    fn condition(&self) -> Option<NodeCondition> {
+        self.inner.condition().filter(|_| !mutants::is_active("diverged_node_serves"))
+    }
+
+    fn slow_write_time(&self) -> Option<Millis> {
+        self.inner.slow_write_time()
+    }
+
+    fn does_a_peer_have_a_quorum(&self) -> bool {
+        self.inner.does_a_peer_have_a_quorum()
+    }
+
     fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
-        self.inner.node_conditions()
+        let mut conditions = self.inner.node_conditions();
+        conditions.retain(|_, it| {
+            !(*it == NodeCondition::Diverged && mutants::is_active("divergence_not_reported"))
+        });
+        conditions
     }
 
     fn disk_full_message(&self) -> Option<String> {

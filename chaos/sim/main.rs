@@ -57,6 +57,9 @@ struct RunArgs {
     /// Run this scripted incident, as `stories` does
     #[arg(long)]
     story: Option<Story>,
+    /// Use these random faults, such as SickNodes; by default, the seed chooses them
+    #[arg(long, value_parser = |name: &str| Theme::random_named(name).ok_or("no such theme"))]
+    theme: Option<Theme>,
     /// Whether approvals are signed; by default, they are in half of the seeds
     #[arg(long)]
     signing: Option<Signing>,
@@ -64,9 +67,9 @@ struct RunArgs {
 
 impl RunArgs {
     fn options(self, keep_trace: bool) -> Options {
-        let Self { seconds: fault_seconds, mutant, label, boundary, story, signing } = self;
+        let Self { seconds: fault_seconds, mutant, label, boundary, story, theme, signing } = self;
         let label = label.map(Theme::Label);
-        let theme = label.or(boundary.map(Theme::Boundary)).or(story.map(Theme::Story));
+        let theme = label.or(boundary.map(Theme::Boundary)).or(story.map(Theme::Story)).or(theme);
         Options { fault_seconds, mutant, theme, keep_trace, signing }
     }
 }
@@ -77,7 +80,8 @@ fn explain_command(seed: u64, theme: Option<Theme>, mutant: Option<&Mutant>) -> 
         Some(Theme::Label(label)) => format!(" --label {label}"),
         Some(Theme::Boundary(boundary)) => format!(" --boundary {boundary}"),
         Some(Theme::Story(story)) => format!(" --story {story}"),
-        _ => String::new(),
+        Some(theme) => format!(" --theme {theme}"),
+        None => String::new(),
     };
     let mutant = mutant.map(|it| format!(" --mutant {}", it.name)).unwrap_or_default();
     format!("cargo run --release -p cryptorun-chaos -- explain {seed}{theme}{mutant}")
@@ -617,7 +621,7 @@ struct MutantDetection {
 }
 
 fn find_mutant(mutant: &'static Mutant, start: u64, fault_seconds: u64) -> Option<MutantDetection> {
-    let theme = mutant.story.map(Theme::Story);
+    let theme = mutant.theme;
     let options = Options { fault_seconds, mutant: Some(mutant), theme, ..Options::default() };
     (start..start + MAX_SEEDS_PER_SEARCH).find_map(|seed| {
         let outcome = run(seed, options);

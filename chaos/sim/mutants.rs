@@ -5,6 +5,7 @@
 //! `mutants/build` applies to a copy of the tree.
 
 use crate::stories::Story;
+use crate::world::Theme;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, SimDisk, SyncMode};
 use cryptorun_raft::state_store::{StateStoreError, WriteBatch};
@@ -23,26 +24,30 @@ pub struct Mutant {
     pub bug: &'static str,
     /// Whether the bug is a source patch, as opposed to a trait wrapper.
     pub seeded: bool,
-    /// The scripted incident in which to search for the bug, if random runs rarely trigger it.
-    pub story: Option<Story>,
+    /// The faults under which to search for the bug, if most runs do not trigger it.
+    pub theme: Option<Theme>,
     /// Whether the bug takes tens of seeds or more to find (see `docs/testing.md`). `--sample` leaves such bugs out.
     pub is_slow_to_find: bool,
 }
 
 const fn wrapped(name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: false, story: None, is_slow_to_find: false }
+    Mutant { name, bug, seeded: false, theme: None, is_slow_to_find: false }
 }
 
 const fn seeded(name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: true, story: None, is_slow_to_find: false }
+    Mutant { name, bug, seeded: true, theme: None, is_slow_to_find: false }
 }
 
 const fn seeded_in(story: Story, name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: true, story: Some(story), is_slow_to_find: false }
+    Mutant { name, bug, seeded: true, theme: Some(Theme::Story(story)), is_slow_to_find: false }
+}
+
+const fn under(theme: Theme, mutant: Mutant) -> Mutant {
+    Mutant { theme: Some(theme), ..mutant }
 }
 
 const fn slow(name: &'static str, bug: &'static str) -> Mutant {
-    Mutant { name, bug, seeded: true, story: None, is_slow_to_find: true }
+    Mutant { name, bug, seeded: true, theme: None, is_slow_to_find: true }
 }
 
 pub const ALL: &[Mutant] = &[
@@ -58,6 +63,23 @@ pub const ALL: &[Mutant] = &[
     wrapped("vacancy_not_reported", "the controller's requests and incidents never reach the log"),
     wrapped("warm_log_lies", "a worker's batch log is never synced"),
     wrapped("queue_before_sync", "a worker's queue acknowledges before its sync"),
+    // Bugs in handling sick nodes.
+    under(
+        Theme::LateRestore,
+        wrapped("diverged_node_serves", "a node that others contradict answers reads"),
+    ),
+    under(
+        Theme::LateRestore,
+        wrapped("divergence_not_reported", "the leader reports no diverged node"),
+    ),
+    under(
+        Theme::SickNodes,
+        seeded("stall_charged", "time in which nothing commits counts against the holders"),
+    ),
+    under(
+        Theme::SlowNodes,
+        seeded("slew_extends_lease", "a holder counts on a clock that is slewed"),
+    ),
     // Bugs in lease handling.
     seeded("t_send_late", "a renewal's clock is read 900 ms after it was sent"),
     seeded("retry_restarts_clock", "a retried renewal counts from the retry"),

@@ -6,6 +6,7 @@
 
 mod data;
 mod restore;
+mod sickness;
 
 use crate::api_client;
 use crate::clock::MAX_DRIFT_PPM;
@@ -55,6 +56,7 @@ enum Recovery {
     RestoreSymbols(u64),
     ResetWallClock(u64),
     ResetClockRate(u64),
+    EndSlew(u64),
     /// Cuts the link between two regions; the last field is the number of cuts that follow.
     CutFlappingLink(u64, u64, u64),
     RestoreFlappingLink(u64, u64, u64),
@@ -153,6 +155,7 @@ impl Nemesis {
             }
             Recovery::ResetWallClock(address) => cluster.clock(address).set_wall(0),
             Recovery::ResetClockRate(address) => cluster.clock(address).set_rate(0),
+            Recovery::EndSlew(address) => cluster.clock(address).set_slew(0),
             Recovery::CutFlappingLink(a, b, left) => {
                 world.cut_link(a, b, "flapping_link");
                 self.schedule_in(100, 900, Recovery::RestoreFlappingLink(a, b, left));
@@ -187,16 +190,11 @@ impl Nemesis {
             for address in [region_id, WORKER + region_id] {
                 heal_disk(cluster, address);
                 cluster.clock(address).set_rate(0);
+                cluster.clock(address).set_slew(0);
                 cluster.clock(address).set_wall(0);
             }
         }
         cluster.remove_stopped_processes();
-        if world.theme == Theme::Wild {
-            // A process that has detected clock drift holds no lease for minutes, so restart it as an operator would.
-            for region_id in NODES {
-                cluster.kill_region(region_id);
-            }
-        }
         for region_id in NODES {
             cluster.start_node(region_id).await;
             cluster.start_worker(region_id);
@@ -224,7 +222,16 @@ impl Nemesis {
                 0 => self.make_holder_region_appear_lost(),
                 _ => self.isolate_holder(),
             },
-            Theme::Label(_) | Theme::Boundary(_) | Theme::Story(_) => {}
+            Theme::SlowNodes | Theme::SickNodes => match self.world.random_below(16) {
+                0..2 => self.slow_down_disks(),
+                2 => self.slew_clocks(cluster),
+                _ if self.world.theme == Theme::SlowNodes => {}
+                3 | 4 => self.hang_disks(),
+                5 | 6 => self.crash_node(cluster).await,
+                7 => self.transfer_leadership(cluster),
+                _ => {}
+            },
+            Theme::LateRestore | Theme::Label(_) | Theme::Boundary(_) | Theme::Story(_) => {}
             Theme::All | Theme::Wild => match self.world.random_below(114) {
                 0..16 => self.crash_node(cluster).await,
                 16..26 => self.crash_worker(cluster).await,
@@ -486,14 +493,10 @@ impl Nemesis {
         let world = self.world.clone();
         let region_id = 1 + world.random_below(3);
         let address = if world.random_below(2) == 0 { region_id } else { WORKER + region_id };
-        let what = world.random_below(10);
+        let what = world.random_below(11);
         world.trace(format_args!("disk of {address}: {what}"));
         match what {
-            0..3 => {
-                let (more, until) =
-                    (world.random_ms(20, 200), world.now() + world.random_ms(500, 6000));
-                world.state().slow_disks.insert(address, (more, until));
-            }
+            0..3 => self.slow_down_disks(),
             3..6 => {
                 // Any sync that starts in this short window hangs for seconds. For a holder, the window is long enough
                 // to include the write of its next batch.
@@ -507,6 +510,7 @@ impl Nemesis {
             }
             6 | 7 => self.fail_disk(cluster, address, DiskFault::Full),
             8 => self.fail_disk(cluster, address, DiskFault::Io),
+            9 => self.hang_disks(),
             _ => self.fail_disk(cluster, address, DiskFault::LossySync),
         }
     }
@@ -548,16 +552,10 @@ impl Nemesis {
         let address = 1 + world.random_below(3) + WORKER * world.random_below(2);
         let clock = cluster.clock(address);
         let wild = world.theme == Theme::Wild;
-        match world.random_below(if wild { 5 } else { 3 }) {
-            0 => {
-                let by: i64 = *world.pick(&[150, 3_000, 12_000, 3_600_000]);
-                let by = if world.random_below(2) == 0 { by } else { -by };
-                world.trace(format_args!("wall clock of {address} by {by} ms"));
-                world.tally("wall_step");
-                clock.step_wall(by);
-                self.schedule_in(500, 8000, Recovery::ResetWallClock(address));
-            }
-            1 | 2 => {
+        match world.random_below(if wild { 6 } else { 4 }) {
+            0 => self.step_clocks(cluster),
+            1 | 2 => self.slew_clocks(cluster),
+            3 => {
                 let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0);
                 let rate = rate - i64::try_from(MAX_DRIFT_PPM).unwrap_or(0);
                 world.trace(format_args!("clock of {address} at {rate} ppm"));

@@ -182,6 +182,9 @@ impl InFlightCall {
             durable_at_send::check(&world, to, promise).await;
         }
         let back = world.transmit(to, me, true).await && world.is_alive(me, lifetime_id);
+        if back && kind == lane::PROGRESS && to < WORKER {
+            world.emit(&crate::invariants::Event::NodesMet([me, to]));
+        }
         back.then(|| answer.map_err(|refusal| CallError::Refused(refusal.0)))
     }
 }

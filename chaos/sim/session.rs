@@ -26,18 +26,20 @@ pub(crate) struct SimSession {
 pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: ScopeId) {
     let mut changes = worker.state.watch_changes();
     let mut held = false;
-    let mut barred = false;
     loop {
         changes.borrow_and_update();
         if !world.is_alive(worker.address, worker.lifetime_id) {
             return;
         }
+        let mut recheck_in = Duration::MAX;
         match worker.state.holds(&scope) {
             Some(lease) => {
                 held = true;
                 let until = worker.clock.true_time(lease.deadline);
                 let event = Event::HoldsLease { worker: worker.address, token: lease.token, until };
                 world.emit_in_scope(&scope, &event);
+                // A slew may have let the lease outlast this deadline.
+                recheck_in = until.saturating_sub(world.now()) + Duration::from_millis(100);
             }
             None if held => {
                 held = false;
@@ -45,12 +47,7 @@ pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: S
             }
             None => {}
         }
-        let now_barred = worker.state.suspended().is_some();
-        if now_barred && !barred {
-            world.tally("lease_dropped_by_clock");
-        }
-        barred = now_barred;
-        if changes.changed().await.is_err() {
+        if let Ok(Err(_)) = tokio::time::timeout(recheck_in, changes.changed()).await {
             return;
         }
     }

@@ -44,8 +44,10 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("snapshot", "a snapshot was built on demand"),
     ("wall_step", "a wall clock jumped by seconds or minutes"),
     ("clock_rate", "a clock's rate changed, within what is tolerated"),
+    ("clock_slewed", "a time daemon slewed a clock by 8 to 10 %"),
     ("clock_wild", "a worker's or node's clock ran beyond what is tolerated"),
-    ("disk_slow", "syncs took 20 to 200 ms"),
+    ("disk_slow", "syncs took 20 to 700 ms"),
+    ("disk_hung", "a sync took 15 s and more"),
     ("disk_stalled", "a sync took a second and more"),
     ("disk_full", "a write failed for want of room"),
     ("disk_broken", "a process stopped since its disk failed"),
@@ -126,7 +128,9 @@ pub const RARE_STATES: &[(&str, &str)] = &[
     ("complete_candles", "a candle served as complete was compared with the venue's list"),
     ("complete_factors", "a factor row served as complete was compared with the venue's list"),
     ("complete_table_candles", "a complete candle in a table was compared with the venue's list"),
-    ("lease_dropped_by_clock", "a worker dropped its leases since its clock ran off"),
+    ("histories_met", "two nodes whose states differed exchanged a message"),
+    ("loss_reported", "a restore lost a committed entry, and an incident reported that"),
+    ("restore_harmless", "a node was restored while another was away, and nothing was lost"),
 ];
 
 /// The general counters that a batch prints in its summary.
@@ -182,5 +186,9 @@ impl Tally {
 
 /// Returns the name of the counter for a sync that is delayed by `extra_delay`.
 pub(crate) fn slow_disk_counter(extra_delay: Duration) -> &'static str {
-    if extra_delay >= Duration::from_secs(1) { "disk_stalled" } else { "disk_slow" }
+    match extra_delay.as_secs() {
+        0 => "disk_slow",
+        1..15 => "disk_stalled",
+        _ => "disk_hung",
+    }
 }

@@ -90,7 +90,7 @@ fn a_seed_repeats_bit_for_bit() {
 
 fn assert_mutant_caught(name: &str, by: &str) {
     let mutant = mutants::find_by_name(name).expect("is listed");
-    let options = Options { mutant: Some(mutant), ..options() };
+    let options = Options { mutant: Some(mutant), theme: mutant.theme, ..options() };
     let wrong: Vec<String> =
         (1..=12).flat_map(|seed| run(seed, options).violations).take(3).collect();
     let wrong = wrong.join("\n");
@@ -110,4 +110,10 @@ fn a_vote_granted_before_its_sync_is_found() {
 #[test]
 fn a_stale_read_is_found() {
     assert_mutant_caught("stale_read", "reads_fresh");
+}
+
+#[test]
+fn a_diverged_node_that_serves_or_is_not_reported_is_found() {
+    assert_mutant_caught("diverged_node_serves", "histories_apart");
+    assert_mutant_caught("divergence_not_reported", "losses_reported");
 }

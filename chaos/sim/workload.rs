@@ -11,7 +11,7 @@ use crate::invariants::Event;
 use crate::net::spawn;
 use crate::network::{USER, region_id_of};
 use crate::signing::{self, Signing};
-use crate::world::{Theme, World};
+use crate::world::World;
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::RequestFailure;
 use cryptorun_control::service::{ReadQuery, Service};
@@ -42,8 +42,7 @@ pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     for n in 1..=3 {
         tasks.push(spawn(world, run_register_client(world.clone(), USER + n)));
     }
-    let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
-    if !quiet {
+    if !world.theme.is_quiet() {
         tasks.push(spawn(world, run_operator(world.clone(), USER + 1)));
         tasks.push(spawn(world, run_operator(world.clone(), USER + 2)));
     }

@@ -81,6 +81,12 @@ pub enum Theme {
     OneLink,
     /// Only nodes are disturbed, one at a time. No healthy holder may lose its lease.
     ControlOnly,
+    /// The nodes' syncs take up to 650 ms, and any clocks are slewed. No holder may lose its lease.
+    SlowNodes,
+    /// The nodes' disks are slow or hang, nodes crash, and any clocks are slewed. No scope may move.
+    SickNodes,
+    /// A node's disk is restored while other nodes are away, which may lose committed entries. No workers run.
+    LateRestore,
     /// Repeated partial partitions, in which only some processes can reach the holder.
     PartialPartition,
     /// One fault with a known diagnosis.
@@ -108,8 +114,21 @@ impl Theme {
         matches!(self, Self::Label(_) | Self::Boundary(_) | Self::Story(_))
     }
 
+    /// Returns whether the workers and their links are healthy, and no user moves a scope.
+    pub fn is_quiet(self) -> bool {
+        matches!(self, Self::OneLink | Self::ControlOnly | Self::SlowNodes | Self::SickNodes)
+    }
+
+    /// Returns the theme of random faults that prints as `name`.
+    pub fn random_named(name: &str) -> Option<Self> {
+        (0..64).map(Self::of).find(|theme| theme.to_string().eq_ignore_ascii_case(name))
+    }
+
     fn of(seed: u64) -> Self {
         match seed % 16 {
+            9 if seed / 16 % 3 == 1 => Self::SlowNodes,
+            9 => Self::SickNodes,
+            15 => Self::LateRestore,
             5 | 13 => Self::Wild,
             7 => Self::OneLink,
             11 => Self::ControlOnly,
@@ -144,7 +163,8 @@ pub(crate) struct State {
     /// The handler for peer calls at each address.
     pub services: BTreeMap<u64, Arc<dyn PeerHandler>>,
     pub network: Network,
-    /// The extra latency per sync of each slow disk and the time at which it ends, by address.
+    /// The extra latency per sync of each slow disk and the time at which it ends, by address. With a latency of
+    /// `Duration::MAX`, all syncs hang until that time.
     pub slow_disks: BTreeMap<u64, (Duration, Duration)>,
     /// The time until which each frozen process stays frozen, by address.
     pub frozen_until: BTreeMap<u64, Duration>,
@@ -380,13 +400,13 @@ impl World {
         let now = self.now();
         let mut state = self.state();
         let usual = Duration::from_micros(300 + state.random_below(5_000));
-        match state.slow_disks.get(&address).copied() {
-            Some((more, until)) if now < until => {
-                state.outcome.tally.add(crate::tally::slow_disk_counter(more), 1);
-                usual + more
-            }
-            _ => usual,
-        }
+        let slow = state.slow_disks.get(&address).copied().filter(|(_, until)| now < *until);
+        drop(state);
+        let Some((more, until)) = slow else { return usual };
+        let more = if more == Duration::MAX { until - now } else { more };
+        self.tally(crate::tally::slow_disk_counter(more));
+        self.emit(&Event::SlowSync { address, takes: usual + more });
+        usual + more
     }
 }
 

@@ -268,8 +268,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, critical: "true", instance: a }
             exp_annotations:
-              summary: a differs from the leader's state
-              do: cryptorun cluster nodes compares them; replace the node that differs
+              summary: a node's history contradicts that of a
+              do: cryptorun status names the node; save both histories as in docs/runbooks/diverged-nodes.md
               runbook: docs/runbooks/replace-node.md
       - eval_time: 7m
         alertname: CryptorunForwardRefused

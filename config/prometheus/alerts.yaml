@@ -440,8 +440,8 @@ groups:
         expr: sum by (instance) (increase(cryptorun_state_divergence_total[10m])) > 0
         labels: { severity: page, critical: "true" }
         annotations:
-          summary: "{{ $labels.instance }} differs from the leader's state"
-          do: "cryptorun cluster nodes compares them; replace the node that differs"
+          summary: "a node's history contradicts that of {{ $labels.instance }}"
+          do: "cryptorun status names the node; save both histories as in docs/runbooks/diverged-nodes.md"
           runbook: docs/runbooks/replace-node.md
 
       - alert: CryptorunForwardRefused

@@ -157,6 +157,19 @@ pub(crate) fn open(bytes: &[u8], kind: FrameKind, version: u16) -> Result<&[u8],
     if found == version { Ok(body) } else { Err(RaftCodecError::Version { kind, version: found }) }
 }
 
+/// Works like [`open`] for a kind whose version 2 extends version 1. Also returns whether the frame has version 2.
+pub(crate) fn open_extensible(
+    bytes: &[u8],
+    kind: FrameKind,
+) -> Result<(&[u8], bool), RaftCodecError> {
+    let is_extended = bytes.get(1..3) == Some(&[2, 0]);
+    Ok((open(bytes, kind, extensible_version(is_extended))?, is_extended))
+}
+
+pub(crate) fn extensible_version(is_extended: bool) -> u16 {
+    1 + u16::from(is_extended)
+}
+
 fn checksum(head: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(head), body)
 }

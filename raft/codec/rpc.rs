@@ -5,19 +5,22 @@ use super::log::{
     get_entries, get_log_id, get_log_id_opt, get_membership, get_vote, put_entries, put_log_id,
     put_log_id_opt, put_membership, put_vote,
 };
+use super::snapshot::{get_leadership_start, put_leadership_start};
 use super::{MESSAGE_MAX, get, put};
+use crate::lineage::HistoryEnd;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::node_condition::NodeCondition;
+use cryptorun_core::types::position::Hash;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 const VERSION: u16 = 1;
 
 pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendReply = StreamAppendResult<TypeConfig>;
+pub(crate) type AppendReply = AppendResult<TypeConfig>;
 pub(crate) type RequestVote = VoteRequest<TypeConfig>;
 pub(crate) type VoteReply = VoteResponse<TypeConfig>;
 pub(crate) type LeaderTransfer = TransferLeaderRequest<TypeConfig>;
@@ -52,7 +55,7 @@ pub(crate) struct ReadFrom {
     pub term: u64,
 }
 
-/// The message with which nodes detect a restored disk ([`crate::recovery`]).
+/// The message with which nodes detect a restored disk ([`crate::recovery`]) and tell each other their condition.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Progress {
     /// The number of write batches that the sender's Raft log has synced. `None` until the sender knows that its disk
@@ -65,6 +68,20 @@ pub(crate) struct Progress {
     /// Set by a node with a restored disk to ask for the leader's vote and last log id ([`Floor`]).
     pub wants_floor: bool,
     pub floor: Option<Floor>,
+    /// `None` in a message from or to a program of cluster version 5, which refuses a message that has it.
+    pub history: Option<HistoryReport>,
+}
+
+/// The part of a [`Progress`] message with which nodes compare their histories ([`crate::divergence`]).
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct HistoryReport {
+    pub end: Option<HistoryEnd>,
+    /// Whether the sender has found that its history and the receiver's contradict each other.
+    pub differs: bool,
+    /// Whether the sender has had no response from the receiver since it started.
+    pub is_first: bool,
+    pub is_outvoted: bool,
+    pub has_quorum: bool,
 }
 
 /// The vote and last log id of a leader that a quorum has confirmed. A node with a restored disk must reach both before
@@ -104,11 +121,16 @@ pub(crate) fn encode_append_reply(reply: &AppendReply) -> Result<Vec<u8>, RaftCo
                 out.push(0);
                 put_log_id_opt(out, id.as_ref());
             }
-            Err(StreamAppendError::Conflict(id)) => {
+            Err(AppendError::Conflict { log_id, hint: None }) => {
                 out.push(1);
-                put_log_id(out, id);
+                put_log_id(out, log_id);
             }
-            Err(StreamAppendError::HigherVote(vote)) => {
+            Err(AppendError::Conflict { log_id, hint: Some(hint) }) => {
+                out.push(3);
+                put_log_id(out, log_id);
+                hint.log_ids.iter().for_each(|id| put_log_id(out, id));
+            }
+            Err(AppendError::HigherVote(vote)) => {
                 out.push(2);
                 put_vote(out, vote);
             }
@@ -121,8 +143,15 @@ pub(crate) fn decode_append_reply(bytes: &[u8]) -> Result<AppendReply, RaftCodec
     decode_message(bytes, FrameKind::AppendResponse, |fields| {
         Ok(match fields.u8()? {
             0 => Ok(get_log_id_opt(fields)?),
-            1 => Err(StreamAppendError::Conflict(get_log_id(fields)?)),
-            2 => Err(StreamAppendError::HigherVote(get_vote(fields)?)),
+            1 => Err(AppendError::Conflict { log_id: get_log_id(fields)?, hint: None }),
+            2 => Err(AppendError::HigherVote(get_vote(fields)?)),
+            3 => {
+                let (log_id, mut log_ids) = (get_log_id(fields)?, Vec::new());
+                while !fields.0.is_empty() {
+                    log_ids.push(get_log_id(fields)?);
+                }
+                Err(AppendError::Conflict { log_id, hint: Some(ConflictHint::new(log_ids)) })
+            }
             tag => return Err(RaftCodecError::Tag { what: "append answer", tag: tag.into() }),
         })
     })
@@ -132,7 +161,7 @@ pub(crate) fn encode_vote_request(request: &RequestVote) -> Result<Vec<u8>, Raft
     frame::frame(FrameKind::VoteRequest, VERSION, |out| {
         put_vote(out, &request.vote);
         put_log_id_opt(out, request.last_log_id.as_ref());
-        out.push(u8::from(request.leadership_transfer));
+        out.push(u8::from(request.leadership_transfer_from.is_some()));
         Ok(())
     })
 }
@@ -140,7 +169,13 @@ pub(crate) fn encode_vote_request(request: &RequestVote) -> Result<Vec<u8>, Raft
 pub(crate) fn decode_vote_request(bytes: &[u8]) -> Result<RequestVote, RaftCodecError> {
     decode_message(bytes, FrameKind::VoteRequest, |fields| {
         let mut request = RequestVote::new(get_vote(fields)?, get_log_id_opt(fields)?);
-        request.leadership_transfer = fields.flag("transfer")?;
+        // The target of a transfer campaigns only once it has the leader's whole log, which ends with an entry of that
+        // leader. So a flag is enough to name the leader, whichever program sent it.
+        let leader = request.last_log_id.map(|id| id.leader_id);
+        request.leadership_transfer_from = match fields.flag("transfer")? {
+            true => leader.map(|it| Vote::new_committed(it.term, it.node_id)),
+            false => None,
+        };
         Ok(request)
     })
 }
@@ -284,29 +319,63 @@ pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ReadFrom, RaftCode
 }
 
 pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecError> {
-    let Progress { own_batches, peer_batches, applied, condition, wants_floor, floor } = message;
-    frame::frame(FrameKind::Progress, VERSION, |out| {
+    let Progress { own_batches, peer_batches, applied, condition, wants_floor, floor, history } =
+        *message;
+    let condition = match history {
+        Some(_) => condition,
+        None => condition.and_then(NodeCondition::for_older_programs),
+    };
+    frame::frame(FrameKind::Progress, frame::extensible_version(history.is_some()), |out| {
         let mut fixed = Vec::new();
         put(&mut fixed, &(own_batches, peer_batches, applied, condition, wants_floor))?;
         put_length_prefixed(out, &fixed)?;
         out.push(u8::from(floor.is_some()));
         if let Some(Floor { vote, last }) = floor {
-            put_vote(out, vote);
+            put_vote(out, &vote);
             put_log_id_opt(out, last.as_ref());
         }
+        history.inspect(|report| put_history_report(out, report));
         Ok(())
     })
 }
 
 pub(crate) fn decode_progress(bytes: &[u8]) -> Result<Progress, RaftCodecError> {
-    decode_message(bytes, FrameKind::Progress, |fields| {
-        let (own_batches, peer_batches, applied, condition, wants_floor) =
-            get(fields.length_prefixed_bytes()?)?;
-        let floor = match fields.flag("floor")? {
-            true => Some(Floor { vote: get_vote(fields)?, last: get_log_id_opt(fields)? }),
-            false => None,
-        };
-        Ok(Progress { own_batches, peer_batches, applied, condition, wants_floor, floor })
+    let (body, has_history) = frame::open_extensible(bytes, FrameKind::Progress)?;
+    let mut fields = FieldReader(body);
+    let (own_batches, peer_batches, applied, condition, wants_floor) =
+        get(fields.length_prefixed_bytes()?)?;
+    let floor = match fields.flag("floor")? {
+        true => Some(Floor { vote: get_vote(&mut fields)?, last: get_log_id_opt(&mut fields)? }),
+        false => None,
+    };
+    let history = has_history.then(|| get_history_report(&mut fields)).transpose()?;
+    fields.ensure_fully_read()?;
+    Ok(Progress { own_batches, peer_batches, applied, condition, wants_floor, floor, history })
+}
+
+fn put_history_report(out: &mut Vec<u8>, report: &HistoryReport) {
+    let HistoryReport { end, differs, is_first, is_outvoted, has_quorum } = *report;
+    out.extend([differs, is_first, is_outvoted, has_quorum, end.is_some()].map(u8::from));
+    if let Some(HistoryEnd { id, hash, leadership }) = end {
+        put_log_id(out, &id);
+        out.extend_from_slice(&hash.0);
+        out.push(u8::from(leadership.is_some()));
+        leadership.inspect(|start| put_leadership_start(out, start));
+    }
+}
+
+fn get_history_report(fields: &mut FieldReader<'_>) -> Result<HistoryReport, RaftCodecError> {
+    let get_end = |fields: &mut FieldReader<'_>| {
+        let (id, hash) = (get_log_id(fields)?, Hash(fields.hash()?));
+        let leadership = fields.flag("leadership")?.then(|| get_leadership_start(fields));
+        Ok::<_, RaftCodecError>(HistoryEnd { id, hash, leadership: leadership.transpose()? })
+    };
+    Ok(HistoryReport {
+        differs: fields.flag("differs")?,
+        is_first: fields.flag("first")?,
+        is_outvoted: fields.flag("outvoted")?,
+        has_quorum: fields.flag("quorum")?,
+        end: fields.flag("history")?.then(|| get_end(fields)).transpose()?,
     })
 }
 

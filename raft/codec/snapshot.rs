@@ -1,15 +1,17 @@
 //! Encoding of snapshots, and of the applied state that the state store keeps next to the records.
 //!
-//! A snapshot is one frame: the applied state, then every state machine record in order.
+//! A snapshot is one frame: the applied state, then every state machine record in order. Version 2 of both frames
+//! adds the [`Lineage`] to the applied state, and is written once the cluster version allows it.
 
 use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_length_prefixed};
+use super::log::{get_log_id, put_log_id};
 use super::record;
 use super::rpc::{get_meta, put_meta};
+use crate::lineage::{HistoryEnd, LEADERSHIPS_KEPT, LeadershipStart, Lineage};
 use crate::types::SnapshotMeta;
 use cryptorun_core::machine::Machine;
+use cryptorun_core::types::feature::LINEAGE_SINCE;
 use cryptorun_core::types::position::Hash;
-
-const VERSION: u16 = 1;
 
 /// The state machine's position in the log, with everything needed to resume applying from there.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -18,32 +20,91 @@ pub(crate) struct AppliedState {
     pub meta: SnapshotMeta,
     /// The state hash at the last applied entry.
     pub hash: Hash,
+    pub lineage: Lineage,
 }
 
-fn put_applied_state(out: &mut Vec<u8>, state: &AppliedState) -> Result<(), RaftCodecError> {
+impl AppliedState {
+    pub fn end(&self) -> Option<HistoryEnd> {
+        let (id, leadership) = (self.meta.last_log_id?, self.lineage.0.back().copied());
+        Some(HistoryEnd { id, hash: self.hash, leadership })
+    }
+
+    /// Returns whether this history and the one that ends at `other` provably cannot both be committed.
+    pub fn contradicts(&self, other: &HistoryEnd) -> bool {
+        let Some(own) = self.meta.last_log_id else { return false };
+        if other.id.index > own.index {
+            return other.id.leader_id < own.leader_id;
+        }
+        other.id > own
+            || other.id.index == own.index && (other.id, other.hash) != (own, self.hash)
+            || self.lineage.contradicts(other.id, other.leadership)
+    }
+}
+
+/// Returns whether to store the lineage, which older programs cannot read.
+fn stores_lineage(machine: &Machine, state: &AppliedState) -> bool {
+    machine.has_cluster_version(LINEAGE_SINCE) && !state.lineage.0.is_empty()
+}
+
+fn put_applied_state(
+    out: &mut Vec<u8>,
+    state: &AppliedState,
+    with_lineage: bool,
+) -> Result<(), RaftCodecError> {
     put_meta(out, &state.meta)?;
     out.extend_from_slice(&state.hash.0);
+    if with_lineage {
+        const { assert!(LEADERSHIPS_KEPT <= u8::MAX as usize) };
+        out.push(state.lineage.0.len() as u8);
+        state.lineage.0.iter().for_each(|start| put_leadership_start(out, start));
+    }
     Ok(())
 }
 
-fn get_applied_state(fields: &mut FieldReader<'_>) -> Result<AppliedState, RaftCodecError> {
-    Ok(AppliedState { meta: get_meta(fields)?, hash: Hash(fields.hash()?) })
+/// Opens a frame, and returns its applied state and the fields that follow.
+fn get_applied_state(
+    bytes: &[u8],
+    kind: FrameKind,
+) -> Result<(AppliedState, FieldReader<'_>), RaftCodecError> {
+    let (body, has_lineage) = frame::open_extensible(bytes, kind)?;
+    let mut fields = FieldReader(body);
+    let (meta, hash) = (get_meta(&mut fields)?, Hash(fields.hash()?));
+    let count = if has_lineage { fields.u8()? } else { 0 };
+    let starts = (0..count).map(|_| get_leadership_start(&mut fields)).collect::<Result<_, _>>()?;
+    Ok((AppliedState { meta, hash, lineage: Lineage(starts) }, fields))
 }
 
-pub(crate) fn encode_applied_state(state: &AppliedState) -> Result<Vec<u8>, RaftCodecError> {
-    frame::frame(FrameKind::StoreMeta, VERSION, |out| put_applied_state(out, state))
+pub(super) fn put_leadership_start(out: &mut Vec<u8>, start: &LeadershipStart) {
+    put_log_id(out, &start.first);
+    out.extend_from_slice(&start.fingerprint.unwrap_or(0).to_le_bytes());
+}
+
+pub(super) fn get_leadership_start(
+    fields: &mut FieldReader<'_>,
+) -> Result<LeadershipStart, RaftCodecError> {
+    let (first, fingerprint) = (get_log_id(fields)?, fields.u64()?);
+    Ok(LeadershipStart { first, fingerprint: (fingerprint != 0).then_some(fingerprint) })
+}
+
+pub(crate) fn encode_applied_state(
+    machine: &Machine,
+    state: &AppliedState,
+) -> Result<Vec<u8>, RaftCodecError> {
+    let with_lineage = stores_lineage(machine, state);
+    let version = frame::extensible_version(with_lineage);
+    frame::frame(FrameKind::StoreMeta, version, |out| put_applied_state(out, state, with_lineage))
 }
 
 pub(crate) fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, RaftCodecError> {
-    let mut fields = FieldReader(frame::open(bytes, FrameKind::StoreMeta, VERSION)?);
-    let applied_state = get_applied_state(&mut fields)?;
+    let (applied_state, fields) = get_applied_state(bytes, FrameKind::StoreMeta)?;
     fields.ensure_fully_read()?;
     Ok(applied_state)
 }
 
 pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, RaftCodecError> {
-    frame::frame(FrameKind::Snapshot, VERSION, |out| {
-        put_applied_state(out, at)?;
+    let with_lineage = stores_lineage(machine, at);
+    frame::frame(FrameKind::Snapshot, frame::extensible_version(with_lineage), |out| {
+        put_applied_state(out, at, with_lineage)?;
         for key in machine.keys() {
             if let Some(body) = machine.record(&key) {
                 put_length_prefixed(out, &record::encode(body)?)?;
@@ -55,12 +116,11 @@ pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, Ra
 
 /// Returns a snapshot's applied state. Verifies the checksum of the whole snapshot, but decodes no records.
 pub(crate) fn decode_snapshot_header(bytes: &[u8]) -> Result<AppliedState, RaftCodecError> {
-    get_applied_state(&mut FieldReader(frame::open(bytes, FrameKind::Snapshot, VERSION)?))
+    Ok(get_applied_state(bytes, FrameKind::Snapshot)?.0)
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<(AppliedState, Machine), RaftCodecError> {
-    let mut fields = FieldReader(frame::open(bytes, FrameKind::Snapshot, VERSION)?);
-    let applied_state = get_applied_state(&mut fields)?;
+    let (applied_state, mut fields) = get_applied_state(bytes, FrameKind::Snapshot)?;
     let mut machine = Machine::default();
     while !fields.0.is_empty() {
         machine.load(record::decode(fields.length_prefixed_bytes()?)?);

@@ -14,6 +14,7 @@ use super::snapshot::AppliedState;
 use super::*;
 use crate::disk_id::DiskId;
 use crate::error::Outdated;
+use crate::lineage::{LeadershipStart, Lineage};
 use crate::types::{
     EntryPayload, LeaderId, LogEntry, LogId, Member, Membership, Payload, SnapshotMeta,
     StoredMembership, Vote,
@@ -25,7 +26,7 @@ use cryptorun_core::model::record::{Record, RecordKey};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::rules::{self, RuleChange, RuleDiff, RuleState};
 use cryptorun_core::types::position::Hash;
-use openraft::raft::{StreamAppendError, TransferLeaderError};
+use openraft::raft::{AppendError, ConflictHint, TransferLeaderError};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -321,10 +322,9 @@ fn round_trip_message(bytes: &[u8]) -> Result<(String, Vec<u8>), RaftCodecError>
     } else if is(FrameKind::Progress) {
         describe_and_reencode(rpc::decode_progress(bytes)?, rpc::encode_progress)
     } else if is(FrameKind::StoreMeta) {
-        describe_and_reencode(
-            snapshot::decode_applied_state(bytes)?,
-            snapshot::encode_applied_state,
-        )
+        describe_and_reencode(snapshot::decode_applied_state(bytes)?, |state| {
+            snapshot::encode_applied_state(&machine_with_lineage(), state)
+        })
     } else if is(FrameKind::Snapshot) {
         describe_and_reencode(snapshot::decode(bytes)?, |(at, machine)| {
             snapshot::encode(machine, at)
@@ -336,10 +336,33 @@ fn round_trip_message(bytes: &[u8]) -> Result<(String, Vec<u8>), RaftCodecError>
     }
 }
 
+/// Returns a state machine of the first cluster version that stores the lineage.
+fn machine_with_lineage() -> Machine {
+    let (mut machine, version) =
+        (Machine::default(), cryptorun_core::types::feature::LINEAGE_SINCE);
+    for record in samples::records() {
+        if let Record::Cluster(cluster) = record {
+            machine.load(Record::Cluster(Cluster { version, ..cluster }));
+        }
+    }
+    machine
+}
+
 #[test]
 fn messages_and_snapshots_keep_their_bytes() {
     let vote = Vote::new_committed(4, 2);
-    let applied_state = AppliedState { meta: meta(), hash: Hash([9; 32]) };
+    let applied_state = AppliedState { meta: meta(), hash: Hash([9; 32]), ..Default::default() };
+    let starts = [(id(2, 0), Some(77)), (id(3, 9), None)];
+    let starts = starts.map(|(first, fingerprint)| LeadershipStart { first, fingerprint });
+    let with_lineage = AppliedState { lineage: Lineage(starts.into()), ..applied_state.clone() };
+    let history = Some(rpc::HistoryReport {
+        end: with_lineage.end(),
+        differs: true,
+        is_first: false,
+        is_outvoted: true,
+        has_quorum: false,
+    });
+    let conflict = |hint| Err(AppendError::Conflict { log_id: id(3, 9), hint });
     let mut machine = Machine::default();
     samples::records().into_iter().for_each(|record| machine.load(record));
     let append = rpc::AppendRequest {
@@ -349,7 +372,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         entries: entries(),
     };
     let mut ask = rpc::RequestVote::new(Vote::new(5, 2), Some(id(3, 9)));
-    ask.leadership_transfer = true;
+    ask.leadership_transfer_from = Some(Vote::new_committed(3, 2));
     let voted = rpc::VoteReply { vote, vote_granted: true, last_log_id: Some(id(3, 9)) };
     let progress = rpc::Progress {
         own_batches: Some(7),
@@ -358,6 +381,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         condition: Some(cryptorun_core::model::node_condition::NodeCondition::Behind),
         wants_floor: true,
         floor: Some(rpc::Floor { vote, last: Some(id(3, 9)) }),
+        history: None,
     };
     let chunk = Chunk { vote, meta: meta(), total: 10, offset: 4, bytes: b"piece".to_vec() };
     let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(5, 1) };
@@ -366,14 +390,16 @@ fn messages_and_snapshots_keep_their_bytes() {
     let samples = [
         ("append", rpc::encode_append(&append)),
         ("appended", rpc::encode_append_reply(&Ok(Some(id(3, 9))))),
+        ("appended conflict", rpc::encode_append_reply(&conflict(None))),
         (
-            "appended conflict",
-            rpc::encode_append_reply(&Err(StreamAppendError::Conflict(id(3, 9)))),
+            "conflict with hint",
+            rpc::encode_append_reply(&conflict(Some(ConflictHint::new(vec![id(2, 6)])))),
         ),
-        ("appended higher", rpc::encode_append_reply(&Err(StreamAppendError::HigherVote(vote)))),
+        ("appended higher", rpc::encode_append_reply(&Err(AppendError::HigherVote(vote)))),
         ("ask vote", rpc::encode_vote_request(&ask)),
         ("voted", rpc::encode_vote_reply(&voted)),
         ("progress", rpc::encode_progress(&progress)),
+        ("progress with history", rpc::encode_progress(&rpc::Progress { history, ..progress })),
         ("chunk", rpc::encode_chunk(&chunk)),
         ("taken next", rpc::encode_chunk_reply(&ChunkReply::Next(9))),
         ("taken done", rpc::encode_chunk_reply(&ChunkReply::Done(vote))),
@@ -386,7 +412,12 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("audit fetch", rpc::encode_audit_fetch(5, 100)),
         ("audit bodies", rpc::encode_audit_entries(&audited)),
         ("forward", rpc::encode_opaque(FrameKind::Forward, b"opaque")),
-        ("standing", snapshot::encode_applied_state(&applied_state)),
+        ("standing", snapshot::encode_applied_state(&machine, &applied_state)),
+        (
+            "standing with lineage",
+            snapshot::encode_applied_state(&machine_with_lineage(), &with_lineage),
+        ),
+        ("snapshot with lineage", snapshot::encode(&machine_with_lineage(), &with_lineage)),
         ("snapshot", snapshot::encode(&machine, &applied_state)),
     ];
     let samples = samples.map(|(name, bytes)| (name.to_owned(), bytes.expect("encodes")));

@@ -48,6 +48,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let parts = StateMachineConfig {
             id: 1,
             clock: Arc::new(ManualClock::new(WallTime(0))),
+            stall_limit: cryptorun_core::types::time::Millis::secs(3),
             store: Arc::new(MemoryStore::default()),
             loaded_state: Ok(None),
             snapshots: Snapshots::open(disk, Path::new("snapshots")).expect("opens"),
@@ -108,6 +109,22 @@ async fn acknowledged_writes_survive_power_loss() {
     assert_eq!(log_ids(&mut log).await, kept);
 }
 
+async fn remove_purged_segments(log: &LogStore) {
+    log.segments().flush().await.expect("flushes");
+    log.remove_purged_segments().expect("removes");
+    assert!(log.segments().first_segment() > 1, "nothing was removed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn committed_entry_is_never_truncated() {
+    let mut log = open(&SimDisk::new()).expect("opens");
+    append_blank_entries(&mut log, 1, 0..9).await;
+    log.save_committed(Some(id(1, 5))).await.expect("saves");
+    assert!(log.truncate_after(Some(id(1, 4))).await.is_err());
+    assert_eq!(log_ids(&mut log).await.len(), 9);
+    log.truncate_after(Some(id(1, 5))).await.expect("truncates");
+}
+
 #[tokio::test(start_paused = true)]
 async fn disk_id_survives_purges_but_not_a_wipe() {
     let on = |disk: &SimDisk, id| open_as(disk, 1, DiskId::new(id).unwrap()).expect("opens");
@@ -120,7 +137,7 @@ async fn disk_id_survives_purges_but_not_a_wipe() {
             log.purge(id(9, start - 600)).await.expect("purges");
         }
     }
-    assert!(log.segments().first_segment() > 1, "nothing was removed");
+    remove_purged_segments(&log).await;
     disk.crash(CrashSurvival::Nothing);
     assert_eq!(on(&disk.restarted(), 2).disk_id(), first);
     assert_ne!(on(&SimDisk::new(), 2).disk_id(), first);
@@ -138,7 +155,7 @@ async fn removing_old_segments_keeps_the_vote_and_purge_mark() {
             log.purge(id(9, start - 600)).await.expect("purges");
         }
     }
-    assert!(log.segments().first_segment() > 1, "nothing was removed");
+    remove_purged_segments(&log).await;
     disk.crash(CrashSurvival::Nothing);
 
     let mut log = open(&disk.restarted()).expect("opens");

@@ -1,7 +1,6 @@
 use super::*;
 use crate::log_store::tests::{blank_entry, id};
 use async_trait::async_trait;
-use cryptorun_core::types::time::{Profile, Timing};
 use std::sync::Mutex;
 use tokio::sync::mpsc;
 
@@ -36,23 +35,18 @@ fn append(prev: u64, last: u64, committed: u64) -> AppendRequest {
 struct TestPipeline {
     input: mpsc::UnboundedSender<AppendRequest>,
     peer: Duplex,
-    responses: BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>,
+    responses: BoxStream<'static, Rpc<AppendReply>>,
 }
 
 async fn start_pipeline() -> TestPipeline {
     let (ours, peer) = Duplex::pair(8);
     let peers = Arc::new(OnePeer(Arc::new(Mutex::new(Some(ours)))));
-    let next_index = crate::next_index::tests::empty_next_index();
-    let (applied, timing) = (tokio::sync::watch::channel(0).1, Timing::of(Profile::Local));
-    let recovery = Arc::new(Recovery::new(1, next_index.log(), peers.clone(), applied, &timing));
-    let connection = Box::leak(Box::new(Connection { peers, next_index, recovery, to: 2 }));
     let (input, requests) = mpsc::unbounded_channel();
     let requests = Box::pin(futures_util::stream::unfold(requests, |mut requests| async move {
         requests.recv().await.map(|request| (request, requests))
     }));
-    let option = RPCOption::new(Duration::from_secs(1));
-    let responses =
-        connection.stream_append(requests, option).await.expect("the stream is opened lazily");
+    let pipeline = AppendPipeline::new(requests, peers, 2, Duration::from_secs(1));
+    let responses = Box::pin(pipeline.into_responses());
     TestPipeline { input, peer, responses }
 }
 
@@ -109,7 +103,7 @@ async fn last_request_of_a_stream_is_not_deferred() {
     let begun = Instant::now();
     let answer = async {
         peer.rx.recv().await.expect("the request was sent");
-        let matched: StreamAppendResult<TypeConfig> = Ok(Some(id(1, 5)));
+        let matched: AppendReply = Ok(Some(id(1, 5)));
         let bytes = rpc::encode_append_reply(&matched).expect("it encodes");
         peer.tx.send(bytes.into()).await.expect("taken");
     };

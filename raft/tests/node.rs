@@ -1,5 +1,8 @@
 //! Tests of a three-node cluster in one process, in which nodes call each other's service directly.
 
+#[path = "sick_nodes.rs"]
+mod sick_nodes;
+
 use super::*;
 use crate::settings::IoMode;
 use crate::state_store::MemoryStore;
@@ -89,12 +92,20 @@ fn member(id: u64) -> Member {
 struct Cluster {
     services: Services,
     starts: u64,
+    profile: Profile,
+    /// How long each node's syncs take, where that is not a millisecond.
+    sync_times: Arc<Mutex<BTreeMap<u64, Duration>>>,
     nodes: BTreeMap<u64, (Node, SimDisk)>,
 }
 
 impl Cluster {
     async fn of_three() -> Self {
-        let mut cluster = Self { services: Services::default(), starts: 0, nodes: BTreeMap::new() };
+        Self::with_profile(Profile::Local).await
+    }
+
+    async fn with_profile(profile: Profile) -> Self {
+        let (services, sync_times, nodes) = Default::default();
+        let mut cluster = Self { services, starts: 0, profile, sync_times, nodes };
         for id in 1..=3 {
             cluster.start(id, SimDisk::new()).await;
         }
@@ -117,9 +128,11 @@ impl Cluster {
     async fn start_with_store(&mut self, id: u64, disk: SimDisk, store: MemoryStore) {
         self.starts += 1;
         let known = (1..=4).map(|id| (id, member(id))).collect();
-        let timing = Timing::of(Profile::Local);
+        let (timing, sync_times) = (Timing::of(self.profile), self.sync_times.clone());
+        let sync_time =
+            move || lock(&sync_times).get(&id).copied().unwrap_or(Duration::from_millis(1));
         let mut settings = RaftSettings::new(id, "test", PathBuf::from("n"), timing, known);
-        settings.io = IoMode::Tasks(Arc::new(|| Duration::from_millis(1)));
+        settings.io = IoMode::Tasks(Arc::new(sync_time));
         settings.segment_bytes = Some(256 << 10);
         (settings.snapshot_every, settings.keep_entries) = (50, 10);
         let platform = Platform {
@@ -179,7 +192,7 @@ impl Cluster {
     async fn initialize(&self) -> Committed {
         let admin = Grant { role: Role::Admin, tier: None, region: None };
         let users = BTreeMap::from([("root".into(), Person { grants: vec![admin] })]);
-        self.propose(Actor::Node(1), initialize_command(Profile::Local, users)).await
+        self.propose(Actor::Node(1), initialize_command(self.profile, users)).await
     }
 
     async fn wait_until_caught_up(&self) {
@@ -590,6 +603,7 @@ async fn restarted_follower_does_not_vote_during_the_leader_lease() {
         condition: None,
         wants_floor: false,
         floor: None,
+        history: None,
     };
     let progress = rpc::encode_progress(&progress).expect("encodes");
     cluster.call(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
@@ -599,7 +613,9 @@ async fn restarted_follower_does_not_vote_during_the_leader_lease() {
     assert!(read.is_ok(), "{read:?}");
     for kind in [lane::PRE_VOTE, lane::VOTE] {
         let response = cluster.call(third, follower, kind, &ask).await;
-        assert!(response.is_err(), "another may lead while {leader} still serves lease reads");
+        let is_granted =
+            rpc::decode_vote_reply(&response.expect("is answered")).expect("decodes").vote_granted;
+        assert!(!is_granted, "another may lead while {leader} still serves lease reads");
     }
     tokio::time::sleep(Timing::of(Profile::Local).election_max.to_duration()).await;
     let read = cluster.node(leader).read(Consistency::Lease).await;

@@ -5,6 +5,7 @@ mod consistency;
 mod host;
 mod peers;
 mod tables;
+mod time;
 mod venues;
 
 use crate::deploy::{self, Location};
@@ -95,6 +96,9 @@ pub async fn check_host(given: &[PathBuf]) -> Vec<Finding> {
         if let Some(tls) = &tls {
             findings.extend(peers::check(process.file, &settings, tls).await);
         }
+    }
+    if !(settings.nodes.is_empty() && settings.workers.is_empty()) {
+        findings.push(time::check(Path::new("/")));
     }
     for (_, worker) in &settings.workers {
         findings.extend(tables::check(worker).await);

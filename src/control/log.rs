@@ -100,8 +100,14 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     fn voters(&self) -> Voters;
     /// Returns the Raft members known to this node.
     fn members(&self) -> Vec<MemberView>;
-    /// Returns each node that responds but does not count as a voter, with the reason. This node may be among them.
+    /// Returns each node that responds but has a problem. This node may be among them.
     fn node_conditions(&self) -> BTreeMap<u64, NodeCondition>;
+    /// Returns this node's own problem, if it has one.
+    fn condition(&self) -> Option<NodeCondition>;
+    /// Returns how long this node's log writes take to become durable, if its disk is slow or hung.
+    fn slow_write_time(&self) -> Option<Millis>;
+    /// Returns whether another node has recently reported that it has a quorum.
+    fn does_a_peer_have_a_quorum(&self) -> bool;
     /// Returns whether a membership change is in its joint consensus phase.
     fn is_joint_consensus(&self) -> bool;
     /// Returns the id of this node's disk.

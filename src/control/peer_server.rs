@@ -82,7 +82,8 @@ impl NodeRequestHandler {
         match message {
             PeerRequest::Ping => {
                 self.0.record_probe(from);
-                PeerReply::Pong { wall: deps.platform.clock.wall(), hears: self.0.recent_probers() }
+                let (wall, venues) = (deps.platform.clock.wall(), deps.log.clock().venue_time());
+                PeerReply::Pong { wall, hears: self.0.recent_probers(), venues }
             }
             PeerRequest::Late(reports) => self.record_late_reports(from, reports),
             PeerRequest::LogTime => PeerReply::LogTime(deps.log.log_time()),

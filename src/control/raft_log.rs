@@ -112,6 +112,18 @@ impl ReplicatedLog for Node {
             .collect()
     }
 
+    fn condition(&self) -> Option<NodeCondition> {
+        self.condition()
+    }
+
+    fn slow_write_time(&self) -> Option<Millis> {
+        self.slow_write_time()
+    }
+
+    fn does_a_peer_have_a_quorum(&self) -> bool {
+        self.does_a_peer_have_a_quorum()
+    }
+
     fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
         self.node_conditions()
     }
@@ -200,7 +212,8 @@ impl ReplicatedLog for Node {
 fn count_reporting_regions(machine: &Machine, conditions: &BTreeMap<u64, NodeCondition>) -> usize {
     let (now, fresh) = (machine.now().log, machine.limits().report_fresh);
     let regions = machine.cluster().into_iter().flat_map(|cluster| &cluster.config.regions);
-    let counted = regions.filter(|(_, region)| !conditions.contains_key(&region.node));
+    let counted =
+        regions.filter(|(_, it)| conditions.get(&it.node).is_none_or(|it| it.counts_as_voter()));
     let reported = counted.filter_map(|(name, _)| machine.regions().get(name)?.reported_at);
     reported.filter(|at| now.since(*at) < fresh).count()
 }

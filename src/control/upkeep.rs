@@ -1,9 +1,10 @@
 //! The leader's maintenance loop: completes interrupted membership changes, moves leadership to the preferred region,
-//! and checks that all nodes have the same state.
+//! and counts diverged nodes.
 
 use crate::service::Service;
 use cryptorun_core::controller::leader_preference::PreferenceTracker;
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use std::time::Duration;
@@ -41,7 +42,7 @@ pub async fn run(service: Service) {
         lead.finish_stale_membership_change(&service, now).await;
         if now.0.saturating_sub(lead.last_state_check.0) >= STATE_CHECK_INTERVAL.0 {
             lead.last_state_check = now;
-            compare_state_hashes(&service).await;
+            count_diverged_nodes(&service);
         }
         lead.transfer_leadership_if_due(&service, now).await;
     }
@@ -74,12 +75,14 @@ impl LeaderState {
             (preferred.collect::<Vec<RegionName>>(), !in_use(machine, service.region()))
         });
         let members = service.log().members();
-        let target = *service.log().applied().borrow();
+        let (target, conditions) =
+            (*service.log().applied().borrow(), service.log().node_conditions());
         let is_healthy = |region: &RegionName| {
             members.iter().any(|member| {
                 member.member.region == *region
                     && member.voter
                     && member.since_last_response.is_some()
+                    && !conditions.contains_key(&member.node)
                     && service.log().clock().is_peer_clock_accurate(member.node)
                     && member.matched_index.is_some_and(|at| at + MAX_TRANSFER_LAG >= target)
             })
@@ -102,27 +105,10 @@ impl LeaderState {
     }
 }
 
-/// Compares each member's state hash with the leader's. A node that differs has applied other entries or has corrupt
-/// state, and cannot be trusted until it is replaced.
-async fn compare_state_hashes(service: &Service) {
-    let members = service.log().members();
-    let min_matched = members
-        .iter()
-        .filter(|m| m.since_last_response.is_some())
-        .filter_map(|m| m.matched_index)
-        .min();
-    let applied = *service.log().applied().borrow();
-    let index = min_matched.unwrap_or(applied).min(applied);
-    let Some(own) = service.log().state_hash_at(index) else { return };
-    for member in members.iter().filter(|member| member.node != service.log().node()) {
-        if service.state_hash_matches(member.node, index, own).await == Some(false) {
-            service.deps().metrics.state_divergence_total.inc([]);
-            tracing::error!(
-                node = member.node,
-                region = %member.member.region,
-                index,
-                "a node's state differs from the leader's; replace that node"
-            );
-        }
+/// Counts the nodes whose history contradicts the leader's, for the alert on that counter.
+fn count_diverged_nodes(service: &Service) {
+    let conditions = service.log().node_conditions().into_values();
+    for _ in conditions.filter(|it| *it == NodeCondition::Diverged) {
+        service.deps().metrics.state_divergence_total.inc([]);
     }
 }

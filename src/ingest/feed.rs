@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cryptorun_core::model::report::FeedState;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::BootTime;
 use serde::{Deserialize, Serialize};
 
@@ -226,6 +226,8 @@ pub struct FeedReport {
     pub last_data_at: Option<BootTime>,
     /// The median time from the venue's timestamp to local receipt, including any clock offset.
     pub delay_us: Option<i64>,
+    /// A reading of the venue's clock, and when it was taken.
+    pub venue_clock: Option<(WallTime, BootTime)>,
     pub symbols: BTreeMap<Symbol, SymbolReport>,
     /// The summed counters of the pairs that are no longer followed, so that the feed's totals never decrease.
     pub removed_pairs: SymbolReport,
@@ -308,6 +310,7 @@ impl FeedReport {
             all.rest_error = all.rest_error.or_else(|| other.rest_error.clone());
             all.rest_paused_until = all.rest_paused_until.max(other.rest_paused_until);
             all.delay_us = other.delay_us.or(all.delay_us);
+            all.venue_clock = all.venue_clock.max(other.venue_clock);
             all.add_counters(&other);
             for (symbol, report) in &other.symbols {
                 let joined = match all.symbols.get(symbol) {

@@ -491,6 +491,7 @@ impl Intake {
             phase: self.phase,
             live: self.is_live(now),
             delay_us: self.delay.median_us(),
+            venue_clock: self.delay.venue_clock(),
             symbols: self.streams.iter().map(symbol).collect(),
             ..self.report_counters.clone()
         }

@@ -92,6 +92,14 @@ impl ManualClock {
         *time = ManualTime { boot: time.boot + by, raw: time.raw + by, wall: time.wall + by };
     }
 
+    /// Advances raw time, while a time daemon makes boot and wall time run fast by `ppm`, or slow if it is negative.
+    pub fn advance_slewed(&self, by: Duration, ppm: i32) {
+        let slewed = by * 1_000_000u32.saturating_add_signed(ppm) / 1_000_000;
+        let mut time = lock(&self.0);
+        *time =
+            ManualTime { boot: time.boot + slewed, raw: time.raw + by, wall: time.wall + slewed };
+    }
+
     /// Simulates a host suspend: boot and wall time advance, and raw time does not.
     pub fn sleep(&self, by: Duration) {
         let mut time = lock(&self.0);
@@ -151,50 +159,41 @@ impl Clock for TokioClock {
     }
 }
 
-/// Measures the rate of `CLOCK_BOOTTIME` relative to the host's raw oscillator.
+/// Measures how the boot clock departs from the raw oscillator.
 ///
-/// A time daemon slews the boot clock but not the oscillator, normally by at most the kernel's limit of 500 ppm, and by
-/// more if configured to correct quickly. Lease safety assumes a fixed maximum rate error, so a node reports a rate
-/// outside that bound. The oscillator's own error cannot be measured here.
+/// A time daemon corrects the wall clock by slewing it, chrony by up to 8.3 %, and that slews the boot clock too. Leases
+/// tolerate 1 %. So a holder counts on whichever clock advances more, and the leader on whichever advances less.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RateMeter {
-    window_start: Option<(BootTime, Duration)>,
-    /// The reading that becomes the start of the measurement when the window ends, so that a measurement always covers
-    /// between half a window and a full window.
-    next_window_start: Option<(BootTime, Duration)>,
-    last_reading: Option<(BootTime, Duration)>,
+pub struct SlewMeter {
+    /// Boot time minus raw time, in nanoseconds, as far as it has been reported.
+    offset: Option<i128>,
 }
 
-impl RateMeter {
-    /// Minimum measurement period. Reading two clocks in a row takes a few microseconds at most, which causes an error
-    /// below 1 ppm over 10 s.
-    pub const MEASUREMENT_MIN: Duration = Duration::from_secs(10);
-    pub const WINDOW: Duration = Duration::from_secs(300);
-    /// If boot time advances this much more than raw time between two readings, the host was suspended, and the
-    /// difference is not a rate error.
-    const SUSPEND_THRESHOLD: Duration = Duration::from_millis(500);
+/// A reading of the boot clock, and how it departed from the oscillator since the reading before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Slew {
+    pub now: BootTime,
+    /// How much further the boot clock advanced. This includes the time that the host was suspended.
+    pub gained: Duration,
+    /// How much further the oscillator advanced.
+    pub lost: Duration,
+}
 
-    /// Takes a reading and returns how fast boot time runs, in ppm (negative if slow). Returns `None` until the
-    /// readings span [`Self::MEASUREMENT_MIN`].
-    pub fn observe(&mut self, clock: &dyn Clock) -> Option<i64> {
-        let now = (clock.boot(), clock.raw());
-        if let Some((boot, raw)) = self.last_reading.replace(now)
-            && now.0 - boot > now.1.saturating_sub(raw) + Self::SUSPEND_THRESHOLD
-        {
-            (self.window_start, self.next_window_start) = (None, None);
-        }
-        let from = *self.window_start.get_or_insert(now);
-        let raw = now.1.saturating_sub(from.1);
-        if raw >= Self::WINDOW / 2 && self.next_window_start.is_none() {
-            self.next_window_start = Some(now);
-        } else if raw >= Self::WINDOW {
-            self.window_start = self.next_window_start.replace(now);
-        }
-        if raw < Self::MEASUREMENT_MIN {
-            return None;
-        }
-        let (boot, raw) = (i128::from(nanos(now.0 - from.0)), i128::from(nanos(raw)));
-        i64::try_from((boot - raw) * 1_000_000 / raw).ok()
+impl SlewMeter {
+    /// Smaller differences are reported once they add up to this.
+    const RESOLUTION_NS: i128 = 1_000_000;
+
+    pub fn observe(&mut self, clock: &dyn Clock) -> Slew {
+        // The two raw readings bound the offset, so a thread that is preempted between them reports no slew.
+        let (before, now, after) = (clock.raw(), clock.boot(), clock.raw());
+        let offset_from = |raw| i128::from(now.0) - i128::from(nanos(raw));
+        let (least, most) = (offset_from(after), offset_from(before));
+        let known = self.offset.get_or_insert(least);
+        let change = (*known).max(least).min(most) - *known;
+        let change = if change.abs() < Self::RESOLUTION_NS { 0 } else { change };
+        *known += change;
+        let span = |ns: i128| Duration::from_nanos(u64::try_from(ns).unwrap_or(0));
+        Slew { now, gained: span(change), lost: span(-change) }
     }
 }
 
@@ -239,29 +238,50 @@ mod tests {
         assert!(clock.wall() > WallTime(1_600_000_000_000));
     }
 
-    /// Advances the clock with its boot time fast by `ppm`, and returns the meter's last result.
-    fn slew(clock: &ManualClock, meter: &mut RateMeter, seconds: u64, ppm: u64) -> Option<i64> {
-        (0..seconds).fold(None, |_, _| {
-            clock.advance(Duration::from_secs(1));
-            clock.sleep(Duration::from_micros(ppm));
-            meter.observe(clock)
-        })
+    #[test]
+    fn slew_meter_reports_each_gain_and_loss_once() {
+        let (clock, mut meter) = (ManualClock::new(WallTime(0)), SlewMeter::default());
+        let mut observe = || {
+            let Slew { gained, lost, .. } = meter.observe(&clock);
+            (gained.as_micros(), lost.as_micros())
+        };
+        assert_eq!(observe(), (0, 0));
+        clock.advance_slewed(Duration::from_secs(12), -83_333);
+        assert_eq!([observe(), observe()], [(0, 999_996), (0, 0)]);
+        clock.advance_slewed(Duration::from_secs(1), 600);
+        assert_eq!(observe(), (0, 0));
+        clock.advance_slewed(Duration::from_secs(1), 600);
+        assert_eq!(observe(), (1_200, 0), "small differences add up");
     }
 
     #[test]
-    fn rate_meter_tracks_the_current_slew_rate() {
-        let (clock, mut meter) = (ManualClock::new(WallTime(0)), RateMeter::default());
-        assert_eq!(slew(&clock, &mut meter, 5, 400), None);
-        assert_eq!(slew(&clock, &mut meter, 100, 400), Some(400));
-        assert_eq!(slew(&clock, &mut meter, 700, 0), Some(0));
-    }
-
-    #[test]
-    fn suspend_is_not_mistaken_for_a_fast_clock() {
-        let (clock, mut meter) = (ManualClock::new(WallTime(0)), RateMeter::default());
-        slew(&clock, &mut meter, 60, 0);
-        clock.sleep(Duration::from_secs(3600));
-        assert_eq!(slew(&clock, &mut meter, 5, 0), None);
-        assert_eq!(slew(&clock, &mut meter, 60, 0), Some(0));
+    fn preemption_between_the_readings_is_no_slew() {
+        /// A clock in which ten milliseconds pass before every other reading.
+        struct Preempted(ManualClock, Mutex<bool>);
+        impl Preempted {
+            fn read(&self) -> &ManualClock {
+                let mut is_late = lock(&self.1);
+                *is_late = !*is_late;
+                self.0.advance(Duration::from_millis(10 * u64::from(*is_late)));
+                &self.0
+            }
+        }
+        impl Clock for Preempted {
+            fn boot(&self) -> BootTime {
+                self.read().boot()
+            }
+            fn raw(&self) -> Duration {
+                self.read().raw()
+            }
+            fn wall(&self) -> WallTime {
+                self.read().wall()
+            }
+        }
+        let clock = Preempted(ManualClock::new(WallTime(0)), Mutex::new(true));
+        let mut meter = SlewMeter::default();
+        for _ in 0..10 {
+            let Slew { gained, lost, .. } = meter.observe(&clock);
+            assert_eq!(gained + lost, Duration::ZERO);
+        }
     }
 }

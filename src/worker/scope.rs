@@ -68,6 +68,8 @@ pub struct ScopeWorkerStatus {
     pub misdated_rows: u64,
     /// When the holder's writes started to fail, and the latest error.
     pub write_failure: Option<(BootTime, String)>,
+    /// A record at which this replica's log differs from the holder's.
+    pub differs_from_holder_at: Option<u64>,
     /// How long the newest record took from its writer to this replica.
     pub delivery_latency: Option<Millis>,
 }
@@ -425,8 +427,10 @@ impl<T: TierWriter> ScopeWorker<T> {
     async fn handle_follow_step(&mut self, step: FollowStep, token: Token) {
         let view = self.context.sink.view();
         let behind = self.follower.source_end.seq.saturating_sub(view.end.seq);
+        let differs_at = self.follower.differs_from_holder_at;
         self.context.status.send_if_modified(|status| {
-            std::mem::replace(&mut status.records_behind, behind) != behind
+            (std::mem::replace(&mut status.records_behind, behind) != behind)
+                | (std::mem::replace(&mut status.differs_from_holder_at, differs_at) != differs_at)
         });
         match step {
             FollowStep::Applied { crosses_epoch, .. } => {

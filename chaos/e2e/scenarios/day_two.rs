@@ -3,6 +3,7 @@
 mod adopt;
 mod clock_drift;
 mod configuration;
+mod diverged_nodes;
 mod incidents;
 mod lost_hosts;
 mod lost_quorum;
@@ -11,6 +12,7 @@ mod replace_node;
 mod restore_backup;
 mod rolling_upgrade;
 mod rotate_certificates;
+mod slow_disks;
 
 use crate::Arguments;
 use crate::judge::run_case;
@@ -37,6 +39,11 @@ pub async fn run(arguments: &Arguments) -> Result {
     run_case(&default, "day-two incidents", arguments, incidents::run).await?;
     run_case(&feeds, "day-two playbooks", arguments, playbooks::run).await?;
     clock_drift::run(arguments).await?;
+    slow_disks::run(arguments).await?;
+    run_case(&default, "day-two diverged-nodes majority", arguments, diverged_nodes::keep_majority)
+        .await?;
+    run_case(&default, "day-two diverged-nodes minority", arguments, diverged_nodes::keep_minority)
+        .await?;
     run_case(&default, "day-two replace-node", arguments, replace_node::run).await?;
     run_case(&unsigned, "day-two unsigned replace-node", arguments, replace_node::run).await?;
     run_case(&default, "day-two rotate-certificates", arguments, rotate_certificates::run).await?;

@@ -55,6 +55,12 @@ async fn run_in_lab(world: &World, arguments: &Arguments) -> Result {
     };
     let is_advancing = here.watermark > forked.watermark && here.staleness < Millis::secs(3);
     check("local readers keep getting new trades", is_advancing, describe(&here));
+    for route in ["/v1/data/candles?symbols=BTC/USD&limit=1", "/v1/data/factors?symbols=BTC/USD"] {
+        let read: serde_json::Value = world.get(world.site(ISOLATED_REGION)?, route).await?;
+        let is_fresh = read["staleness"].as_u64().is_some_and(|ms| ms < here.staleness.0 + 5_000);
+        let text = format!("{route}: {}, {} ms old", read["authority"], read["staleness"]);
+        check("the scanner's routes serve the fork", read["authority"] == "fork" && is_fresh, text);
+    }
     let is_withheld = there.authority == "degraded" && there.watermark < forked.watermark;
     check("readers from other regions get no forked data", is_withheld, describe(&there));
     let same = (here.position, here.token) == (forked.position, before.token(&warm_scope()));

@@ -34,6 +34,8 @@ pub struct Runbook<'a> {
     text: &'a str,
     variables: BTreeMap<&'a str, String>,
     rule: Cell<Option<RuleId>>,
+    /// The only region whose host runs the blocks `on each node`.
+    only_host: Option<&'a str>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -62,12 +64,23 @@ struct Command {
 
 impl<'a> Runbook<'a> {
     pub fn new(world: &'a World, name: &'a str, text: &'a str) -> Self {
-        Self { world, name, text, variables: BTreeMap::new(), rule: Cell::new(None) }
+        Self {
+            world,
+            name,
+            text,
+            variables: BTreeMap::new(),
+            rule: Cell::new(None),
+            only_host: None,
+        }
     }
 
     pub fn with(mut self, variable: &'a str, value: impl ToString) -> Self {
         self.variables.insert(variable, value.to_string());
         self
+    }
+
+    pub fn only_on(self, region: &'a str) -> Self {
+        Self { only_host: Some(region), ..self }
     }
 
     /// Sets a variable to a path, which is resolved against the lab's folder.
@@ -81,9 +94,14 @@ impl<'a> Runbook<'a> {
         for heading in headings {
             let (name, begun, mut executed) = (format!("{}, {heading}", self.name), now(), 0);
             let blocks = parse_section(self.text, heading);
-            for block in blocks.or_else(|failure| fail(format!("{name}: {failure}")))? {
+            for mut block in blocks.or_else(|failure| fail(format!("{name}: {failure}")))? {
                 let mut variables = self.variables.clone();
                 variables.extend(self.rule.get().map(|rule| ("RULE", rule.to_string())));
+                if let Some(region) =
+                    self.only_host.filter(|_| block.place == CommandLocation::EachNode)
+                {
+                    block.place = CommandLocation::Region(region.to_owned());
+                }
                 for shell in shells_for(self.world, &block, &variables)? {
                     for command in &block.commands {
                         let printed = shell.run(command).await.inspect_err(|error| {

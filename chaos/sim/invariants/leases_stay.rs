@@ -1,5 +1,5 @@
-//! Invariant: a healthy holder keeps its lease when one link is cut, or when one node at a time is down. Checked only
-//! in runs that have no other faults.
+//! Invariant: a healthy holder keeps its lease when one link is cut, when one node at a time is down, or when all
+//! nodes' disks are slow. Checked only in runs that have no other faults.
 
 use super::{Context, Event, Invariant, Violation};
 use cryptorun_core::types::token::Token;

@@ -1,4 +1,4 @@
-//! Invariant: the controller requests a failover only if the holder's own deadline has passed or its disk has failed,
+//! Invariant: the controller requests a failover only if the holder's own deadline has passed or its disk has failed or hangs,
 //! or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not mark a
 //! region as lost if its holder renewed during the detection time.
 
@@ -16,6 +16,8 @@ use std::time::Duration;
 const SLACK: Duration = Duration::from_millis(500);
 /// A holder that cannot write tries again after this time.
 const WRITE_RETRY: Duration = Duration::from_secs(1);
+/// A disk hangs once a sync has taken this long.
+const HUNG_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub struct NoFalseFailover {
@@ -25,6 +27,8 @@ pub struct NoFalseFailover {
     sink_ends: BTreeMap<u64, SinkEnd>,
     /// The disks that have failed, each with the time of its recovery, if any.
     failed_disks: BTreeMap<u64, Option<Duration>>,
+    /// The disks that hang, each with the period in which that is so.
+    hangs: Vec<(u64, std::ops::Range<Duration>)>,
 }
 
 /// A sink's end position and the times at which it changed, oldest first.
@@ -45,6 +49,9 @@ impl Invariant for NoFalseFailover {
             }
             Event::DiskFails { address } => {
                 self.failed_disks.insert(*address, None);
+            }
+            Event::SlowSync { address, takes } if *takes + SLACK > HUNG_AFTER => {
+                self.hangs.push((*address, now + HUNG_AFTER.mul_f64(0.9) - SLACK..now + *takes));
             }
             Event::DiskWorks { address } => {
                 self.failed_disks.entry(*address).and_modify(|since| *since = since.or(Some(now)));
@@ -110,6 +117,10 @@ impl NoFalseFailover {
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let is_recent = |since| now < since + WRITE_RETRY + max_report_delay(seen);
         self.failed_disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
+            || self
+                .hangs
+                .iter()
+                .any(|(of, hang)| *of == worker && hang.start <= now && is_recent(hang.end))
     }
 
     /// Returns whether a holder has written nothing for the detection time, or resumed after such a pause too recently

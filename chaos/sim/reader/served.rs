@@ -93,7 +93,7 @@ impl Reader {
         let (warm, now) =
             ((self.worker.candles.clone(), BTreeSet::new()), shared.session.cluster_time());
         let unreadable = |error| format!("cannot read candles: {error}");
-        let reader = CandleReader::open(&shared.hot, Some(warm), None, &everything, now)
+        let reader = CandleReader::open(&shared.hot, Some(warm), false, None, &everything, now)
             .map_err(unreadable)?;
         let (interval, end) = (Interval::FiveMinutes, market::now_us(&self.world) + MINUTE_US);
         let rows =

@@ -72,6 +72,6 @@ fn every_story_parses_from_its_name() {
     for story in Story::ALL {
         assert_eq!(story.to_string().parse(), Ok(story));
     }
-    let own = mutants::find_by_name("tail_before_seal").and_then(|mutant| mutant.story);
-    assert_eq!(own, Some(Story::SealedWhileBehind));
+    let own = mutants::find_by_name("tail_before_seal").and_then(|mutant| mutant.theme);
+    assert_eq!(own, Some(crate::Theme::Story(Story::SealedWhileBehind)));
 }

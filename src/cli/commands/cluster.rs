@@ -5,7 +5,7 @@ mod adopt;
 pub(crate) mod backup;
 pub(crate) mod certs;
 mod init;
-mod nodes;
+pub(crate) mod nodes;
 mod permit;
 mod prefer_leader;
 mod recover;

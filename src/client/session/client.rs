@@ -5,12 +5,12 @@
 //! times out stays in flight alongside the next one: during a leader change, requests wait in the nodes, and whichever
 //! commits first extends the leases.
 //!
-//! A lease that the cluster stops extending expires on its own. If the cluster stops responding or the clock rate is
-//! wrong, all leases are dropped at once, the session is ended, and a new one is opened as soon as the clock is
-//! correct. Ending the old session frees its leases without waiting for them to expire.
+//! A lease that the cluster stops extending expires on its own. If the cluster stops responding, all leases are dropped
+//! at once, the session is ended, and a new one is opened.
+//! Ending the old session frees its leases without waiting for them to expire.
 //!
 //! Invariants:
-//!  1. At most one renewal is outstanding, with at most as many attempts in flight as there are endpoints.
+//!  1. At most one renewal is outstanding, and each of its attempts stays in flight for as long as a lease lasts.
 //!  2. A session is ended only after no lease can be held under it any more.
 
 mod universe;
@@ -44,6 +44,7 @@ use cryptorun_platform::{Platform, lock};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -118,7 +119,7 @@ struct Session {
 /// The reason why a session must be replaced.
 enum SessionLoss {
     Expired,
-    /// This host's clock rate is wrong, so lease deadlines measured with it are unsafe.
+    /// The program has called [`SessionState::suspend`].
     Suspended(String),
     Refused(String),
 }
@@ -214,8 +215,8 @@ impl SessionClient {
     }
 
     async fn open(&self, is_first: bool) -> Session {
-        // The cluster's timing profile is not known yet, so use the WAN timeout.
-        let timeout = Timing::of(Profile::Wan).renew_timeout.to_duration();
+        // The cluster's timing profile is not known yet, so use the longest.
+        let timing = Timing::of(Profile::Wan);
         loop {
             let random = self.platform.random.next_u64();
             let (boot, addresses, scope) = match &self.participant {
@@ -227,7 +228,7 @@ impl SessionClient {
                 }
             };
             let request = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope };
-            match self.caller.ask::<SessionOpened>(post("/v1/sessions", &request), timeout).await {
+            match self.commit::<SessionOpened>(post("/v1/sessions", &request), &timing).await {
                 Answer::Done(opened) if opened.renewed.session.boot == boot => {
                     self.state.opened(&opened.renewed, opened.timing, opened.limits);
                     *lock(&self.directives_index) = None;
@@ -264,6 +265,12 @@ impl SessionClient {
             let jitter = Duration::from_millis(self.platform.random.below(200));
             tokio::time::sleep(OPEN_RETRY_DELAY + jitter).await;
         }
+    }
+
+    /// Sends a request that the cluster must commit, and that is safe to repeat.
+    async fn commit<T: DeserializeOwned>(&self, call: Call, timing: &Timing) -> Answer<T> {
+        let (interval, limit) = (timing.renew_timeout, timing.stall_limit());
+        self.caller.ask_patiently(call, interval.to_duration(), limit.to_duration()).await
     }
 
     /// Records why no session could be opened. Each cause is logged only once, because attempts repeat twice a second.
@@ -320,8 +327,7 @@ impl SessionClient {
         // committed.
         let seq = self.state.attempt();
         let request = RenewRequest { cluster: session.cluster, seq, report };
-        let query = self.known_versions_query(session.cluster);
-        let call = post(format!("/v1/sessions/{}/renew{query}", session.key), &request);
+        let call = post(format!("/v1/sessions/{}/renew", session.key), &request);
         let timeout = session.timing.renew_timeout.to_duration();
         let (count, first) = (self.caller.control().endpoints().max(1), self.caller.preferred());
         let mut in_flight = FuturesUnordered::new();
@@ -332,15 +338,11 @@ impl SessionClient {
             if self.state.has_expired() {
                 return Err(SessionLoss::Expired);
             }
-            if in_flight.len() < count {
-                self.state.attempt();
-                let endpoint = (first + attempt) % count;
-                let attempt_timeout = timeout * u32::try_from(count).unwrap_or(u32::MAX);
-                let sent_at = self.platform.clock.boot();
-                let response =
-                    self.caller.once::<RenewAnswer>(endpoint, call.clone(), attempt_timeout);
-                in_flight.push(async move { (sent_at, response.await) });
-            }
+            let path = format!("{}{}", call.path, self.renewal_query(session.cluster));
+            let (call, limit) = (Call { path, ..call.clone() }, session.timing.holder_span());
+            let (endpoint, sent_at) = ((first + attempt) % count, self.platform.clock.boot());
+            let response = self.caller.once::<RenewAnswer>(endpoint, call, limit.to_duration());
+            in_flight.push(async move { (sent_at, response.await) });
             // Accept a response to any attempt: an earlier one that already timed out may complete first.
             let response = tokio::time::timeout(timeout, in_flight.next()).await;
             if let Ok(Some((sent_at, response))) = response
@@ -396,8 +398,8 @@ impl SessionClient {
     }
 
     /// Returns a renewal's query string, which tells the node the versions of the directives and the user table that it
-    /// need not send again.
-    fn known_versions_query(&self, cluster: ClusterId) -> String {
+    /// need not send again, and the venues' time.
+    fn renewal_query(&self, cluster: ClusterId) -> String {
         let directed = *lock(&self.directives_index);
         let directed = directed.map(|index| format!("directed={index}"));
         // Report the lower of the user table's and the worker assignment's versions. The saved user table may be newer
@@ -405,7 +407,8 @@ impl SessionClient {
         let people = self.state.people_version(cluster);
         let people = people.min(self.state.assignment_version(cluster).or(people));
         let people = people.map(|known| format!("people={known}"));
-        let known: Vec<String> = directed.into_iter().chain(people).collect();
+        let venues = self.state.median_venue_clock(1).map(|time| format!("venues={}", time.0));
+        let known: Vec<String> = [directed, people, venues].into_iter().flatten().collect();
         if known.is_empty() { String::new() } else { format!("?{}", known.join("&")) }
     }
 
@@ -465,10 +468,9 @@ impl SessionClient {
         let key = format!("{verb}-{}-{}-{token}-{}", scope.tier, scope.group, session.key);
         let path = format!("/v1/sessions/{}/{verb}", session.key);
         let call = Call { idempotency: Some(key), ..post(path, request) };
-        let timeout = session.timing.renew_timeout.to_duration();
         let until = self.platform.clock.boot() + RELEASE_TIMEOUT;
         while self.platform.clock.boot() < until {
-            match self.caller.ask::<Accepted>(call.clone(), timeout).await {
+            match self.commit::<Accepted>(call.clone(), &session.timing).await {
                 Answer::Done(Accepted { outcome, index }) => {
                     let granted = matches!(outcome, Outcome::Granted { .. } | Outcome::Done);
                     tracing::info!(%scope, %token, verb, index, granted, "lease released");
@@ -508,8 +510,7 @@ impl SessionClient {
         let Some(session) = self.current() else { return false };
         let path = format!("/v1/sessions/{}/comparisons", session.key);
         let call = Call { idempotency: Some(key.to_owned()), ..post(path, found) };
-        let timeout = session.timing.renew_timeout.to_duration();
-        match self.caller.ask::<Accepted>(call, timeout).await {
+        match self.commit::<Accepted>(call, &session.timing).await {
             Answer::Done(_) => true,
             Answer::Refused(problem) => {
                 tracing::warn!(why = problem.detail, "cannot audit a trade comparison");
@@ -529,7 +530,7 @@ impl SessionClient {
         let key = format!("act-{:016x}", self.platform.random.next_u64());
         let path = format!("/v1/sessions/{}/acts", session.key);
         let call = Call { idempotency: Some(key), ..post(path, act) };
-        match self.caller.ask::<Accepted>(call, session.timing.renew_timeout.to_duration()).await {
+        match self.commit::<Accepted>(call, &session.timing).await {
             Answer::Done(_) => Ok(()),
             Answer::Refused(problem) => Err(problem.detail),
             Answer::NoAnswer(failed) => Err(failed.to_string()),

@@ -1,28 +1,18 @@
-//! Suspends all leases while the clock that measures them runs at a wrong rate.
+//! Notices that a time daemon slows the clock that measures the leases.
 
 use super::state::SessionState;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
-use cryptorun_platform::clock::RateMeter;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-const RATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Compares the boot clock's rate with the hardware oscillator until `stop` is cancelled.
+/// Wakes the tasks that wait for a lease's deadline whenever a slew has moved it, until `stop` is cancelled.
 #[boxed]
-pub async fn watch_clocks(platform: Platform, state: Arc<SessionState>, stop: CancellationToken) {
-    let mut meter = RateMeter::default();
-    while !stop.is_cancelled() {
-        let allowed = state
-            .timing()
-            .map_or(i64::MAX, |timing| i64::from(timing.rate_error_permille) * 1000 / 2);
-        let off = meter.observe(platform.clock.as_ref()).filter(|ppm| ppm.abs() > allowed);
-        state.suspend(off.map(|_| format!("the boot clock runs off by more than {allowed} ppm")));
-        tokio::select! {
-            () = tokio::time::sleep(RATE_CHECK_INTERVAL) => {}
-            () = stop.cancelled() => {}
-        }
+pub async fn watch_clocks(_platform: Platform, state: Arc<SessionState>, stop: CancellationToken) {
+    while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        state.announce_moved_deadlines();
     }
 }

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use cryptorun_core::model::refusal::NOT_GRANTED;
 use cryptorun_core::wire::Problem;
 use cryptorun_platform::https::{HttpError, HttpsClient, HttpsRequest, SseStream};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use hyper::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -177,15 +179,34 @@ impl Caller {
 
     /// Tries each endpoint once, until one returns a result or a refusal.
     pub async fn ask<T: DeserializeOwned>(&self, call: Call, timeout: Duration) -> Answer<T> {
+        self.ask_patiently(call, timeout, timeout).await
+    }
+
+    /// Works like [`Self::ask`] with `interval` as its timeout, but accepts the response to an attempt until `limit`.
+    /// So a dead node delays the call briefly, and a slow commit does not fail it.
+    pub(crate) async fn ask_patiently<T: DeserializeOwned>(
+        &self,
+        call: Call,
+        interval: Duration,
+        limit: Duration,
+    ) -> Answer<T> {
         let (count, first) = (self.control.endpoints(), self.preferred());
-        let (mut sent, mut causes) = (false, Vec::new());
-        for step in 0..count {
-            match self.once((first + step) % count, call.clone(), timeout).await {
-                Answer::NoAnswer(failed) => {
-                    sent |= failed.sent;
-                    causes.push(failed.what);
-                }
-                answered => return answered,
+        let mut untried = (0..count).map(|step| (first + step) % count).peekable();
+        let (mut in_flight, mut sent, mut causes) = (FuturesUnordered::new(), false, Vec::new());
+        loop {
+            in_flight.extend(untried.next().map(|at| self.once(at, call.clone(), limit)));
+            let may_overlap = untried.peek().is_some() && interval < limit;
+            tokio::select! {
+                biased;
+                answer = in_flight.next() => match answer {
+                    Some(Answer::NoAnswer(failed)) => {
+                        sent |= failed.sent;
+                        causes.push(failed.what);
+                    }
+                    Some(answer) => return answer,
+                    None => break,
+                },
+                () = tokio::time::sleep(interval), if may_overlap => {}
             }
         }
         causes.dedup();

@@ -3,6 +3,7 @@
 //! The session client writes this state; scopes, the API and reports read it. The central method is
 //! [`SessionState::holds`], which compares the deadline with `CLOCK_BOOTTIME` on every call. So a process that was
 //! suspended, stopped or slow gets the correct result as soon as it resumes, even before any other task has noticed.
+//! Time that this clock misses while a time daemon slows it is taken off the deadlines.
 //!
 //! Invariants:
 //!  1. Authority comes only from the worker's own committed renewal, counted from before it was first sent, and only
@@ -25,7 +26,7 @@ use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, Timing, WallTime};
 use cryptorun_core::types::token::Token;
-use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::clock::{BootTime, Clock, Slew, SlewMeter};
 use cryptorun_platform::lock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +44,8 @@ const SESSION_ERRORS_MAX: usize = 16;
 /// How long after process start a data read waits for the cluster's time to be known. After that, reads can use the
 /// time that a venue has reported.
 const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a venue's last timestamps count as a reading of its clock.
+const VENUE_CLOCK_TTL: Duration = Duration::from_secs(600);
 
 /// The user table, and the cluster that it came from. Versions are comparable only within one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +124,10 @@ impl Received {
 struct LeaseTable {
     /// The leases of the current session.
     leases: Option<HeldLeases>,
-    /// The reason why the clock is untrusted. While it is set, no lease is held.
+    slew: SlewMeter,
+    /// Whether a slew has moved the deadlines since that was last announced.
+    have_deadlines_moved: bool,
+    /// The reason why leases are suspended. While it is set, no lease is held.
     suspension_reason: Option<String>,
     permissions: WritePermissions,
     timing: Option<Timing>,
@@ -132,6 +138,8 @@ struct LeaseTable {
     node_time: Option<(WallTime, BootTime)>,
     /// The newest time that a venue has reported, and when that report arrived.
     venue_time: Option<(WallTime, BootTime)>,
+    /// A recent reading of each venue's clock.
+    venue_clocks: Vec<(WallTime, BootTime)>,
     last_response_at: Option<BootTime>,
     /// The reason why there is currently no session.
     session_error: Option<String>,
@@ -141,10 +149,21 @@ struct LeaseTable {
 }
 
 impl LeaseTable {
+    /// Returns the boot time, after moving the deadlines by the time that this clock has missed.
+    fn now(&mut self, clock: &dyn Clock) -> BootTime {
+        let Slew { now, lost, .. } = self.slew.observe(clock);
+        if let Some(leases) = self.leases.as_mut().filter(|_| !lost.is_zero()) {
+            leases.shorten(u64::try_from(lost.as_nanos()).unwrap_or(u64::MAX));
+            self.have_deadlines_moved = true;
+        }
+        now
+    }
+
     /// Returns the lease that the cluster has granted, whether or not it may be used.
-    fn granted(&self, scope: &ScopeId, clock: &dyn Clock) -> Option<HeldLease> {
+    fn granted(&mut self, scope: &ScopeId, clock: &dyn Clock) -> Option<HeldLease> {
+        let now = self.now(clock);
         let leases = self.leases.as_ref().filter(|_| self.suspension_reason.is_none())?;
-        let token = leases.may_act(scope, clock.boot().0)?;
+        let token = leases.may_act(scope, now.0)?;
         leases.held(scope).filter(|held| held.token == token)
     }
 
@@ -204,7 +223,7 @@ impl SessionState {
 
     /// Returns the lease on `scope`, if it is valid at this instant and this process may use it.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
-        let table = self.table();
+        let mut table = self.table();
         table.granted(scope, &*self.clock).filter(|_| table.permissions.allows(scope))
     }
 
@@ -284,8 +303,19 @@ impl SessionState {
 
     /// Returns whether leases have expired because the cluster stopped responding.
     pub fn has_expired(&self) -> bool {
-        let (now, table) = (self.clock.boot().0, self.table());
+        let mut table = self.table();
+        let now = table.now(&*self.clock).0;
         table.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
+    }
+
+    /// Notifies the watchers of changes if a slew has moved the deadlines.
+    pub(crate) fn announce_moved_deadlines(&self) {
+        let mut table = self.table();
+        table.now(&*self.clock);
+        if std::mem::take(&mut table.have_deadlines_moved) {
+            drop(table);
+            self.notify_change();
+        }
     }
 
     /// Records a newly opened session, which holds no leases yet.
@@ -315,8 +345,9 @@ impl SessionState {
 
     /// Returns the sequence number to send. Call it before each renewal attempt; the first call records the send time.
     pub fn attempt(&self) -> u64 {
-        let now = self.clock.boot().0;
-        self.table().leases.as_mut().map_or(0, |leases| leases.begin_attempt(now))
+        let mut table = self.table();
+        let now = table.now(&*self.clock).0;
+        table.leases.as_mut().map_or(0, |leases| leases.begin_attempt(now))
     }
 
     /// Applies a renewal response. Returns whether it matched the outstanding renewal.
@@ -324,7 +355,7 @@ impl SessionState {
         let mut table = self.table();
         let counts = table.leases.as_mut().is_some_and(|leases| leases.apply_response(renewed));
         if counts {
-            let now = self.clock.boot();
+            let now = table.now(&*self.clock);
             table.last_response_at = Some(now);
             let LeaseTable { leases, history, permissions, .. } = &mut *table;
             let all = leases.iter().flat_map(HeldLeases::all);
@@ -337,7 +368,11 @@ impl SessionState {
         counts
     }
 
+    /// Records a node's time. The venues overrule it if most of them, and at least two, are far ahead: no delay can
+    /// explain that.
     pub fn set_clock_offset(&self, node: WallTime, round_trip: Duration) {
+        let venues = self.median_venue_clock(2).filter(|it| it.age_at(node).is_none());
+        let node = venues.unwrap_or(node);
         let answered = self.clock.wall().0;
         let took = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
@@ -357,12 +392,35 @@ impl SessionState {
         self.node_time().unwrap_or_else(|| self.clock.wall())
     }
 
-    /// Returns the current time for measuring the age of data. This is the cluster's time, or before the first renewal
-    /// the later of this host's time and the venues' time. So one wrong clock can make data look older, but not
-    /// fresher.
+    /// Returns the current time for measuring the age of data. This is the later of the cluster's time, or before the
+    /// first renewal this host's, and the venues' time. So wrong clocks can make data look older, but not fresher.
     pub fn reader_time(&self) -> WallTime {
-        self.node_time()
-            .unwrap_or_else(|| self.clock.wall().max(self.venue_time().unwrap_or_default()))
+        let own = self.node_time();
+        let own =
+            own.unwrap_or_else(|| self.clock.wall().max(self.venue_time().unwrap_or_default()));
+        own.max(self.median_venue_clock(1).unwrap_or_default())
+    }
+
+    /// Returns the age of data that is dated `at`. If that lies in the future, the age is unknown, and the result is
+    /// that of a scope without data: too large for any limit.
+    pub fn age_of(&self, at: WallTime) -> Millis {
+        let now = self.reader_time();
+        at.age_at(now).unwrap_or(Millis(now.0))
+    }
+
+    /// Replaces the readings of the venues' clocks, each with the time at which it was taken.
+    pub fn set_venue_clocks(&self, readings: Vec<(WallTime, BootTime)>) {
+        self.table().venue_clocks = readings;
+    }
+
+    /// Returns the time that most venues' clocks have reached, if there are at least `count` recent readings.
+    pub(crate) fn median_venue_clock(&self, count: usize) -> Option<WallTime> {
+        let (now, table) = (self.clock.boot(), self.table());
+        let recent = table.venue_clocks.iter().filter(|(_, at)| now - *at < VENUE_CLOCK_TTL);
+        let mut times: Vec<WallTime> =
+            recent.map(|(wall, at)| *wall + Millis::from(now - *at)).collect();
+        times.sort_unstable();
+        times.get(times.len().checked_sub(1)? / 2).copied().filter(|_| times.len() >= count)
     }
 
     /// Returns once the cluster's time is known, and at the latest a few seconds after the start.

@@ -6,7 +6,8 @@ use crate::views::is_clock_wrong;
 use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
 use cryptorun_core::types::link_stats::{Path, PathMonitor};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::clock::BootTime;
+use cryptorun_core::types::time::Millis;
+use cryptorun_platform::clock::{BootTime, Clock};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +30,7 @@ struct PeerProbe {
 impl Probes {
     /// Probes every other node once.
     pub async fn probe_all(&mut self, service: &Service) {
-        let clock = &service.deps().platform.clock;
+        let clock = service.log().clock();
         let me = service.log().node();
         let others: Vec<u64> = service.read_machine(|machine, _| {
             let configured = machine.cluster().into_iter().flat_map(|c| c.config.regions.values());
@@ -40,25 +41,31 @@ impl Probes {
             service.read_machine(|machine, _| is_clock_wrong(machine, service.region()));
         let others = &others;
         let asking = others.iter().map(|node| async move {
-            let sent = (clock.boot(), clock.wall());
+            let sent = clock.boot();
             let answer =
                 peer_rpc::ask(service.log(), *node, &PeerRequest::Ping, PROBE_TIMEOUT).await;
-            if let Ok(PeerReply::Pong { wall, .. }) = &answer {
-                service.log().clock().record(*node, *wall, clock.boot() - sent.0);
-                service.log().clock().set_peers(others, is_diagnosed);
+            if let Ok(PeerReply::Pong { wall, venues, .. }) = &answer {
+                clock.record(*node, *wall, clock.boot() - sent);
+                clock.set_peers(others, is_diagnosed);
+                venues.inspect(|time| clock.record_venue_time(Some(*node), *time));
             }
-            (*node, sent, answer.ok(), (clock.boot(), clock.wall()))
+            (*node, sent, answer.ok(), clock.boot())
         });
-        for (node, sent, answer, received) in join_all(asking).await {
+        let answers = join_all(asking).await;
+        // Offsets are measured against the agreed time, so that hosts which share a wrong time source do not blame the
+        // correct one. That time is read once, because each response may have moved it.
+        let (now, agreed) = (clock.boot(), clock.wall());
+        let agreed_at = |at: BootTime| (agreed - Millis::from(now - at)).0;
+        for (node, sent, answer, received) in answers {
             let probed = self.0.entry(node).or_default();
             match answer {
-                Some(PeerReply::Pong { wall, hears }) => {
-                    let rtt = u64::try_from((received.0 - sent.0).as_micros()).unwrap_or(u64::MAX);
-                    probed.monitor.record_success(received.0.millis(), rtt);
+                Some(PeerReply::Pong { wall, hears, .. }) => {
+                    let rtt = u64::try_from((received - sent).as_micros()).unwrap_or(u64::MAX);
+                    probed.monitor.record_success(received.millis(), rtt);
                     probed.recent_probers = hears;
-                    probed.clock.add_sample(wall.0, (sent.1.0, received.1.0), rtt);
+                    probed.clock.add_sample(wall.0, (agreed_at(sent), agreed_at(received)), rtt);
                 }
-                _ => probed.monitor.failed(sent.0.millis(), received.0.millis()),
+                _ => probed.monitor.failed(sent.millis(), received.millis()),
             }
         }
         for (node, at) in service.last_probes().iter() {
@@ -107,7 +114,7 @@ impl Probes {
         answering.filter_map(|(node, probed)| Some((region_of(*node)?, probers(probed)))).collect()
     }
 
-    /// Returns the clock offset of each other region: its wall clock minus this node's wall clock.
+    /// Returns the clock offset of each other region: its wall clock minus the agreed time.
     pub fn clock_offsets(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,

@@ -13,6 +13,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::model::scope::{Scope, ScopeId, Tier};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PartitionState;
@@ -37,7 +38,7 @@ pub fn routes(service: Service) -> Router {
 /// The response to `GET /health`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HealthReport {
-    /// Whether this node is initialized, and has a quorum, a leader and free disk space.
+    /// Whether this node is initialized, and has a quorum, a leader and a working disk.
     pub ready: bool,
     pub leader: bool,
     /// Whether the cluster is initialized.
@@ -198,8 +199,13 @@ impl Service {
     fn readiness(&self) -> (bool, &'static str) {
         let full = self.log().disk_full_message().is_some();
         let leader = self.log().leadership().borrow().leader.is_some();
+        let condition = self.log().condition();
         match self.read_machine(|machine, _| machine.cluster().is_some()) {
             false => (false, "waiting to be initialized or to join"),
+            true if condition == Some(NodeCondition::Diverged) => {
+                (false, "its history is contradicted")
+            }
+            true if condition == Some(NodeCondition::DiskHung) => (false, "its disk hangs"),
             true if self.partition().partition_mode => (false, "partition mode: no quorum"),
             true if !leader => (false, "no leader is known"),
             true if full => (false, "no space left on its disk"),

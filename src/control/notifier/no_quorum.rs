@@ -48,7 +48,9 @@ pub(super) async fn run(service: &Service) {
 }
 
 fn confirmed_quorum_loss(service: &Service) -> Option<IncidentRecord> {
-    let lasting = service.log().quorum_lost_for()?;
+    // A leader that this node can reach knows of its problem, and decides whether to page.
+    let lasting =
+        service.log().quorum_lost_for().filter(|_| !service.log().does_a_peer_have_a_quorum())?;
     let (local, opened) = (service.local_view(), now(service));
     service.read_machine(|machine, _| {
         let is_due = machine.has_cluster_version(INCIDENTS_SINCE)

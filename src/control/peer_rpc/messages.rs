@@ -81,6 +81,9 @@ pub enum PeerReply {
         wall: WallTime,
         /// The nodes that have recently probed the responding node.
         hears: Vec<u64>,
+        /// The venues' time, according to the workers that renew with the responding node.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        venues: Option<WallTime>,
     },
     /// The response to [`PeerRequest::Late`]: the receiver has stored the reports in its on-disk history.
     Kept,

@@ -16,6 +16,9 @@ impl Service {
 
     /// Handles `GET /v1/cluster/certs`: collects the certificates of every member.
     pub async fn certs(&self) -> ApiResult<Vec<NodeCredentials>> {
+        if self.log().is_empty() {
+            return Err(RequestFailure::no_local_state());
+        }
         let members = self.log().members();
         let requests = members.iter().map(|member| self.credentials_of(member.node));
         let answers = join_all(requests).await;

@@ -30,7 +30,11 @@ impl Service {
     /// Handles `GET /v1/cluster/node`: returns this node's status. Needs no quorum.
     pub fn node_status(&self) -> NodeStatus {
         let (log, deps) = (self.log(), self.deps());
-        let positions = log.positions();
+        let (positions, condition) = (log.positions(), log.condition());
+        let describe = |condition: NodeCondition| match log.slow_write_time() {
+            Some(time) if condition.is_about_disk_speed() => format!("{condition} ({time})"),
+            _ => condition.to_string(),
+        };
         NodeStatus {
             node: log.node(),
             region: deps.region.clone(),
@@ -47,7 +51,8 @@ impl Service {
             last_term: positions.last.0,
             quorum_lost: log.quorum_lost_for(),
             no_space: log.disk_full_message(),
-            condition: log.node_conditions().remove(&log.node()),
+            condition: condition.and_then(NodeCondition::for_older_programs),
+            problem: condition.map(describe),
             unusable_drivers: self.unusable_drivers(),
             wall: deps.platform.clock.wall(),
         }
@@ -68,7 +73,10 @@ impl Service {
 
     /// Handles `GET /v1/cluster/nodes`: collects every member's status and compares their state hashes.
     pub async fn nodes(&self) -> ApiResult<Vec<NodeSeen>> {
-        self.ensure_current()?;
+        // Diverged nodes may be the only ones that respond, and this table shows how they differ.
+        if self.log().condition() != Some(NodeCondition::Diverged) {
+            self.ensure_current()?;
+        }
         let (members, conditions) = (self.log().members(), self.log().node_conditions());
         let requests = members.iter().map(|member| self.fetch_node_status(member.node, None));
         let answers = join_all(requests).await;
@@ -106,10 +114,18 @@ impl Service {
     /// Fails if this node's log is empty or the node does not count as a voter, so that the client asks another node
     /// about the cluster.
     pub(super) fn ensure_current(&self) -> ApiResult<()> {
-        match self.log().node_conditions().get(&self.log().node()) {
+        match self.log().condition().filter(|it| !it.counts_as_voter()) {
             Some(condition) => Err(RequestFailure::not_ready(format!("this node {condition}"))),
             None if self.log().is_empty() => Err(RequestFailure::no_local_state()),
             None => Ok(()),
+        }
+    }
+
+    /// Fails if other nodes contradict this node's state, from which no session may then be instructed.
+    pub(super) fn ensure_not_diverged(&self) -> ApiResult<()> {
+        match self.log().condition() {
+            Some(NodeCondition::Diverged) => self.ensure_current(),
+            _ => Ok(()),
         }
     }
 
@@ -136,12 +152,7 @@ impl Service {
     }
 
     /// Returns whether a node's state hash at `index` equals `own`, or `None` if that hash is unavailable.
-    pub(crate) async fn state_hash_matches(
-        &self,
-        node: u64,
-        index: u64,
-        own: Hash,
-    ) -> Option<bool> {
+    async fn state_hash_matches(&self, node: u64, index: u64, own: Hash) -> Option<bool> {
         let (_, hash) = self.fetch_node_status(node, Some(index)).await.ok()?;
         hash.map(|hash| hash == own)
     }

@@ -96,7 +96,7 @@ impl Service {
     }
 
     /// Returns the inputs to incident detection that are not in the replicated state: this node's region, the time, and
-    /// the nodes that do not count as voters.
+    /// the nodes that have a problem.
     pub(crate) fn local_view(&self) -> LocalView {
         let (region, conditions) = (self.region().clone(), self.log().node_conditions());
         LocalView { region, wall: self.cluster_time(), conditions }

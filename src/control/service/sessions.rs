@@ -13,13 +13,14 @@ use cryptorun_core::model::command::{
 };
 use cryptorun_core::model::config::market::{Assignment, AssignmentVersion};
 use cryptorun_core::model::data_act::DataAct;
+use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::model::universe::UniverseChange;
 use cryptorun_core::model::users::{Actor, PeopleTable};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
     SessionOpened,
@@ -34,7 +35,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of directive lists buffered for a client that reads slowly. Each list replaces the previous list.
 const DIRECTIVES_CHANNEL_CAPACITY: usize = 4;
 
-/// The versions that a renewing worker already has, so that unchanged data is not sent again.
+/// The query of a renewal: the versions that the worker already has, so that unchanged data is not sent again.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 pub struct KnownVersions {
     /// The log index at which the worker last received its directives (its instructions from the cluster).
@@ -43,6 +44,9 @@ pub struct KnownVersions {
     /// The version of the worker's user table.
     #[serde(rename = "people")]
     pub users_version: Option<u64>,
+    /// The current time according to the worker's venues.
+    #[serde(rename = "venues")]
+    pub venue_time: Option<WallTime>,
 }
 
 impl Service {
@@ -107,6 +111,9 @@ impl Service {
                 "the session belongs to another cluster, {}",
                 request.cluster
             )));
+        }
+        if let Some(time) = known.venue_time.filter(|_| is_worker(caller)) {
+            self.log().clock().record_venue_time(None, time);
         }
         let RenewRequest { seq, report, .. } = request;
         let command = Command::Renew(Renew { session: session.clone(), seq, report });
@@ -209,6 +216,7 @@ impl Service {
 
     /// Handles `GET /v1/assignment`. The response is this node's view; a worker ignores one that is outdated.
     pub fn assignment(&self, caller: &Caller) -> ApiResult<Assignment> {
+        self.ensure_not_diverged()?;
         let region = caller.spiffe.region.as_str().into();
         let assignment = self.read_machine(|machine, _| Assignment::of(machine, &region));
         assignment.ok_or_else(|| RequestFailure::conflict("this cluster does not assign symbols"))
@@ -232,6 +240,7 @@ impl Service {
             let why = format!("{} may not read the directives of {owner}", caller.actor);
             return Err(RequestFailure::forbidden(why));
         }
+        self.ensure_not_diverged()?;
         let here = RegionName::from(caller.spiffe.region.as_str());
         let own = |machine: &Machine, _| Some(machine.live_session(&session)?.region == here);
         match self.read_machine(own) {
@@ -253,7 +262,8 @@ impl Service {
                         .live_session(&session)
                         .map(|_| directives_for_session(machine, &session))
                 });
-                let Some(now) = now else { return };
+                let is_diverged = log.condition() == Some(NodeCondition::Diverged);
+                let Some(now) = now.filter(|_| !is_diverged) else { return };
                 if last.as_ref() != Some(&now) {
                     if tx.send(now.clone()).await.is_err() {
                         return;

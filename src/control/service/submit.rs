@@ -32,6 +32,7 @@ impl Service {
         key: Option<&str>,
         command: Command,
     ) -> ApiResult<Accepted> {
+        self.ensure_not_diverged()?;
         let request = key.map(|key| request_key(caller, key)).transpose()?;
         let actor = self.read_machine(|machine, _| {
             let candidate = application_actor(caller, &command);

@@ -111,6 +111,7 @@ const WINDOW_PARAMETERS: &[QueryParameter] = &[
 const RENEW_PARAMETERS: &[QueryParameter] = &[
     ("directed", false, "`directed` from the previous response; unchanged directives are omitted"),
     ("people", false, "the version of `people` from the previous response"),
+    ("venues", false, "the current time according to a worker's venues, in ms since 1970"),
 ];
 const SCOPE: &[QueryParameter] =
     &[("tier", true, "`hot`, `warm` or `cold`"), ("group", false, "default: `global`")];
@@ -333,7 +334,9 @@ fn operation(
         .collect();
     parameters.extend(route_schema.query.iter().map(|(name, required, what)| {
         let kind = match *name {
-            "wait_index" | "watch_from" | "from" | "limit" | "directed" | "people" => "integer",
+            "wait_index" | "watch_from" | "from" | "limit" | "directed" | "people" | "venues" => {
+                "integer"
+            }
             _ => "string",
         };
         json!({

@@ -252,6 +252,18 @@ impl ReplicatedLog for SoloLog {
         None
     }
 
+    fn condition(&self) -> Option<NodeCondition> {
+        self.node_conditions().remove(&self.node())
+    }
+
+    fn slow_write_time(&self) -> Option<Millis> {
+        None
+    }
+
+    fn does_a_peer_have_a_quorum(&self) -> bool {
+        false
+    }
+
     fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {
         BTreeMap::new()
     }

@@ -125,16 +125,17 @@ fn sink(
 ) -> SinkStatus {
     let reported = machine.now().log.since(session.renewed_at);
     // `age` keeps growing while the sink applies nothing new, whatever the cause.
-    let age = newest_data_age(machine, scope, report, wall).map(|of_record| match scope.id.tier {
-        // From this cluster version on, the watermark is the latest time up to which the copy is known to have all
-        // trades of at least one source, so the age is measured from the watermark.
-        Tier::Warm | Tier::Cold
-            if machine.has_cluster_version(PROOFS_SINCE) && report.watermark.0 > 0 =>
-        {
-            wall.since(report.watermark)
-        }
-        _ => of_record,
-    });
+    let age =
+        newest_data_age(machine, scope, report, wall).and_then(|of_record| match scope.id.tier {
+            // From this cluster version on, the watermark is the latest time up to which the copy is known to have all
+            // trades of at least one source, so the age is measured from the watermark.
+            Tier::Warm | Tier::Cold
+                if machine.has_cluster_version(PROOFS_SINCE) && report.watermark.0 > 0 =>
+            {
+                report.watermark.age_at(wall)
+            }
+            _ => Some(of_record),
+        });
     let fresh = machine.cluster().map(|c| c.config.limits.report_fresh).unwrap_or_default();
     let level = match age {
         _ if reported > fresh => Level::Crit,

@@ -31,6 +31,10 @@ const NODE_DOWN_AFTER: Millis = Millis::secs(10);
 /// A leader election takes less than this.
 const MAX_ELECTION_DURATION: Millis = Millis::secs(10);
 
+/// The subjects of incidents that concern all nodes.
+const DIVERGENCE_SUBJECT: &str = "cluster history";
+const SLOW_COMMITS_SUBJECT: &str = "node disks";
+
 /// An ongoing incident: one root cause, its effect on users, and the action that an operator should take next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -38,7 +42,7 @@ pub struct ActiveIncident {
     /// The affected region, venue or scope. It stays the same when the diagnosis changes.
     pub subject: String,
     /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
-    /// `node_behind` or `node_wiped`.
+    /// `node_behind`, `node_wiped`, `node_disk_slow`, `node_disk_hung`, `commits_slow` or `nodes_diverged`.
     pub cause: String,
     /// The urgency of the incident's most urgent symptom.
     pub severity: Severity,
@@ -71,8 +75,38 @@ pub struct LocalView {
     pub region: RegionName,
     /// The time on which the nodes agree.
     pub wall: WallTime,
-    /// The nodes that respond but do not count as voters.
+    /// The nodes that respond but have a problem.
     pub conditions: BTreeMap<u64, NodeCondition>,
+}
+
+impl LocalView {
+    /// Returns the regions whose node has a condition for which `is` returns true.
+    fn regions_with<'m>(
+        &self,
+        machine: &'m Machine,
+        is: fn(NodeCondition) -> bool,
+    ) -> Vec<&'m RegionName> {
+        let nodes = self.conditions.iter().filter(|(_, condition)| is(**condition));
+        nodes.filter_map(|(node, _)| machine.cluster()?.config.region_of(*node)).collect()
+    }
+
+    fn diverged_regions<'m>(&self, machine: &'m Machine) -> Vec<&'m RegionName> {
+        self.regions_with(machine, |it| it == NodeCondition::Diverged)
+    }
+
+    fn regions_with_slow_disks<'m>(&self, machine: &'m Machine) -> Vec<&'m RegionName> {
+        self.regions_with(machine, NodeCondition::is_about_disk_speed)
+    }
+
+    /// Returns whether every quorum includes a slow disk.
+    fn are_commits_slow(&self, machine: &Machine) -> bool {
+        let slow = self.regions_with_slow_disks(machine);
+        let is_fast = |region: &&RegionName| {
+            !slow.contains(region) && diagnose::node_unreachable(machine, region).is_none()
+        };
+        let regions = machine.regions().keys();
+        !slow.is_empty() && regions.filter(is_fast).count() * 2 <= machine.regions().len()
+    }
 }
 
 /// The fault that explains a group of diagnoses.
@@ -83,6 +117,10 @@ enum Cause<'a> {
     RegionSilent(Millis),
     NodeDown(Millis),
     Node(u64, NodeCondition),
+    /// Every commit waits for a node's slow disk.
+    SlowCommits,
+    /// Nodes have committed histories that contradict each other.
+    Diverged,
 }
 
 struct DiagnosisGroup<'a> {
@@ -112,13 +150,20 @@ fn group_by_cause<'a>(
     local: &LocalView,
 ) -> Vec<DiagnosisGroup<'a>> {
     let mut ungrouped: Vec<&Diagnosis> = diagnoses.iter().collect();
-    // Without a quorum, all other diagnoses are outdated.
-    if let Some(found) = diagnoses.iter().find(|it| it.class == Class::IsolatedSelf) {
-        let subject = local.region.to_string();
-        let cause = Cause::Diagnosed(found);
-        return vec![DiagnosisGroup { subject, region: None, cause, symptoms: ungrouped }];
-    }
     let mut groups = Vec::new();
+    let diverged = local.diverged_regions(machine);
+    if !diverged.is_empty() {
+        let subject = DIVERGENCE_SUBJECT.to_owned();
+        // The diagnoses of a diverged node describe a state that the cluster may not have.
+        let symptoms = ungrouped.extract_if(.., |_| diverged.contains(&&local.region)).collect();
+        groups.push(DiagnosisGroup { subject, region: None, cause: Cause::Diverged, symptoms });
+    }
+    // Without a quorum, all other diagnoses are outdated.
+    if let Some(found) = ungrouped.iter().find(|it| it.class == Class::IsolatedSelf) {
+        let (subject, cause) = (local.region.to_string(), Cause::Diagnosed(found));
+        groups.push(DiagnosisGroup { subject, region: None, cause, symptoms: ungrouped });
+        return groups;
+    }
     let mut add = |ungrouped: &mut Vec<&'a Diagnosis>, subject, region, cause| {
         let mut group = DiagnosisGroup { subject, region, cause, symptoms: Vec::new() };
         group.symptoms =
@@ -129,6 +174,9 @@ fn group_by_cause<'a>(
         if let Some(cause) = root_cause_in_region(machine, region, &ungrouped, local) {
             add(&mut ungrouped, region.to_string(), Some(region.clone()), cause);
         }
+    }
+    if local.are_commits_slow(machine) {
+        add(&mut ungrouped, SLOW_COMMITS_SUBJECT.to_owned(), None, Cause::SlowCommits);
     }
     while let Some(first) = ungrouped.first().copied() {
         let (subject, region) = subject_of(&first.class);
@@ -144,12 +192,19 @@ fn root_cause_in_region<'a>(
     diagnoses: &[&'a Diagnosis],
     local: &LocalView,
 ) -> Option<Cause<'a>> {
+    let are_commits_slow = local.are_commits_slow(machine);
     let diagnosed = |is: fn(&Class) -> bool| {
-        let found = diagnoses.iter().find(|it| it.class.concerns(region) && is(&it.class));
+        let own =
+            diagnoses.iter().filter(|it| !(are_commits_slow && follows_slow_commits(&it.class)));
+        let found = own.into_iter().find(|it| it.class.concerns(region) && is(&it.class));
         found.map(|it| Cause::Diagnosed(it))
     };
     let node = machine.cluster()?.config.regions.get(region)?.node;
-    let condition = local.conditions.get(&node).map(|it| Cause::Node(node, *it));
+    let has_own_incident = |it: &&NodeCondition| {
+        **it == NodeCondition::Diverged || are_commits_slow && it.is_about_disk_speed()
+    };
+    let condition = local.conditions.get(&node).filter(|it| !has_own_incident(it));
+    let condition = condition.map(|it| Cause::Node(node, *it));
     let unreachable = diagnose::node_unreachable(machine, region).filter(|_| condition.is_none());
     let is_silent = !diagnose::has_renewing_worker(machine, region);
     diagnosed(|it| matches!(it, Class::Drained { .. }))
@@ -164,6 +219,11 @@ fn root_cause_in_region<'a>(
         })
         .or(condition)
         .or(unreachable.map(Cause::NodeDown))
+}
+
+/// Returns whether renewals that commit too late can cause this problem.
+fn follows_slow_commits(class: &Class) -> bool {
+    matches!(class, Class::HolderLost { .. } | Class::ErrorsHigh { .. })
 }
 
 /// Returns the scope whose holder is lost or does not write.
@@ -225,6 +285,8 @@ impl DiagnosisGroup<'_> {
         let root = match self.cause {
             Cause::Diagnosed(found) => &found.class,
             Cause::RegionSilent(_) => return is_here || is_errors,
+            Cause::SlowCommits => return follows_slow_commits(class),
+            Cause::Diverged => return false,
             Cause::NodeDown(_) | Cause::Node(..) => {
                 return is_errors
                     || is_here && (is_link || matches!(class, Class::Overloaded { .. }));
@@ -248,6 +310,10 @@ impl DiagnosisGroup<'_> {
             }
     }
 
+    fn has_degraded_holder(&self) -> bool {
+        self.symptoms.iter().any(|it| matches!(it.class, Class::HolderDegraded { .. }))
+    }
+
     /// Returns whether this node has been without a quorum for no longer than an election takes.
     fn is_election(&self) -> bool {
         matches!(self.cause, Cause::Diagnosed(found)
@@ -265,7 +331,12 @@ impl DiagnosisGroup<'_> {
             Cause::Diagnosed(_) => None,
             Cause::RegionSilent(_) => Some((Severity::Page, false)),
             Cause::NodeDown(lasting) => Some((Severity::Ticket, lasting >= NODE_DOWN_AFTER)),
-            Cause::Node(..) => Some((Severity::Ticket, true)),
+            // A holder that loses its lease again and again is never lost for the detection time.
+            Cause::SlowCommits if self.symptoms.iter().any(|it| it.severity == Severity::Page) => {
+                Some((Severity::Page, true))
+            }
+            Cause::Node(..) | Cause::SlowCommits => Some((Severity::Ticket, true)),
+            Cause::Diverged => Some((Severity::Page, true)),
         };
         let shown = self.symptoms.iter().filter(|it| it.is_shown());
         let all = shown.map(|it| (it.severity, it.confirmed)).chain(own);
@@ -277,7 +348,7 @@ impl DiagnosisGroup<'_> {
         match self.cause {
             Cause::Diagnosed(found) => found.lasting,
             Cause::RegionSilent(lasting) | Cause::NodeDown(lasting) => lasting,
-            Cause::Node(..) => Millis::ZERO,
+            Cause::Node(..) | Cause::SlowCommits | Cause::Diverged => Millis::ZERO,
         }
     }
 
@@ -290,6 +361,10 @@ impl DiagnosisGroup<'_> {
             Cause::Node(_, NodeCondition::Restored) => "node_restored",
             Cause::Node(_, NodeCondition::Behind) => "node_behind",
             Cause::Node(_, NodeCondition::Wiped) => "node_wiped",
+            Cause::Node(_, NodeCondition::DiskHung) => "node_disk_hung",
+            Cause::Node(_, NodeCondition::DiskSlow) => "node_disk_slow",
+            Cause::SlowCommits => "commits_slow",
+            Cause::Diverged | Cause::Node(_, NodeCondition::Diverged) => "nodes_diverged",
         }
     }
 

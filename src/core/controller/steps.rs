@@ -328,6 +328,10 @@ impl<'a> StepRun<'a> {
         self.machine.sink_of(region, &self.scope.id)
     }
 
+    fn has_usable_sink(&self, region: &RegionName) -> bool {
+        self.machine.usable_sink_of(region, &self.scope.id).is_some()
+    }
+
     fn candidate(&self) -> Option<SessionKey> {
         self.sink_session_and_report(&self.promotion.to).map(|(session, _)| session.key.clone())
     }
@@ -372,7 +376,7 @@ impl<'a> StepRun<'a> {
         let members = self.scope.policy.members.iter();
         let mut other_replicas = members
             .filter(|r| **r != self.promotion.from && **r != self.promotion.to)
-            .filter(|r| self.sink_session_and_report(r).is_some())
+            .filter(|r| self.has_usable_sink(r))
             .peekable();
         let second = other_replicas.peek().is_none()
             || other_replicas.any(has)
@@ -416,20 +420,18 @@ impl<'a> StepRun<'a> {
         let ends = self.machine.sealed_end_positions(self.scope, reservation);
         let from = &self.promotion.from;
         let planned = self.promotion.kind == Kind::Switchover;
-        if planned && !ends.contains_key(from) && self.sink_session_and_report(from).is_none() {
+        if planned && !ends.contains_key(from) && !self.has_usable_sink(from) {
             // The unreachable holder may resume writing when its drain deadline passes, so zero loss cannot be
             // guaranteed.
             return Some(self.failed("the holder fell silent before its sink was sealed"));
         }
-        // A required sink whose region has stopped reporting is listed as unsealed, and not waited for.
+        // A required sink that has stopped reporting, or is excluded, is listed as unsealed, and not waited for.
         let (waiting, silent): (Vec<_>, Vec<_>) = reservation
             .required
             .iter()
             .filter(|region| !ends.contains_key(*region))
             .cloned()
-            .partition(|region| {
-                self.sink_session_and_report(region).is_some() || *region == reservation.region
-            });
+            .partition(|region| self.has_usable_sink(region) || *region == reservation.region);
         if waiting.is_empty() && ends.len() >= self.scope.sinks_needed() {
             return Some(self.finish_with(Done::Sealed { ends: Vec::new(), unsealed: silent }));
         }

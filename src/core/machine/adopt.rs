@@ -7,6 +7,7 @@ use super::{ApplyContext, Machine};
 use crate::model::config::ClusterId;
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
+use crate::model::report::ScopeReport;
 use crate::model::restore::{Progress, Restored};
 use crate::model::rules::RuleChange;
 use crate::model::scope::Scope;
@@ -18,8 +19,23 @@ use crate::types::token::Token;
 impl Machine {
     /// Returns the highest token in a scope's copies, if this cluster never granted it.
     pub fn foreign_token(&self, scope: &Scope) -> Option<Token> {
-        let highest = self.reporting_sinks(scope).map(|(_, report)| report.highest).max();
-        highest.filter(|seen| *seen > scope.highest)
+        self.highest_stored_token(scope).filter(|seen| *seen > scope.highest)
+    }
+
+    /// Returns the highest token in a scope's copies. A copy whose log is not the holder's counts only if too few others
+    /// agree with the holder, which may then be the one that is wrong.
+    pub(super) fn highest_stored_token(&self, scope: &Scope) -> Option<Token> {
+        self.trusted_sinks(scope).map(|(_, report)| report.highest).max()
+    }
+
+    fn trusted_sinks<'a>(
+        &'a self,
+        scope: &'a Scope,
+    ) -> impl Iterator<Item = (&'a RegionName, &'a ScopeReport)> {
+        let has_enough = self.reporting_sinks(scope).count() >= scope.sinks_needed();
+        let sink_of = if has_enough { Self::usable_sink_of } else { Self::sink_of };
+        let members = scope.policy.members.iter();
+        members.filter_map(move |region| Some((region, sink_of(self, region, &scope.id)?.1)))
     }
 
     pub(super) fn may_adopt(&self) -> Result<(), Refusal> {
@@ -31,7 +47,7 @@ impl Machine {
         }
         for scope in foreign {
             let (id, needed) = (&scope.id, scope.sinks_needed());
-            if self.reporting_sinks(scope).count() < needed {
+            if self.trusted_sinks(scope).count() < needed {
                 return refuse(format!("{id} needs the workers of {needed} regions; start them"));
             }
         }
@@ -75,7 +91,7 @@ impl Machine {
     pub(super) fn longest_copy(&self, scope: &Scope) -> Option<RegionName> {
         self.foreign_token(scope)?;
         let ranked = self
-            .reporting_sinks(scope)
+            .trusted_sinks(scope)
             .map(|(region, it)| (it.end.seq, *region == scope.assigned, region));
         ranked.max().map(|(.., region)| region.clone())
     }

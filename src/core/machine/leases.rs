@@ -16,8 +16,8 @@ use crate::model::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, 
 use crate::model::session::{Session, SessionKey};
 use crate::model::statement::ProposalId;
 use crate::types::feature::{
-    LIVENESS_SINCE, PROMOTION_IN_PLACE_SINCE, RELEASE_POSITION_SINCE, RELEASE_TIME_SINCE,
-    SUPERSEDING_SINCE,
+    EXCLUDED_COPIES_SINCE, LIVENESS_SINCE, PROMOTION_IN_PLACE_SINCE, RELEASE_POSITION_SINCE,
+    RELEASE_TIME_SINCE, SUPERSEDING_SINCE,
 };
 use crate::types::position::Position;
 use crate::types::region::RegionName;
@@ -114,7 +114,7 @@ impl Machine {
         let stalled_region = diagnose::stalled_holder(self, scope).map(|_| &promotion.from);
         let (required, unsealed): (Vec<_>, Vec<_>) =
             scope.policy.members.iter().cloned().partition(|member| {
-                Some(member) != stalled_region && self.sink_of(member, &scope.id).is_some()
+                Some(member) != stalled_region && self.usable_sink_of(member, &scope.id).is_some()
             });
         if required.len() < scope.sinks_needed() {
             return Err(not_sealed(scope, &unsealed));
@@ -191,6 +191,7 @@ impl Machine {
         let known = scope.last_known.as_ref().filter(|known| known.region == scope.assigned);
         let is_intact = |report: &ScopeReport| {
             report.highest <= scope.highest
+                && !self.is_excluded(report)
                 && known.is_none_or(|known| report.end.seq >= known.end.seq)
         };
         session.report.scopes.get(&scope.id).is_some_and(is_intact)
@@ -527,13 +528,26 @@ impl Machine {
         current.map(|(region, seal)| (region.clone(), seal.end)).collect()
     }
 
-    /// Returns each member region that has a fresh report on a scope, with that report.
+    /// Returns each member region that has a usable copy of a scope, with its report.
     pub(super) fn reporting_sinks<'a>(
         &'a self,
         scope: &'a Scope,
     ) -> impl Iterator<Item = (&'a RegionName, &'a ScopeReport)> {
         let members = scope.policy.members.iter();
-        members.filter_map(move |region| Some((region, self.sink_of(region, &scope.id)?.1)))
+        members.filter_map(move |region| Some((region, self.usable_sink_of(region, &scope.id)?.1)))
+    }
+
+    /// Works like [`Self::sink_of`], but treats a copy that can take no part in a move as unreachable.
+    pub fn usable_sink_of(
+        &self,
+        region: &RegionName,
+        id: &ScopeId,
+    ) -> Option<(&Session, &ScopeReport)> {
+        self.sink_of(region, id).filter(|(_, report)| !self.is_excluded(report))
+    }
+
+    fn is_excluded(&self, report: &ScopeReport) -> bool {
+        self.has_cluster_version(EXCLUDED_COPIES_SINCE) && report.is_excluded()
     }
 
     /// Returns the live session with a fresh report that keeps a scope in a region, and its report on the scope.
@@ -599,7 +613,7 @@ impl Machine {
         let is_unreachable = |region: &RegionName| {
             unsealed.contains(region)
                 && *region != reservation.region
-                && self.sink_of(region, &scope.id).is_none()
+                && self.usable_sink_of(region, &scope.id).is_none()
         };
         let missing: Vec<RegionName> = reservation
             .required

@@ -25,6 +25,8 @@ const ESCALATED_KEY: &str = "escalated";
 /// The key that is present in a report's `checks` after a process has lost its session, until the same process holds
 /// the scope.
 const RESUMED_KEY: &str = "resumed";
+/// The key that is present in a report's `checks` while the copy can take no part in a move.
+const EXCLUDED_KEY: &str = "excluded";
 /// The prefix of the key in a report's `checks` that names a failure which began and ended since the previous report.
 const PAST_FAILURE_PREFIX: &str = "past ";
 
@@ -338,6 +340,16 @@ impl ScopeReport {
     /// Returns whether this process has lost a session and kept running, and has not held the scope since.
     pub fn has_resumed(&self) -> bool {
         self.checks.contains_key(RESUMED_KEY)
+    }
+
+    /// Records that the copy can take no part in a move: its disk hangs, or its log is not a prefix of the holder's. A
+    /// failed check gives the cause.
+    pub fn set_excluded(&mut self) {
+        self.checks.insert(EXCLUDED_KEY.to_owned(), Verdict::Yes);
+    }
+
+    pub fn is_excluded(&self) -> bool {
+        self.checks.contains_key(EXCLUDED_KEY)
     }
 
     /// Records that the cache holds no entry that was read under a token below `token`.

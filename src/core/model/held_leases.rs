@@ -110,6 +110,15 @@ impl HeldLeases {
         true
     }
 
+    /// Moves all deadlines earlier, because the clock has missed this much time.
+    pub fn shorten(&mut self, missed: BootNs) {
+        let held = self.held.values_mut().map(|held| &mut held.deadline);
+        let outstanding = self.outstanding.as_mut().map(|it| &mut it.first_sent);
+        for time in held.chain(outstanding).chain([&mut self.session_deadline]) {
+            *time = time.saturating_sub(missed);
+        }
+    }
+
     /// Returns whether the session's leases have expired because the cluster stopped responding. A single lease that
     /// the cluster declined to extend does not count: it expires without affecting the session's other leases.
     pub fn has_session_expired(&self, now: BootNs) -> bool {
@@ -146,8 +155,7 @@ impl HeldLeases {
         self.relinquished.remove(&(scope.clone(), token));
     }
 
-    /// Relinquishes all leases and returns their scopes. Used when the session ends, or when the clock's rate error
-    /// exceeds its bound and so invalidates every deadline.
+    /// Relinquishes all leases and returns their scopes. Used when the session ends or is suspended.
     pub fn relinquish_all(&mut self) -> Vec<ScopeId> {
         let all: Vec<ScopeId> = self.held.keys().cloned().collect();
         for scope in &all {

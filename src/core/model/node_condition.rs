@@ -1,8 +1,8 @@
-//! The reasons why a node that responds does not count as a voter.
+//! The problems of a node that still responds.
 
 use serde::{Deserialize, Serialize};
 
-/// The reason why a node responds but does not count as a voter.
+/// The problem of a node that still responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -13,6 +13,32 @@ pub enum NodeCondition {
     Behind,
     /// The node has lost the disk that it joined with, and must be replaced.
     Wiped,
+    /// The node's committed entries or its state contradict those of other nodes.
+    Diverged,
+    /// A write to the node's log has not become durable for several seconds.
+    DiskHung,
+    /// Most writes to the node's log take longer than a heartbeat to become durable.
+    DiskSlow,
+}
+
+impl NodeCondition {
+    /// Returns whether the node still counts as a voter, and may answer for the cluster.
+    pub fn counts_as_voter(self) -> bool {
+        self == Self::DiskSlow
+    }
+
+    pub fn is_about_disk_speed(self) -> bool {
+        matches!(self, Self::DiskHung | Self::DiskSlow)
+    }
+
+    /// Returns the nearest condition that programs of cluster version 5 can decode.
+    pub fn for_older_programs(self) -> Option<Self> {
+        match self {
+            Self::Restored | Self::Behind | Self::Wiped => Some(self),
+            Self::Diverged | Self::DiskHung => Some(Self::Behind),
+            Self::DiskSlow => None,
+        }
+    }
 }
 
 impl std::fmt::Display for NodeCondition {
@@ -21,6 +47,9 @@ impl std::fmt::Display for NodeCondition {
             Self::Restored => "was restored from an older disk and does not vote yet",
             Self::Behind => "does not keep up with the log",
             Self::Wiped => "has lost its disk",
+            Self::Diverged => "has a history that other nodes contradict",
+            Self::DiskHung => "has a disk that does not complete its writes",
+            Self::DiskSlow => "has a slow disk",
         })
     }
 }

@@ -185,7 +185,7 @@ pub struct RegionReport {
     pub disk: DiskState,
     /// The regions that each other node can reach, from its last probe response.
     pub hears: BTreeMap<RegionName, BTreeSet<RegionName>>,
-    /// For each other region, its node's wall clock minus this node's wall clock.
+    /// For each other region, its node's wall clock minus the cluster's time as this node knows it.
     pub offsets: BTreeMap<RegionName, Offset>,
     /// The longest suspension of the node in the last 60 s. The node's observations from that time are unreliable.
     pub stood_still: Millis,

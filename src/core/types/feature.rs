@@ -81,3 +81,9 @@ pub const TAKER_VOLUME_SINCE: u32 = 5;
 pub const OWN_NOTICE_SINCE: u32 = 6;
 /// First version in which a report names a failure that is already over, instead of failing the check once more.
 pub const PAST_FAILURES_SINCE: u32 = 6;
+/// First version in which a move does not wait for a copy whose disk hangs or whose log is not the holder's.
+pub const EXCLUDED_COPIES_SINCE: u32 = 6;
+/// First version in which data that is dated in the future has an unknown age.
+pub const UNKNOWN_AGE_SINCE: u32 = 6;
+/// First version whose snapshots and state stores list the last leaderships.
+pub const LINEAGE_SINCE: u32 = 6;

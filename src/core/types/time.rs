@@ -97,6 +97,15 @@ impl fmt::Display for LogTime {
 pub struct WallTime(pub u64);
 
 impl WallTime {
+    /// How far a timestamp may lie in the future and still count as current. A writer whose clock is further off is
+    /// quarantined.
+    const FUTURE_TOLERANCE: Millis = Millis::secs(10);
+
+    /// Returns the age of this timestamp, or `None` if it lies in the future, which shows that a clock is wrong.
+    pub fn age_at(self, now: Self) -> Option<Millis> {
+        (self.since(now) <= Self::FUTURE_TOLERANCE).then(|| now.since(self))
+    }
+
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
@@ -335,6 +344,11 @@ impl Timing {
         Millis(self.election_max.0 * 2 + rtt.0 * 3)
     }
 
+    /// Returns how long a node waits for a peer's response or its own disk. A commit that takes longer has stalled.
+    pub fn stall_limit(&self) -> Millis {
+        Millis(self.election_max.0 * 2)
+    }
+
     /// Returns the timeout of a snapshot transfer: [`SNAPSHOT_CHUNKS`] times the profile's largest round trip, and at
     /// least ten seconds to allow for the receiver's disk.
     pub fn snapshot_within(&self) -> Millis {
@@ -350,8 +364,8 @@ impl Timing {
         let need = (rtt.0 + fsync.0) * 4;
         if self.heartbeat.0 * 3 < need {
             wrong.push(format!(
-                "heartbeat {} < (rtt {rtt} + fsync {fsync}) / 0.75 = {}: replication would time out",
- self.heartbeat,
+                "heartbeat {} < (rtt {rtt} + fsync {fsync}) / 0.75 = {}: heartbeats would be late",
+                self.heartbeat,
                 Millis(need.div_ceil(3))
             ));
         }

@@ -143,9 +143,12 @@ pub struct NodeStatus {
     /// The error, while the node's disk refuses writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_space: Option<String>,
-    /// The reason why the node does not count as a voter, if it does not.
+    /// The reason why the node does not count as a voter, if it does not: `restored`, `wiped`, or `behind` for any other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<NodeCondition>,
+    /// The node's problem in words, also if it still counts as a voter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// The notification and traffic drivers that this node could not use if it were the leader, each with the cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unusable_drivers: Vec<String>,

@@ -138,7 +138,7 @@ async fn health_page(State(api): State<WorkerApi>) -> Json<Health> {
             token: facts.token,
             position: view.end.seq,
             staleness: facts.staleness,
-            degraded: handle.read_only_reason(api.platform.clock.boot()).or(view.degraded),
+            degraded: handle.read_only_reason(api.platform.clock.boot()).or(handle.chain_failure()),
             failing: failing.map(|(check, result)| CheckStatus::new(check, &result)).collect(),
         };
         (scope.clone(), health)

@@ -47,6 +47,7 @@ pub(super) async fn candles(
     let (interval, at) =
         (parameters::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
+    let scopes = scopes.for_reader(peer.id.region == api.region.as_str());
     let mut selection = q.selection(now)?;
     let limit = match (q.limit, &q.since) {
         (Some(rows), Some(_)) => RowLimit::First(rows),
@@ -137,12 +138,18 @@ impl WorkerApi {
             self.scope_for_rows(peer, Some(&scope), None).cloned()
         };
         match (wants_warm.then(|| of(Tier::Warm)), of(Tier::Cold)) {
-            (Some(Ok(warm)), cold) => {
-                Ok(ReadableScopes { main: warm.clone(), warm: Some(warm), cold: cold.ok() })
-            }
-            (_, Ok(cold)) => {
-                Ok(ReadableScopes { main: cold.clone(), warm: None, cold: Some(cold) })
-            }
+            (Some(Ok(warm)), cold) => Ok(ReadableScopes {
+                main: warm.clone(),
+                warm: Some(warm),
+                cold: cold.ok(),
+                with_fork: false,
+            }),
+            (_, Ok(cold)) => Ok(ReadableScopes {
+                main: cold.clone(),
+                warm: None,
+                cold: Some(cold),
+                with_fork: false,
+            }),
             (Some(Err(refusal)), _) | (None, Err(refusal)) => Err(refusal),
         }
     }

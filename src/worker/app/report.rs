@@ -9,7 +9,7 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::report::{DiskState, FeedState, ScopeReport, WorkerReport};
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::feature::CHECKS_SINCE;
+use cryptorun_core::types::feature::{CHECKS_SINCE, EXCLUDED_COPIES_SINCE};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::SpaceWatch;
@@ -54,9 +54,12 @@ impl Reporter for ReportSources {
         let now = self.clock.boot();
         let queue = self.event_log.status();
         let clock = self.session.clock_offset();
+        let venue_clocks = self.feeds.values().filter_map(|feed| feed.report.borrow().venue_clock);
+        self.session.set_venue_clocks(venue_clocks.collect());
         let scopes = || self.scopes.get().into_iter().flat_map(|scopes| scopes.iter());
         let mut reports = BTreeMap::new();
         for (id, handle) in scopes() {
+            handle.check_results.set_disk_hung(queue.is_disk_hung);
             reports.insert(id.clone(), self.scope_report(handle, now).await);
         }
         let is_full = self.disk_space.last_full().is_some_and(|at| now - at < DISK_FULL_WINDOW)
@@ -102,6 +105,9 @@ impl ReportSources {
         // once the cluster is upgraded.
         if self.session.has_cluster_version(CHECKS_SINCE) {
             handle.check_results.add_to_report(&mut report, &self.session);
+        }
+        if handle.is_excluded() && self.session.has_cluster_version(EXCLUDED_COPIES_SINCE) {
+            report.set_excluded();
         }
         if let Some(validator) = &handle.validator {
             validator.extend_report(&mut report).await;

@@ -29,6 +29,8 @@ const MINUTE_US: u64 = 60_000_000;
 
 pub struct CandleReader {
     pub(super) warm: Option<CandleStoreHandle>,
+    /// Whether the candles that this region wrote without a lease replace the stored ones.
+    with_fork: bool,
     pub(super) history: Option<TableSnapshot>,
     /// The selected sources that the warm tier has.
     pub live_sources: Vec<LiveSource>,
@@ -81,6 +83,7 @@ impl CandleReader {
     pub fn open(
         hot: &HotTier,
         warm: Option<(CandleStoreHandle, BTreeSet<Source>)>,
+        with_fork: bool,
         history: Option<TableSnapshot>,
         selection: &Selection,
         now: WallTime,
@@ -93,13 +96,15 @@ impl CandleReader {
             (position, has_completeness_proofs) =
                 (extents.position, extents.proofs.newest().is_some());
             expired_before_us = extents.proofs.expired_before().0 * 1000;
+            let fork = candles.isolated_rows().freshness().filter(|_| with_fork);
+            let proofs = fork.as_ref().map_or(&extents.proofs, |(proofs, _)| proofs);
             let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
             for source in sources.into_iter().filter(|it| is_source_selected(selection, it)) {
-                let (extent, proof) = (extents.sources.get(source), extents.proofs.get(source));
+                let (extent, proof) = (extents.sources.get(source), proofs.get(source));
                 let damaged = candles.damage().open_times(source, &(0..u64::MAX));
                 let by_watermark =
                     proof.map_or(0, |it| first_unclosed_minute(it.watermark) * MINUTE_US);
-                let stored = (extent, &extents.proofs);
+                let stored = (extent, proofs);
                 let timeline =
                     timelines::of_candles(hot, source, stored, damaged, history.as_ref(), now);
                 live_sources.push(LiveSource {
@@ -117,6 +122,7 @@ impl CandleReader {
         let revised_minutes = OnceLock::new();
         Ok(Self {
             warm,
+            with_fork,
             history,
             live_sources,
             table_sources: table_sources.unwrap_or_default(),
@@ -214,6 +220,7 @@ impl CandleReader {
         let rows = warm.query_blocking(|store| {
             store.candles_latest(&live.source, times.start, times.end, 2)
         })?;
+        let rows = self.overlay_fork(rows, live, &times, 2);
         let last = live.served_minutes(warm, rows, times).0.pop();
         Ok(Some(last.map(|it| assess(Interval::Minute, it, &live.timeline, live.closed_to_us))))
     }
@@ -394,7 +401,23 @@ impl CandleReader {
         let rows = warm.query_blocking(|store| {
             store.candles(&live.source, times.start, times.end, usize::MAX)
         })?;
+        let rows = self.overlay_fork(rows, live, &times, usize::MAX);
         Ok(live.served_minutes(warm, rows, times))
+    }
+
+    fn overlay_fork(
+        &self,
+        rows: Vec<Candle>,
+        live: &LiveSource,
+        times: &Range<u64>,
+        limit: usize,
+    ) -> Vec<Candle> {
+        match self.warm.as_ref().filter(|_| self.with_fork) {
+            Some(warm) => {
+                warm.isolated_rows().overlay(rows, &live.source, (times.start, times.end), limit)
+            }
+            None => rows,
+        }
     }
 
     fn selected_live_sources<'a>(

@@ -25,7 +25,7 @@ impl WorkerState {
             held.token == token && handle.status.borrow().role == SinkRole::Primary
         });
         let is_read_only = handle.read_only_reason(self.platform.clock.boot()).is_some();
-        let is_degraded = view.degraded.is_some()
+        let is_degraded = handle.chain_failure().is_some()
             || self.session.is_cut_off()
             || self.is_quarantined(handle, &self.region);
         let authority = match (held, is_degraded) {
@@ -70,6 +70,6 @@ impl WorkerState {
     }
 
     pub(crate) fn age(&self, at: WallTime) -> Millis {
-        self.session.reader_time().since(at)
+        self.session.age_of(at)
     }
 }

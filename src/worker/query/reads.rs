@@ -59,6 +59,22 @@ pub struct ReadableScopes {
     pub cold: Option<ScopeHandle>,
     /// The warm scope if present, otherwise the cold scope.
     pub main: ScopeHandle,
+    /// Whether the caller gets the candles that this region writes while it is cut off from the cluster.
+    pub with_fork: bool,
+}
+
+impl ReadableScopes {
+    /// Returns the watermark of the candles that this region is writing without a lease, if the caller gets any.
+    pub fn fork_watermark(&self) -> Option<WallTime> {
+        let ScopeData::Candles(candles) = &self.main.rows else { return None };
+        Some(candles.isolated_rows().freshness().filter(|_| self.with_fork)?.1)
+    }
+
+    /// Includes the fork if there is one, and the caller is in this region.
+    pub fn for_reader(self, is_local: bool) -> Self {
+        let scopes = Self { with_fork: is_local, ..self };
+        Self { with_fork: scopes.fork_watermark().is_some(), ..scopes }
+    }
 }
 
 impl WorkerState {
@@ -91,9 +107,11 @@ impl WorkerState {
             _ => None,
         };
         let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
-        let now = at.unwrap_or(self.session.reader_time());
+        let (now, with_fork) = (at.unwrap_or(self.session.reader_time()), scopes.with_fork);
         let reader = self
-            .run_on_read_pool(move || CandleReader::open(&hot, warm, tables, &selection, now))
+            .run_on_read_pool(move || {
+                CandleReader::open(&hot, warm, with_fork, tables, &selection, now)
+            })
             .await?;
         Ok((reader, history))
     }
@@ -138,7 +156,11 @@ impl WorkerState {
         summary: QualitySummary,
     ) -> DataOrigin {
         let QualitySummary { proven_to, unproven_reason, withheld } = summary;
-        let provenance = self.with_staleness_since(self.provenance(&scopes.main), proven_to);
+        let provenance = match scopes.with_fork {
+            true => self.local_provenance(&scopes.main),
+            false => self.provenance(&scopes.main),
+        };
+        let provenance = self.with_staleness_since(provenance, proven_to);
         let versions = history.into_iter().flat_map(|it| &it.versions);
         DataOrigin {
             region: self.region.clone(),

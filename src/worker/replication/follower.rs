@@ -6,7 +6,7 @@
 
 use crate::replication::peers::{FetchError, Regions};
 use crate::replication::protocol::{
-    self, FETCH, FetchRequest, ROWS, RowsRequest, TAIL, TailRequest,
+    self, FETCH, FetchRequest, ROWS, RowsRequest, SinkHead, TAIL, TailRequest,
 };
 use crate::storage::fenced_log::fence::{Sink, SinkError};
 use crate::storage::fenced_log::log::ChainError;
@@ -85,6 +85,8 @@ pub struct Follower {
     row_copy: Option<RowCopyProgress>,
     /// The position of the last record in the region that most recently responded.
     pub source_end: Position,
+    /// A record at which this log differed from the holder's when the two were last compared.
+    pub differs_from_holder_at: Option<u64>,
 }
 
 /// The progress of a row copy from another region.
@@ -109,6 +111,7 @@ impl Follower {
             round_robin_index: 0,
             row_copy,
             source_end,
+            differs_from_holder_at: None,
         }
     }
 
@@ -154,6 +157,16 @@ impl Follower {
                 return FollowStep::Failed(format!("{source}: {error}"));
             }
         };
+        // A former holder has seen a higher token, and may have had records removed that this log still has.
+        if Some(&source) == upstream
+            && directive.epochs.last().map(|it| it.token) == Some(head.highest)
+        {
+            self.differs_from_holder_at = self.compare_with_holder(&head, after).await;
+        }
+        if head.differs || self.differs_from_holder_at.is_some() && head.oldest.is_none() {
+            self.avoid_source(&source, BACKOFF_AFTER_ERROR);
+            return FollowStep::Failed(format!("{source} has another history"));
+        }
         self.source_end = head.end;
         if let Some(oldest) = head.oldest {
             tracing::info!(%scope, %source, oldest, "copying rows: the needed records were deleted");
@@ -168,6 +181,20 @@ impl Follower {
             self.avoid_source(&source, BACKOFF_AFTER_ERROR);
         }
         step
+    }
+
+    /// Returns a record at which this log, which ends at `end`, differs from the holder's. The longer log can tell.
+    async fn compare_with_holder(&self, holder: &SinkHead, end: Position) -> Option<u64> {
+        match holder.end.seq >= end.seq {
+            true => holder.differs.then_some(end.seq),
+            false => match self.sink.read(holder.end, 0).await {
+                Err(SinkError::Chain(ChainError::Diverged { .. }) | SinkError::TooOld { .. }) => {
+                    Some(self.differs_from_holder_at.unwrap_or(holder.end.seq))
+                }
+                // A new holder may still be fetching the records that precede its epoch.
+                _ => self.differs_from_holder_at,
+            },
+        }
     }
 
     /// Fetches one page of another region's rows and stores it in the staging tables. After the last page, replaces the

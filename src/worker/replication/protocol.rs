@@ -108,6 +108,9 @@ pub struct SinkHead {
     /// The sequence number of the oldest record that the sink still has. Set only if the requester needs older records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest: Option<u64>,
+    /// Whether the sink has another record at the requester's position.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub differs: bool,
 }
 
 /// A request or response that cannot be decoded.
@@ -209,6 +212,7 @@ mod tests {
             highest: Token::NONE,
             wall: WallTime(6),
             oldest: None,
+            differs: false,
         };
         let records = vec![Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
         let body = encode_response(&head, &records);

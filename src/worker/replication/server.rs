@@ -10,10 +10,12 @@ use crate::replication::protocol::{
 };
 use crate::replication::snapshots::OpenSnapshots;
 use crate::storage::fenced_log::fence::{Sink, SinkError};
+use crate::storage::fenced_log::log::ChainError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::feature::EXCLUDED_COPIES_SINCE;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::identity::IdentityClass;
@@ -125,14 +127,17 @@ impl DataService {
         let wait = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
         // On timeout, respond without records: the requester still learns this sink's position.
         let _ = self.stop.run_until_cancelled(tokio::time::timeout(wait, ready)).await;
-        self.respond_with_records(sink, after).await
+        match self.respond_with_records(sink, after).await {
+            Err(SinkError::Chain(ChainError::Diverged { .. }))
+                if self.session.has_cluster_version(EXCLUDED_COPIES_SINCE) =>
+            {
+                Ok(protocol::encode_response(&SinkHead { differs: true, ..self.head(sink) }, &[]))
+            }
+            response => Ok(response?),
+        }
     }
 
-    async fn respond_with_records(
-        &self,
-        sink: &Sink,
-        after: Position,
-    ) -> Result<Bytes, ServiceError> {
+    async fn respond_with_records(&self, sink: &Sink, after: Position) -> Result<Bytes, SinkError> {
         let (records, oldest) = match sink.read(after, RESPONSE_BYTES_MAX).await {
             Err(SinkError::TooOld { oldest }) => (Vec::new(), Some(oldest)),
             read => (read?.unwrap_or_default(), None),
@@ -150,6 +155,7 @@ impl DataService {
             highest: view.highest_token,
             wall: self.clock.wall(),
             oldest: None,
+            differs: false,
         }
     }
 }
@@ -173,7 +179,7 @@ impl PeerHandler for DataService {
                 let sink = self.authorized_sink(from, &scope)?;
                 match sink.view().sealed {
                     Some(sealed) if sealed.token == token => {
-                        self.respond_with_records(sink, after).await
+                        Ok(self.respond_with_records(sink, after).await?)
                     }
                     _ => Err(format!("{scope} is not sealed under {token} here").into()),
                 }

@@ -8,11 +8,15 @@ use super::server::DataService;
 use crate::replication::access::Access;
 use crate::replication::access::tests::session;
 use crate::storage::fenced_log::fence::tests::{CandleSink, Host, sink_with_history};
-use crate::testkit::fixtures::{directive, id};
+use crate::storage::fenced_log::record::BatchKind;
+use crate::testkit::fixtures::{directive, id, token};
 use crate::testkit::{EAST, WEST};
+use crate::tiers::warm::batch::tests::{batch, row};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::Directive;
+use cryptorun_core::model::config::CLUSTER_VERSION;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::CrashSurvival;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::net::{CallError, Duplex, Peer, PeerHandler, Peers};
@@ -43,7 +47,11 @@ impl Peers for InProcessPeers {
 /// on `stop`.
 fn regions(host: &Host, east: &CandleSink, stop: &CancellationToken) -> Arc<Regions> {
     let known = session();
-    known.direct(vec![Directive { peers: vec![peer(WEST)], ..directive(None) }]);
+    known.direct(vec![Directive {
+        peers: vec![peer(WEST)],
+        cluster_version: CLUSTER_VERSION,
+        ..directive(None)
+    }]);
     let access = Access::new(Arc::clone(&known), EAST.into(), BTreeMap::new());
     let sinks = BTreeMap::from([(east.scope().clone(), east.sink.clone())]);
     let service =
@@ -105,5 +113,32 @@ async fn follower_copies_all_rows_when_needed_records_were_deleted() {
         let digest = |kept: &CandleSink| kept.candles.clone();
         let (here, there) = (digest(&west).digest().await, digest(&east).digest().await);
         assert_eq!(here.unwrap(), there.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_notices_that_its_log_is_not_a_prefix_of_the_holders() {
+    let east_host = Host::new(EAST);
+    let (east, epoch) = sink_with_history(&east_host, EAST, 5).await;
+    let regions = regions(&east_host, &east, &CancellationToken::new());
+    let directive = Directive { peers: vec![peer(EAST)], epochs: vec![epoch], ..directive(None) };
+    // The other log is shorter than the holder's, longer, or so long that it has deleted the records to compare.
+    for (records, is_foreign) in [(3, false), (3, true), (9, true), (700, true)] {
+        let host = Host::new(WEST);
+        let common = if is_foreign { 2 } else { records };
+        let (west, _) = sink_with_history(&host, WEST, common).await;
+        for hour in common..records {
+            let make = move |prev| {
+                let mut made =
+                    batch(token(1), prev, BatchKind::Data, vec![row("SOL/USD", hour, 7)]);
+                made.header.sealed_at = WallTime(hour * 3_600_000);
+                made
+            };
+            west.write(token(1), make, Arc::new(|| true)).await.unwrap();
+        }
+        let mut follower = Follower::new(west.sink.clone(), Arc::clone(&regions), None);
+        let step = follower.step(&directive, Some(&EAST.into())).await;
+        assert_eq!(follower.differs_from_holder_at.is_some(), is_foreign, "{records}: {step:?}");
+        assert_eq!(west.view().end == east.view().end, !is_foreign);
     }
 }

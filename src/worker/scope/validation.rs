@@ -89,6 +89,7 @@ struct CheckState {
     /// Checks that each fail for as long as the associated [`Findings`] list unrepaired damage.
     damage_checks: Vec<(Check, Findings)>,
     enhanced_alerting: Option<EnhancedAlerting>,
+    is_disk_hung: bool,
 }
 
 impl CheckResults {
@@ -117,6 +118,15 @@ impl CheckResults {
         let labels =
             [scope.tier.as_str(), scope.group.as_str(), self.region.as_str(), check.as_str()];
         self.metrics.check_failing.set(labels, f64::from(u8::from(fails)));
+    }
+
+    pub fn set_disk_hung(&self, is_hung: bool) {
+        self.state().is_disk_hung = is_hung;
+    }
+
+    /// Returns whether the worker's disk hung when the last report was built.
+    pub fn is_disk_hung(&self) -> bool {
+        self.state().is_disk_hung
     }
 
     /// Makes `check` fail while `findings` has unrepaired damage.

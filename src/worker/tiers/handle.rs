@@ -38,8 +38,24 @@ pub enum ScopeData {
 }
 
 impl ScopeHandle {
-    /// Returns why the holder cannot write, if it cannot.
+    /// Returns why this copy does not continue the committed history, if it does not.
+    pub fn chain_failure(&self) -> Option<String> {
+        let differs_at = self.status.borrow().differs_from_holder_at;
+        let describe =
+            |seq| format!("its log is not a prefix of the holder's: they differ at record {seq}");
+        differs_at.map(describe).or_else(|| self.sink.view().degraded)
+    }
+
+    /// Returns whether this copy can take no part in a move, so that none should wait for it.
+    pub fn is_excluded(&self) -> bool {
+        self.check_results.is_disk_hung() || self.status.borrow().differs_from_holder_at.is_some()
+    }
+
+    /// Returns why this worker cannot write the scope, if it cannot.
     pub fn read_only_reason(&self, now: BootTime) -> Option<String> {
+        if self.check_results.is_disk_hung() {
+            return Some("its disk does not complete its writes".to_owned());
+        }
         let (since, reason) = self.status.borrow().write_failure.clone()?;
         (now - since >= READ_ONLY_AFTER).then_some(reason)
     }
@@ -49,7 +65,7 @@ impl ScopeHandle {
     /// report the age of the sources that they contain.
     pub fn staleness(&self, session: &SessionState) -> Millis {
         match self.sink.view().proofs.newest() {
-            Some(proven_to) => session.reader_time().since(proven_to),
+            Some(proven_to) => session.age_of(proven_to),
             None => self.record_age(session),
         }
     }
@@ -60,14 +76,14 @@ impl ScopeHandle {
         let is_misdated = |token| session.is_misdated(self.sink.scope(), token);
         let last = self.sink.view().last_header;
         let stamp = last.map(|it| if is_misdated(it.token) { it.watermark } else { it.sealed_at });
-        session.reader_time().since(stamp.unwrap_or_default())
+        session.age_of(stamp.unwrap_or_default())
     }
 
     /// Updates the checks that depend only on the sink's state.
     pub fn refresh_checks(&self, session: &SessionState, now: BootTime) {
         let view = self.sink.view();
         self.check_results
-            .set(Check::Chain, view.degraded.map_or(CheckResult::Pass, CheckResult::Fail));
+            .set(Check::Chain, self.chain_failure().map_or(CheckResult::Pass, CheckResult::Fail));
         self.check_results.set(
             Check::Writable,
             self.read_only_reason(now).map_or(CheckResult::Pass, CheckResult::Fail),

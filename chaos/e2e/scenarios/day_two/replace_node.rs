@@ -20,12 +20,16 @@ pub async fn run(world: &World) -> Result {
 }
 
 async fn wipe_and_replace_node(world: &World) -> Result {
-    let site = world.site(WIPED_REGION)?;
-    let node = site.node_process_name();
+    let node = world.site(WIPED_REGION)?.node_process_name();
     world.lose_disk(&node).await?;
     world.heal()?;
     check_wiped_node_rejected(world, &node).await;
+    follow_runbook(world).await
+}
 
+/// Replaces the node of the region that the runbook names.
+pub async fn follow_runbook(world: &World) -> Result {
+    let site = world.site(WIPED_REGION)?;
     let book = Runbook::new(world, NAME, RUNBOOK)
         .with_path("AUTHORITY", "pki/authority")
         .with("OLD", site.node)

@@ -9,7 +9,7 @@ use cryptorun_lab::demo::stages::warm_scope;
 use cryptorun_lab::probe::Result;
 
 const NAME: &str = "restore-backup";
-const RUNBOOK: &str = include_str!("../../../../docs/runbooks/restore-backup.md");
+pub const RUNBOOK: &str = include_str!("../../../../docs/runbooks/restore-backup.md");
 
 pub async fn run(world: &World) -> Result {
     let book = Runbook::new(world, NAME, RUNBOOK).with_path("BACKUP", "backup");

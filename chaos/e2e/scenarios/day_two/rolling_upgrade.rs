@@ -54,7 +54,11 @@ async fn upgrade(world: &World, new: &Path) -> Result {
     let book = book.with_path("BACKUP", "before-upgrade");
     book.follow(&["Preparation"]).await?;
     let before = cluster_version(world).await?;
-    book.follow(&["Upgrade each host"]).await?;
+    for (count, region) in (1..).zip(REGIONS) {
+        let host = Runbook::new(world, NAME, RUNBOOK).with_path("NEW", new).only_on(region);
+        host.follow(&["Upgrade each host"]).await?;
+        check_transfers(world, count).await?;
+    }
     let between = cluster_version(world).await?;
     let text = format!("cluster version {between} before finalizing, initially {before}");
     check("upgraded nodes keep the old cluster version", between == before, text);
@@ -64,6 +68,28 @@ async fn upgrade(world: &World, new: &Path) -> Result {
     let after = cluster_version(world).await?;
     let text = format!("cluster version {after} after finalizing, initially {before}");
     check("finalizing raises the cluster version", after == CLUSTER_VERSION, text);
+    Ok(())
+}
+
+/// Transfers leadership from each node to each other. A refused vote would show as a second election, or as another
+/// leader.
+async fn check_transfers(world: &World, upgraded: usize) -> Result {
+    let transfer = async |to: usize| -> Result<(u64, bool)> {
+        world.run_cli(&["cluster", "transfer-leader", "--to", REGIONS[to]], &[0]).await?;
+        let status = world.ana().get_from_node::<ClusterStatus>(to, "/v1/cluster").await?;
+        Ok((status.at.term, world.leader().await?.name == REGIONS[to]))
+    };
+    let (first, _) = transfer(0).await?;
+    let mut seen = Vec::new();
+    for to in [1, 2, 0, 2, 1, 0] {
+        seen.push(transfer(to).await?);
+    }
+    let is_direct = (first + 1..).zip(&seen).all(|(term, seen)| *seen == (term, true));
+    check(
+        "each transfer takes one term",
+        is_direct,
+        format!("{upgraded} nodes upgraded: {seen:?}"),
+    );
     Ok(())
 }
 

@@ -24,11 +24,13 @@ struct page {
 static struct page *page;
 static int (*real_gettime)(clockid_t, struct timespec *);
 static int (*real_fsync)(int), (*real_fdatasync)(int);
+static ssize_t (*real_pwrite)(int, const void *, size_t, off64_t);
 
 __attribute__((constructor)) static void open_page(void) {
   real_gettime = dlsym(RTLD_NEXT, "clock_gettime");
   real_fsync = dlsym(RTLD_NEXT, "fsync");
   real_fdatasync = dlsym(RTLD_NEXT, "fdatasync");
+  real_pwrite = dlsym(RTLD_NEXT, "pwrite64");
   const char *path = getenv("CRYPTORUN_BEND");
   int file = path ? open(path, O_RDWR | O_CLOEXEC) : -1;
   if (file < 0) return;
@@ -71,4 +73,10 @@ int fsync(int file) {
 int fdatasync(int file) {
   wait_first();
   return real_fdatasync(file);
+}
+
+/* A write to a file that was opened with O_DSYNC, as the logs' segments are, includes its sync. */
+ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t at) {
+  if (page && atomic_load(&page->sync_us) && fcntl(file, F_GETFL) & O_DSYNC) wait_first();
+  return real_pwrite(file, bytes, count, at);
 }

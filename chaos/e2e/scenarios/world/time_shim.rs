@@ -134,7 +134,7 @@ impl TimeShim {
         last.map_or(0, |setting| setting.shift_at(at) / 1_000_000)
     }
 
-    /// Delays every disk sync (such as `fsync`) of a process by `by_ms`.
+    /// Delays every disk sync (`fsync`, `fdatasync` or a write with `O_DSYNC`) of a process by `by_ms`.
     pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result {
         Ok(self.open(process)?.write_all_at(&(by_ms * 1000).to_ne_bytes(), SYNC_DELAY_OFFSET)?)
     }

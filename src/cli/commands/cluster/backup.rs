@@ -19,6 +19,9 @@ pub struct Snapshot {
     /// Backup file, which must not exist; without it, the node writes a local snapshot
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
+    /// Save the first endpoint's own state, which needs no quorum
+    #[arg(long, requires = "to")]
+    local: bool,
 }
 
 /// Summary of a finished backup.
@@ -39,9 +42,13 @@ pub async fn run(args: Snapshot, context: &mut Context) -> CommandResult {
         context.show(&accepted, |accepted, _| format!("written at index {}\n", accepted.index))?;
         return Ok(Exit::Done);
     };
-    let client = context.client.clone();
-    let backup: Backup = client.get("/v1/cluster/backup").await?;
-    let written = write(&path, backup, &client, "linearizable").await?;
+    let (client, route, consistency) = match context.client.endpoints().first() {
+        Some(first) if args.local => {
+            (context.client.at(first), "/v1/cluster/backup?alone=true", "stale")
+        }
+        _ => (context.client.clone(), "/v1/cluster/backup", "linearizable"),
+    };
+    let written = write(&path, client.get(route).await?, &client, consistency).await?;
     context.show(&written, |written, _| {
         let BackupSummary { file, hash, cluster, index, records, audit } = written;
         let contents = format!("{records} records, {audit} audit entries");

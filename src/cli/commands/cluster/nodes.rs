@@ -9,7 +9,7 @@ use cryptorun_view::terminal::TerminalInfo;
 
 #[derive(Clone, Debug, Args)]
 pub struct Nodes {
-    /// Exit 1 if a node does not respond, does not keep up, has a full disk or has a different state
+    /// Exit 1 if a node does not respond, does not keep up, has a full or slow disk or has a different state
     #[arg(long)]
     check: bool,
 }
@@ -27,9 +27,14 @@ pub async fn run(args: Nodes, context: &mut Context) -> CommandResult {
 /// Returns a one-line description of the node's problem, if it has one.
 fn describe_problem(node: &NodeSeen) -> Option<String> {
     let Some(status) = &node.standing else { return node.cause.clone() };
-    let condition = status.condition.map(|condition| format!("it {condition}"));
     let no_quorum = status.quorum_lost.map(|span| format!("it has had no quorum for {span}"));
-    status.no_space.clone().or(condition).or(no_quorum)
+    status.no_space.clone().or(describe_condition(status)).or(no_quorum)
+}
+
+/// Returns the problem that a node has diagnosed in itself. Older programs report only a `condition`.
+pub fn describe_condition(status: &NodeStatus) -> Option<String> {
+    let problem = status.problem.clone().or_else(|| Some(status.condition?.to_string()))?;
+    Some(format!("it {problem}"))
 }
 
 /// Renders the node table, which `cluster upgrade` also shows.

@@ -162,6 +162,7 @@ mod tests {
             quorum_lost: None,
             no_space: None,
             condition: None,
+            problem: None,
             unusable_drivers: Vec::new(),
             wall: WallTime(0),
         });

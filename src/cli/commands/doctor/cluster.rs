@@ -1,7 +1,7 @@
 //! The `doctor` checks that query a running cluster.
 
 use super::{Finding, FindingBuilder};
-use crate::commands::cluster::certs;
+use crate::commands::cluster::{certs, nodes};
 use crate::{Context, Failure};
 use cryptorun_core::wire::{
     HotFeed, HotFeedState, NodeSeen, NodeStatus, RegionStatus, SessionStatus, Status, WhoAmI,
@@ -115,8 +115,8 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
 
 fn check_node(node: &NodeSeen) -> Finding {
     let probe = FindingBuilder::new("node", format!("{} in {}", node.node, node.region));
-    if let Some(condition) = node.standing.as_ref().and_then(|it| it.condition) {
-        return probe.fail(format!("it {condition}"), "see the next step: cryptorun status");
+    if let Some(problem) = node.standing.as_ref().and_then(nodes::describe_condition) {
+        return probe.fail(problem, "see the next step: cryptorun status");
     }
     match (node.standing.as_ref().map(|it| it.no_space.as_ref()), node.agrees) {
         (None, _) => {
@@ -126,7 +126,7 @@ fn check_node(node: &NodeSeen) -> Finding {
             probe.fail(format!("its disk is full: {why}"), "free space in its data folder")
         }
         (_, Some(false)) => probe
-            .fail("its state differs from the others'", "replace it: cryptorun cluster replace"),
+            .fail("its state differs from the others'", "follow docs/runbooks/diverged-nodes.md"),
         _ => probe.ok("is a member and has disk space"),
     }
 }

@@ -7,7 +7,7 @@
 
 use super::{map_io_error, processes};
 use clap::Args;
-use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
+use cryptorun_platform::clock::{BootTime, Clock, Slew, SlewMeter, SystemClock};
 use cryptorun_platform::processes::{exit_code, exit_code_of_signal, reap};
 use cryptorun_view::failure::Failure;
 use rustix::process::{Pid, Signal, WaitStatus, kill_process_group};
@@ -156,7 +156,8 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Progra
     .map(signal);
     let mut exits = signal(SignalKind::child())?;
     let (mut deadline, grace) = (BootTime(args.deadline_ns), Duration::from_millis(args.grace_ms));
-    if SystemClock.boot() >= deadline {
+    let mut meter = SlewMeter::default();
+    if meter.observe(&SystemClock).now >= deadline {
         return Ok(ProgramExit::Expired);
     }
     let mut command = processes::helper_command("exec");
@@ -174,7 +175,8 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Progra
         let remains = reap(|pid, status| {
             ending = ending.or((pid == program).then(|| ProgramExit::of(status)));
         });
-        let now = SystemClock.boot();
+        let Slew { now, lost, .. } = meter.observe(&SystemClock);
+        deadline = BootTime::default() + (deadline - BootTime::default()).saturating_sub(lost);
         if !remains {
             return Ok(ending.unwrap_or(ProgramExit::Expired));
         }

@@ -244,10 +244,63 @@ async fn late_response_still_extends_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attempts_in_flight_are_limited_to_the_endpoint_count() {
-    let fixture = run_script([Reaction::Hang, Reaction::Hang, Reaction::Hang]).await;
-    tokio::time::sleep(Duration::from_millis(2_900)).await;
-    assert_eq!(fixture.script.calls("renew"), 3, "each is given as long as three attempts take");
+async fn slew_neither_extends_nor_drops_a_lease() {
+    let fixture = run_script([Reaction::Grant(0)]).await;
+    fixture.script.clock.advance_slewed(Duration::from_secs(6), -83_333);
+    assert_eq!(fixture.lease_left_ms(), Some(9_400 - 6_000));
+    fixture.script.clock.advance_slewed(Duration::from_secs(3), 100_000);
+    assert_eq!(fixture.lease_left_ms(), Some(9_400 - 6_000 - 3_300));
+    fixture.script.clock.advance_slewed(Duration::from_millis(100), -83_333);
+    assert_eq!(fixture.lease_left_ms(), None);
+}
+
+#[test]
+fn venues_that_are_ahead_make_data_older_and_future_data_has_no_age() {
+    let (clock, hour) = (Arc::new(ManualClock::new(WallTime(7_200_000))), 3_600_000);
+    let (state, node) = (SessionState::new(clock.clone()), clock.wall());
+    let times = |ahead: &[u64]| {
+        state.set_venue_clocks(ahead.iter().map(|ms| (node + Millis(*ms), clock.boot())).collect());
+        state.set_clock_offset(node, Duration::ZERO);
+        (state.cluster_time().since(node).0, state.age_of(node).0)
+    };
+    assert_eq!(times(&[0, hour]), (0, 0), "one venue's clock is wrong");
+    assert_eq!(times(&[hour]), (0, hour));
+    assert_eq!(times(&[3_000, 3_100, hour]), (0, 3_100));
+    assert_eq!(times(&[0, hour, hour]), (hour, hour));
+    assert!(state.age_of(node + Millis(2 * hour)) > Millis(hour));
+}
+
+/// A mock cluster whose first node is dead, and whose second takes 2.5 s for a commit.
+struct SlowCluster;
+
+#[async_trait]
+impl Control for SlowCluster {
+    fn endpoints(&self) -> usize {
+        2
+    }
+
+    async fn send(&self, n: usize, _: Call, limit: Duration) -> Result<(u16, Bytes), CallFailed> {
+        let commit = Duration::from_millis(if n == 0 { 60_000 } else { 2_500 });
+        tokio::time::sleep(commit.min(limit)).await;
+        if commit < limit {
+            json(200, &n)
+        } else {
+            Err(CallFailed { sent: true, what: "timed out".into() })
+        }
+    }
+
+    async fn directives(&self, _endpoint: usize, _session: &str) -> Option<SseStream> {
+        None
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn patient_call_passes_a_dead_node_and_waits_for_a_slow_commit() {
+    let (caller, second) = (Caller::new(Arc::new(SlowCluster)), Duration::from_secs(1));
+    assert!(matches!(caller.ask::<usize>(delete("/"), second).await, Answer::NoAnswer(_)));
+    let begun = tokio::time::Instant::now();
+    assert!(matches!(caller.ask_patiently(delete("/"), second, second * 5).await, Answer::Done(1)));
+    assert_eq!(begun.elapsed(), Duration::from_millis(3_500));
 }
 
 #[tokio::test(start_paused = true)]
@@ -288,16 +341,16 @@ async fn refused_handover_does_not_restore_the_lease_before_a_renewal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wrong_clock_rate_drops_leases_and_ends_the_session() {
+async fn suspension_drops_leases_and_ends_the_session() {
     let fixture = run_script([Reaction::Grant(0)]).await;
     assert!(fixture.lease_left_ms().is_some());
-    fixture.state.suspend(Some("the boot clock runs off".into()));
+    fixture.state.suspend(Some("maintenance".into()));
     assert_eq!(fixture.lease_left_ms(), None);
     fixture.finish_script().await;
     assert_eq!(
         fixture.script.calls("DELETE"),
         1,
-        "the session's leases are freed for a worker with a correct clock"
+        "the session's leases are freed for another process"
     );
     let opened = fixture.script.calls("POST /v1/sessions");
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -305,7 +358,7 @@ async fn wrong_clock_rate_drops_leases_and_ends_the_session() {
 
     fixture.script.reactions.lock().unwrap().push_back(Reaction::Grant(0));
     fixture.state.suspend(None);
-    assert_eq!(fixture.lease_left_ms(), None, "leases measured with the wrong clock stay dropped");
+    assert_eq!(fixture.lease_left_ms(), None, "the old leases stay dropped");
     fixture.finish_script().await;
     assert_eq!(fixture.lease_left_ms(), Some(9_400), "granted to a new session");
 }

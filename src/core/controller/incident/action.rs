@@ -71,10 +71,19 @@ pub(super) fn next_action(
     local: &LocalView,
 ) -> Action {
     let with = |text: &str, command: &str| (text.to_owned(), Some(format!("cryptorun {command}")));
+    if matches!(group.cause, Cause::Diverged) {
+        let text =
+            "change no node's folder; save both histories as in docs/runbooks/diverged-nodes.md";
+        return with(text, "cluster nodes");
+    }
     if group.root_class() == Some(&Class::IsolatedSelf) {
         let restored = local.conditions.values().filter(|it| **it == NodeCondition::Restored);
         return match restored.count() {
             0 if group.is_election() => with("wait a few seconds, then check", "status"),
+            0 | 1 if !local.regions_with_slow_disks(machine).is_empty() => with(
+                "check these disks, start or reconnect any other node, then check",
+                "cluster nodes",
+            ),
             0 | 1 => with("start or reconnect the other nodes, then check", "cluster nodes"),
             _ => with(
                 "several nodes were restored at once; recover the cluster",
@@ -95,9 +104,17 @@ pub(super) fn next_action(
         Cause::Node(_, NodeCondition::Restored) => {
             with("keep the other nodes running until it has caught up", "cluster nodes")
         }
-        Cause::Node(_, NodeCondition::Behind) => {
-            with("check its disk and its log", "cluster nodes")
+        Cause::SlowCommits => {
+            with("check these disks; moving a scope does not help", "cluster nodes")
         }
+        Cause::Diverged
+        | Cause::Node(
+            _,
+            NodeCondition::Behind
+            | NodeCondition::Diverged
+            | NodeCondition::DiskHung
+            | NodeCondition::DiskSlow,
+        ) => with("check its disk and its log", "cluster nodes"),
         Cause::Node(_, NodeCondition::Wiped) => {
             with("replace it under a new number", "cluster replace --help")
         }
@@ -110,6 +127,11 @@ pub(super) fn next_action(
             }
             Class::Drained { region } => {
                 with("when the work is done", &format!("region restore {region}"))
+            }
+            // A drain needs a holder that can write its last record.
+            Class::SlowDisk { region } if group.has_degraded_holder() => {
+                let text = format!("check the disks in {region}, or move its scopes");
+                with(&text, &format!("region failover {region}"))
             }
             other => split_command(&remedy(other).unwrap_or_default()),
         },

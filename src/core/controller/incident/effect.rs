@@ -4,8 +4,11 @@ use super::{Cause, DiagnosisGroup, LocalView, scope_with_failed_writer};
 use crate::machine::Machine;
 use crate::machine::decide::missing_data;
 use crate::machine::diagnose::{self, Class};
+use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
 use crate::model::scope::{Scope, Tier};
+use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::WallTime;
 
 /// A description names at most this many scopes, and otherwise gives their count.
@@ -20,11 +23,19 @@ pub(super) fn headline(machine: &Machine, group: &DiagnosisGroup<'_>, local: &Lo
         }
         Cause::NodeDown(_) => return format!("the node in {subject} does not respond"),
         Cause::Node(node, condition) => return format!("node {node} in {subject} {condition}"),
+        Cause::SlowCommits => return format!("commits are slow: {}", slow_disks(machine, local)),
+        Cause::Diverged => {
+            let nodes = name_nodes(&local.diverged_regions(machine));
+            return format!("the committed history of {nodes} is contradicted by other nodes");
+        }
     };
     let evidence = found.evidence.first().map_or("", String::as_str);
     match &found.class {
         Class::IsolatedSelf if group.is_election() => {
             format!("the node in {} has had no leader for {}", local.region, found.lasting)
+        }
+        Class::IsolatedSelf if !local.regions_with_slow_disks(machine).is_empty() => {
+            format!("the node in {} has no quorum: {}", local.region, slow_disks(machine, local))
         }
         Class::IsolatedSelf => format!("the node in {} has no quorum", local.region),
         Class::RegionLost { region } if found.confirmed => format!("{region} is lost"),
@@ -34,6 +45,7 @@ pub(super) fn headline(machine: &Machine, group: &DiagnosisGroup<'_>, local: &Lo
             let state = match diagnose::worst_disk(machine, region) {
                 DiskState::Full => "is full",
                 DiskState::Failed => "has failed",
+                _ if group.has_degraded_holder() => "hangs",
                 _ => "is slow",
             };
             format!("a disk in {region} {state}")
@@ -64,6 +76,18 @@ pub(super) fn headline(machine: &Machine, group: &DiagnosisGroup<'_>, local: &Lo
             format!("{promotion} of {scope} is overdue at {step}")
         }
     }
+}
+
+fn slow_disks(machine: &Machine, local: &LocalView) -> String {
+    match local.regions_with_slow_disks(machine).as_slice() {
+        regions @ [_] => format!("the disk of {} is slow", name_nodes(regions)),
+        regions => format!("the disks of {} are slow", name_nodes(regions)),
+    }
+}
+
+fn name_nodes(regions: &[&RegionName]) -> String {
+    let noun = if regions.len() == 1 { "node" } else { "nodes" };
+    format!("the {noun} in {}", comma_list(regions))
 }
 
 pub(super) fn affected_scopes<'m>(
@@ -106,6 +130,9 @@ pub(super) fn describe_effect(
     let is_region_down = matches!(root, Some(Class::RegionLost { .. }))
         || matches!(group.cause, Cause::RegionSilent(_));
     let text = match root {
+        None if matches!(group.cause, Cause::Diverged) => {
+            "acknowledged changes may be missing from the cluster; nodes that differ do not vote together"
+        }
         Some(Class::IsolatedSelf) => {
             "unless two other nodes have one, no candles or history are written; running workers still record trades"
         }
@@ -125,6 +152,12 @@ pub(super) fn describe_effect(
             "its scopes stop when their leases expire"
         }
         _ if is_region_down => "no scope has stopped; one more lost node would stop all",
+        None if matches!(group.cause, Cause::SlowCommits) => {
+            "no scope has stopped; holders lose their leases if the disks get much slower"
+        }
+        None if matches!(group.cause, Cause::Node(_, NodeCondition::DiskSlow)) => {
+            "no scope has stopped; commits would wait for this disk if another node were lost"
+        }
         None => "no scope has stopped; one more lost node would stop all",
         Some(_) => "no scope has stopped because of it",
     };

@@ -8,6 +8,7 @@ use crate::machine::Machine;
 use crate::model::loss::Loss;
 use crate::model::report::ScopeReport;
 use crate::model::scope::Scope;
+use crate::types::feature::UNKNOWN_AGE_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 
@@ -51,7 +52,8 @@ pub(super) fn possible_loss(machine: &Machine, scope: &Scope, to: &RegionName) -
 }
 
 /// Returns the age of a sink's newest data. The writer's clock stamped that data, so the age is corrected by the
-/// writer's measured clock offset. If that clock is quarantined, the venue's time is used instead.
+/// writer's measured clock offset. If that clock is quarantined, the venue's time is used instead. Data
+/// that is dated in the future has an unknown age.
 pub fn newest_data_age(
     machine: &Machine,
     scope: &Scope,
@@ -63,11 +65,15 @@ pub fn newest_data_age(
     }
     let wrote = scope.history.iter().rev().find(|epoch| epoch.start.seq < report.end.seq);
     let writer = wrote.map(|epoch| &epoch.region);
+    let age_of = |at: WallTime, now: WallTime| match machine.has_cluster_version(UNKNOWN_AGE_SINCE)
+    {
+        true => at.age_at(now),
+        false => Some(now.since(at)),
+    };
     if writer.is_some_and(|region| machine.is_quarantined(region)) {
-        return Some(now.since(report.watermark));
+        return age_of(report.watermark, now);
     }
     let session = writer.and_then(|region| machine.sink_of(region, &scope.id));
     let ahead = session.map_or(0, |(session, _)| session.report.clock_offset_ms);
-    let age = i128::from(now.0) + i128::from(ahead) - i128::from(report.sealed_at.0);
-    Some(Millis(u64::try_from(age.max(0)).unwrap_or(u64::MAX)))
+    age_of(report.sealed_at, WallTime(now.0.saturating_add_signed(ahead)))
 }

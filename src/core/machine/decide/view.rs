@@ -220,8 +220,7 @@ impl<'a> DecisionInputs<'a> {
     }
 
     pub(super) fn token_predicate(&self) -> Predicate {
-        let tokens = self.machine.reporting_sinks(self.scope).map(|(_, report)| report.highest);
-        let seen = tokens.max().unwrap_or_default();
+        let seen = self.machine.highest_stored_token(self.scope).unwrap_or_default();
         let ok = seen <= self.scope.highest;
         Predicate {
             value: seen.to_string(),
@@ -318,8 +317,8 @@ impl<'a> DecisionInputs<'a> {
     pub(super) fn sinks_predicate(&self) -> Predicate {
         let counts = |region: &&RegionName| !self.is_failed_region(region);
         let members = || self.scope.policy.members.iter().filter(counts);
-        let (reachable, lacking): (Vec<&RegionName>, Vec<&RegionName>) =
-            members().partition(|region| self.machine.sink_of(region, &self.scope.id).is_some());
+        let (reachable, lacking): (Vec<&RegionName>, Vec<&RegionName>) = members()
+            .partition(|region| self.machine.usable_sink_of(region, &self.scope.id).is_some());
         let needed = self.scope.sinks_needed();
         let ok = reachable.len() >= needed;
         Predicate {

@@ -222,10 +222,10 @@ fn diagnose_venue(
 
 /// Diagnoses holders that renew their leases but do not process their input.
 pub(super) fn stalled_workers(machine: &Machine) -> Vec<Diagnosis> {
-    // Skip workers with a faulty disk: it explains the lack of progress, and has its own diagnosis.
-    let with_healthy_disk =
-        machine.live_sessions().filter(|session| session.report.disk == DiskState::Ok);
-    with_healthy_disk
+    // Skip workers with a full or failed disk: it explains the lack of progress, and pages by itself.
+    let with_working_disk =
+        machine.live_sessions().filter(|session| session.report.disk <= DiskState::Slow);
+    with_working_disk
         .flat_map(|session| {
             session.stalled.keys().filter_map(|id| diagnose_stall(machine, session, id))
         })

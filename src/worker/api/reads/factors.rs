@@ -102,6 +102,7 @@ pub(in crate::api) async fn factors(
 impl WorkerApi {
     async fn serve_latest_factors(&self, peer: &Peer, read: FactorsRead) -> ApiResult<Response> {
         let FactorsRead { scopes, selection, filter, options } = read;
+        let scopes = scopes.for_reader(peer.id.region == self.region.as_str());
         let snapshot = self.latest_factors(scopes.clone()).await;
         let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
         if selection != Selection::everything() {

@@ -12,6 +12,9 @@ use tracing::{error, info, warn};
 /// A sync that takes longer than this marks the disk as slow.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
+/// A disk that has not completed a sync for this long hangs. Network volumes pause for several seconds when healthy.
+const HUNG_SYNC: std::time::Duration = std::time::Duration::from_secs(15);
+
 /// How full the event log is, measured by the slowest consumer's unacknowledged bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FillLevel {
@@ -41,6 +44,8 @@ pub struct EventLogStatus {
     pub bytes_max: u64,
     pub level: FillLevel,
     pub disk: DiskState,
+    /// Whether a sync has been pending for [`HUNG_SYNC`].
+    pub is_disk_hung: bool,
     /// The number of successful disk syncs since the process started.
     pub syncs: u64,
     pub end: LogOffset,
@@ -63,14 +68,23 @@ impl EventLog {
         let (waiting_bytes, end) = self.inner.backlog();
         let status = lock(&self.inner.status).clone();
         // A hung sync never completes, so measure how long it has been pending.
-        let hangs = |since| self.inner.clock.boot() - since > SLOW_SYNC;
+        let pending = status.sync_pending_since.map(|since| self.inner.clock.boot() - since);
         let disk = match status.disk {
-            DiskState::Ok if status.sync_pending_since.is_some_and(hangs) => DiskState::Slow,
+            DiskState::Ok if pending > Some(SLOW_SYNC) => DiskState::Slow,
             known => known,
         };
         let bytes_max = self.inner.settings.bytes_max;
         let level = FillLevel::of(waiting_bytes, bytes_max);
-        EventLogStatus { waiting_bytes, bytes_max, level, disk, syncs: status.syncs, end }
+        let is_disk_hung = disk == DiskState::Slow && pending > Some(HUNG_SYNC);
+        EventLogStatus {
+            waiting_bytes,
+            bytes_max,
+            level,
+            disk,
+            is_disk_hung,
+            syncs: status.syncs,
+            end,
+        }
     }
 
     /// Returns, for each consumer, how many bytes it has skipped since the process started because it lagged too far.

@@ -28,7 +28,7 @@ impl HotTier {
 
     /// Returns whether `proven_to`, the time up to which a source is known to be complete, is too far in the past.
     pub fn is_overdue(&self, source: &Source, proven_to: WallTime) -> bool {
-        self.config.session.reader_time().since(proven_to) > self.overdue_after(source.venue)
+        self.config.session.age_of(proven_to) > self.overdue_after(source.venue)
     }
 
     /// Records what a venue told this or another region: a source's latest trade, skipped ids or a numbering restart.

@@ -1,7 +1,7 @@
 //! The tasks that recompute the latest factors after every change, so that requests are served from memory.
 //!
-//! A worker runs one for each warm scope from its start. A caller who may not read the group's cold scope gets another,
-//! which ends when its requests stop.
+//! A worker runs one for each warm scope from its start. A caller who may not read the group's cold scope, or who gets the
+//! candles of a fork, gets another, which ends when its requests stop.
 
 use super::{ReadableScopes, WorkerApi};
 use crate::ingest::model::Source;
@@ -50,8 +50,8 @@ struct Computed {
     is_postponed: bool,
 }
 
-/// Identifies a task: its scope, and whether it also reads the cold tables.
-type TaskKey = (ScopeId, bool);
+/// Identifies a task: its scope, whether it also reads the cold tables, and whether it includes a fork.
+type TaskKey = (ScopeId, bool, bool);
 
 #[derive(Default)]
 pub struct FactorTasks(Mutex<BTreeMap<TaskKey, FactorTask>>);
@@ -77,8 +77,13 @@ impl WorkerApi {
     pub fn keep_factors_ready(&self, stop: CancellationToken) {
         for (id, warm) in self.handles.iter().filter(|(id, _)| id.tier == Tier::Warm) {
             let cold = self.handles.get(&ScopeId::new(Tier::Cold, id.group.as_str())).cloned();
-            let key = (id.clone(), cold.is_some());
-            let scopes = ReadableScopes { main: warm.clone(), warm: Some(warm.clone()), cold };
+            let key = (id.clone(), cold.is_some(), false);
+            let scopes = ReadableScopes {
+                main: warm.clone(),
+                warm: Some(warm.clone()),
+                cold,
+                with_fork: false,
+            };
             let task = self.start_factor_task(key.clone(), scopes, Some(stop.clone()));
             lock(&self.factor_tasks.0).insert(key, task);
         }
@@ -88,7 +93,7 @@ impl WorkerApi {
         &self,
         scopes: ReadableScopes,
     ) -> Result<Arc<FactorSnapshot>, Arc<QueryError>> {
-        let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some());
+        let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some(), scopes.with_fork);
         let (mut computed, wake) = {
             let mut tasks = lock(&self.factor_tasks.0);
             let task = tasks
@@ -136,7 +141,13 @@ impl WorkerApi {
             let tables =
                 scopes.cold.as_ref().map(|it| last_replicated_seq(&it.sink, &self.session));
             let authority = self.provenance(&scopes.main).authority;
-            (scopes.main.sink.view().end, authority, tables, scopes.main.sources.spans())
+            (
+                scopes.main.sink.view().end,
+                scopes.fork_watermark(),
+                authority,
+                tables,
+                scopes.main.sources.spans(),
+            )
         };
         let is_idle = |tasks: &BTreeMap<TaskKey, FactorTask>| {
             tasks
