@@ -7,7 +7,7 @@
 //! base was taken. So `LogTime` never runs ahead of real time by more than the clock's rate error, and a long period
 //! without a leader does not count.
 //!
-//! Nor does a period in which entries do not commit, beyond the profile's stall limit: holders cannot renew then.
+//! Nor does the time that a commit takes beyond [its allowance](commit_allowance): holders cannot renew then.
 //!
 //! A restored cluster jumps to its backup's time in one step, and its leader counts from there.
 //!
@@ -72,6 +72,13 @@ impl Clock for LeaderClock {
     fn wall(&self) -> WallTime {
         self.host.wall()
     }
+}
+
+/// Returns how much of one commit's duration counts as `LogTime`: as long as a holder waits for a renewal's response.
+pub(crate) fn commit_allowance(timing: &Timing) -> Millis {
+    /// A busy host often exceeds the timeout of the profile `local`.
+    const MIN: Millis = Millis(500);
+    timing.renew_timeout.max(MIN)
 }
 
 /// Returns how much of the election's duration a new leader adds to `LogTime`. `elapsed` is the time since the last

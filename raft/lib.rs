@@ -13,6 +13,7 @@ pub mod codec;
 pub mod decoders;
 pub mod disk_id;
 mod divergence;
+mod elections;
 pub mod error;
 pub mod leadership;
 mod lineage;

@@ -34,6 +34,7 @@ use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The only segment record kind that this log writes. The frame inside the record identifies its content.
 const RAFT_RECORD_KIND: u8 = 1;
@@ -67,6 +68,8 @@ pub struct LogStore {
     cache: Arc<Mutex<LogCache>>,
     purge_gate: Arc<dyn PurgeGate>,
     clock: Option<Arc<dyn Clock>>,
+    /// Whether a vote is being written, which blocks openraft.
+    pub is_saving_vote: watch::Sender<bool>,
 }
 
 /// Provides the times at which entries were appended. Unlike a [`LogStore`], it does not keep the log open.
@@ -130,7 +133,8 @@ impl LogStore {
         let display_path = disk_id.display_path(dir);
         let (log, records) = SegmentedLog::open(disk_id, dir, settings, writer_mode)?;
         let has_disk_id = lock(&cache).replay(&records, &display_path)?;
-        let store = Self { log, cache, purge_gate, clock: None };
+        let store =
+            Self { log, cache, purge_gate, clock: None, is_saving_vote: watch::Sender::default() };
         if !has_disk_id {
             store.append_unsynced(&LogRecord::Disk(new_disk_id)); // Written before any vote or entry.
         }
@@ -402,7 +406,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         lock(&self.cache).vote = Some(*vote);
-        self.append_durable(&LogRecord::Vote(*vote)).await
+        self.is_saving_vote.send_replace(true);
+        let saved = self.append_durable(&LogRecord::Vote(*vote)).await;
+        self.is_saving_vote.send_replace(false);
+        saved
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

@@ -12,7 +12,7 @@ use crate::codec::{FrameKind, RaftCodecError, rpc};
 use crate::disk_id::{DiskId, MemberDisks, PeersWithDiskIds};
 use crate::divergence::Divergence;
 use crate::error::{MemberError, RaftStartError};
-use crate::leadership::{LeaderClock, Leadership, LogTimeAnchor};
+use crate::leadership::{LeaderClock, Leadership, LogTimeAnchor, commit_allowance};
 use crate::log_store::{LogStore, PurgeGate};
 use crate::network::{Network, lane};
 use crate::propose::ProposalQueues;
@@ -181,7 +181,7 @@ impl Node {
         let parts = StateMachineConfig {
             id: settings.id,
             clock,
-            stall_limit: settings.timing.stall_limit(),
+            commit_allowance: commit_allowance(&settings.timing),
             store,
             loaded_state,
             snapshots: Snapshots::open(disk.clone(), &dir.join("snapshots"))?,

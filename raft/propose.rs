@@ -10,7 +10,7 @@
 //!  5. `OutcomeUnknown` is returned whenever a command may have been appended but no result arrived.
 
 use crate::error::ProposeError;
-use crate::leadership::{Leadership, LogTimeAnchor};
+use crate::leadership::{Leadership, LogTimeAnchor, commit_allowance};
 use crate::node::{Inner, Node};
 use crate::types::{Payload, TypeConfig};
 use cryptorun_core::model::command::{Command, CommandResult, Entry};
@@ -219,7 +219,7 @@ impl Inner {
         let machine = self.machine.inner();
         let now = anchor.time_at(machine.clock.boot());
         let pending = self.log.first_stamp_after(*machine.applied.borrow());
-        let limit = pending.map_or(now, |oldest| oldest + self.timing.stall_limit());
+        let limit = pending.map_or(now, |oldest| oldest + commit_allowance(&self.timing));
         Stamp { log: now.min(limit.max(anchor.base)), wall: self.clock.wall() }
     }
 

@@ -65,7 +65,7 @@ pub(crate) struct Inner {
     id: u64,
     /// The clock on which `LogTime` is counted.
     pub clock: Arc<dyn Clock>,
-    stall_limit: Millis,
+    commit_allowance: Millis,
     state: RwLock<MachineState>,
     /// The lock serializes writers, so that the last write to the store is the newest.
     store: Mutex<Arc<dyn StateStore>>,
@@ -136,7 +136,7 @@ impl Blocking {
 pub(crate) struct StateMachineConfig {
     pub id: u64,
     pub clock: Arc<dyn Clock>,
-    pub stall_limit: Millis,
+    pub commit_allowance: Millis,
     pub store: Arc<dyn StateStore>,
     /// The result of loading the state machine from `store`.
     pub loaded_state: Result<Option<(AppliedState, Machine)>, StateStoreError>,
@@ -181,7 +181,7 @@ impl StateMachine {
         let inner = Inner {
             id: config.id,
             clock: config.clock,
-            stall_limit: config.stall_limit,
+            commit_allowance: config.commit_allowance,
             state: RwLock::new(MachineState { machine, applied_state, ..MachineState::default() }),
             store: Mutex::new(config.store),
             store_failed: AtomicBool::new(false),
@@ -380,9 +380,9 @@ impl Inner {
             }
             // The entry took too long to commit, and the excess is not counted.
             (Some(anchor), EntryPayload::Normal(_))
-                if anchor.time_at(at) > applied + self.stall_limit =>
+                if anchor.time_at(at) > applied + self.commit_allowance =>
             {
-                applied + self.stall_limit
+                applied + self.commit_allowance
             }
             (Some(_), _) => return,
         };

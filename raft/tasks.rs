@@ -1,4 +1,4 @@
-//! A node's background tasks. They enable elections, publish the leadership, advance `LogTime`, monitor the quorum,
+//! A node's background tasks. They publish the leadership, advance `LogTime`, monitor the quorum,
 //! save the state store, delete old segments, and fetch missing audit entries.
 
 use crate::codec::rpc;
@@ -38,18 +38,7 @@ pub(crate) fn start(node: &Arc<Inner>) {
     spawn("raft recovery", Box::pin(crate::recovery::run(node.clone())));
     spawn("raft audit", Box::pin(maintain_logs(node.clone())));
     spawn("raft state", Box::pin(save_state(node.clone())));
-    spawn("raft elections", Box::pin(enable_elections(node.clone())));
-}
-
-/// Lets this node start elections only after two maximum election timeouts.
-///
-/// A node that has just started leaves an ongoing election to the last leader's followers. They wait for one maximum
-/// election timeout and then campaign at a random time within the next. A competing candidate could produce two winners
-/// in one term, which prolongs the election by half a second while leases keep running out. During the delay this node
-/// still votes, and can still become leader when a cluster is initialized or leadership is transferred to it.
-async fn enable_elections(node: Arc<Inner>) {
-    tokio::time::sleep(2 * node.timing.election_max.to_duration()).await;
-    node.raft.runtime_config().elect(true);
+    spawn("raft elections", Box::pin(crate::elections::run(node.clone())));
 }
 
 /// Publishes [`Leadership`], which combines openraft's view of the leader with whether this node is ready to timestamp

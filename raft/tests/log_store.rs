@@ -48,7 +48,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let parts = StateMachineConfig {
             id: 1,
             clock: Arc::new(ManualClock::new(WallTime(0))),
-            stall_limit: cryptorun_core::types::time::Millis::secs(3),
+            commit_allowance: cryptorun_core::types::time::Millis::secs(3),
             store: Arc::new(MemoryStore::default()),
             loaded_state: Ok(None),
             snapshots: Snapshots::open(disk, Path::new("snapshots")).expect("opens"),
@@ -98,8 +98,8 @@ async fn acknowledged_writes_survive_power_loss() {
     append_blank_entries(&mut log, 3, 0..6).await;
     log.truncate_after(Some(id(3, 3))).await.expect("truncates");
     append_blank_entries(&mut log, 4, 4..8).await;
-    log.save_vote(&Vote::new_committed(4, 2)).await.expect("saves");
     log.purge(id(3, 1)).await.expect("purges");
+    log.save_vote(&Vote::new_committed(4, 2)).await.expect("saves");
     disk.crash(CrashSurvival::Nothing);
 
     let mut log = open(&disk.restarted()).expect("opens");

@@ -592,21 +592,8 @@ async fn restarted_follower_does_not_vote_during_the_leader_lease() {
     let leader = cluster.leader().await;
     let [follower, third] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
     let disk = cluster.crash(follower);
-    // Disconnect all nodes, so that only the messages sent below are delivered.
-    lock(&cluster.services).clear();
+    lock(&cluster.services).remove(&leader);
     cluster.start(follower, disk).await;
-    lock(&cluster.services).clear();
-    let progress = rpc::Progress {
-        own_batches: None,
-        peer_batches: 0,
-        applied: 0,
-        condition: None,
-        wants_floor: false,
-        floor: None,
-        history: None,
-    };
-    let progress = rpc::encode_progress(&progress).expect("encodes");
-    cluster.call(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
     let last = cluster.node(third).0.log.last_and_purged().0;
     let ask = vote_request(third, last);
     let read = cluster.node(leader).read(Consistency::Lease).await;
@@ -617,11 +604,14 @@ async fn restarted_follower_does_not_vote_during_the_leader_lease() {
             rpc::decode_vote_reply(&response.expect("is answered")).expect("decodes").vote_granted;
         assert!(!is_granted, "another may lead while {leader} still serves lease reads");
     }
-    tokio::time::sleep(Timing::of(Profile::Local).election_max.to_duration()).await;
-    let read = cluster.node(leader).read(Consistency::Lease).await;
-    assert!(read.is_err(), "{read:?}");
+    tokio::time::sleep(
+        Timing::of(Profile::Local).election_max.to_duration() + Duration::from_millis(1),
+    )
+    .await;
     let response = cluster.call(third, follower, lane::VOTE, &ask).await.expect("is answered");
     assert!(rpc::decode_vote_reply(&response).expect("decodes").vote_granted);
+    let read = cluster.node(leader).read(Consistency::Lease).await;
+    assert!(read.is_err(), "{read:?}");
 }
 
 /// Restarts a cluster that uses real files, threads, sled and real time. The test never waits by sleeping.

@@ -17,7 +17,7 @@ use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::model::command::{Command, truncate_text};
 use crate::model::incident::OpenIncident;
 use crate::model::node_condition::NodeCondition;
-use crate::model::scope::ScopeId;
+use crate::model::scope::{Epoch, Scope, ScopeId};
 use crate::model::severity::Severity;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
@@ -30,6 +30,8 @@ use std::collections::BTreeMap;
 const NODE_DOWN_AFTER: Millis = Millis::secs(10);
 /// A leader election takes less than this.
 const MAX_ELECTION_DURATION: Millis = Millis::secs(10);
+
+const RECENT_REGRANT_AGE_MAX: Millis = Millis::mins(1);
 
 /// The subjects of incidents that concern all nodes.
 const DIVERGENCE_SUBJECT: &str = "cluster history";
@@ -118,7 +120,9 @@ enum Cause<'a> {
     NodeDown(Millis),
     Node(u64, NodeCondition),
     /// Every commit waits for a node's slow disk.
-    SlowCommits,
+    SlowCommits {
+        ends_leases: bool,
+    },
     /// Nodes have committed histories that contradict each other.
     Diverged,
 }
@@ -176,7 +180,13 @@ fn group_by_cause<'a>(
         }
     }
     if local.are_commits_slow(machine) {
-        add(&mut ungrouped, SLOW_COMMITS_SUBJECT.to_owned(), None, Cause::SlowCommits);
+        let ends_leases = machine.scopes().values().any(|it| keeps_losing_its_lease(machine, it));
+        add(
+            &mut ungrouped,
+            SLOW_COMMITS_SUBJECT.to_owned(),
+            None,
+            Cause::SlowCommits { ends_leases },
+        );
     }
     while let Some(first) = ungrouped.first().copied() {
         let (subject, region) = subject_of(&first.class);
@@ -219,6 +229,16 @@ fn root_cause_in_region<'a>(
         })
         .or(condition)
         .or(unreachable.map(Cause::NodeDown))
+}
+
+/// Returns whether a scope's last two epochs are recent regrants. Its holder is then never lost for the detection time.
+fn keeps_losing_its_lease(machine: &Machine, scope: &Scope) -> bool {
+    let is_recent_regrant = |it: &Epoch| {
+        it.promotion.is_none() && machine.now().log.since(it.at.log) < RECENT_REGRANT_AGE_MAX
+    };
+    let is_repeated =
+        matches!(&scope.history[..], [_, .., a, b] if is_recent_regrant(a) && is_recent_regrant(b));
+    is_repeated && !machine.is_job(scope)
 }
 
 /// Returns whether renewals that commit too late can cause this problem.
@@ -285,7 +305,7 @@ impl DiagnosisGroup<'_> {
         let root = match self.cause {
             Cause::Diagnosed(found) => &found.class,
             Cause::RegionSilent(_) => return is_here || is_errors,
-            Cause::SlowCommits => return follows_slow_commits(class),
+            Cause::SlowCommits { .. } => return follows_slow_commits(class),
             Cause::Diverged => return false,
             Cause::NodeDown(_) | Cause::Node(..) => {
                 return is_errors
@@ -331,11 +351,8 @@ impl DiagnosisGroup<'_> {
             Cause::Diagnosed(_) => None,
             Cause::RegionSilent(_) => Some((Severity::Page, false)),
             Cause::NodeDown(lasting) => Some((Severity::Ticket, lasting >= NODE_DOWN_AFTER)),
-            // A holder that loses its lease again and again is never lost for the detection time.
-            Cause::SlowCommits if self.symptoms.iter().any(|it| it.severity == Severity::Page) => {
-                Some((Severity::Page, true))
-            }
-            Cause::Node(..) | Cause::SlowCommits => Some((Severity::Ticket, true)),
+            Cause::SlowCommits { ends_leases: true } => Some((Severity::Page, true)),
+            Cause::Node(..) | Cause::SlowCommits { .. } => Some((Severity::Ticket, true)),
             Cause::Diverged => Some((Severity::Page, true)),
         };
         let shown = self.symptoms.iter().filter(|it| it.is_shown());
@@ -348,7 +365,7 @@ impl DiagnosisGroup<'_> {
         match self.cause {
             Cause::Diagnosed(found) => found.lasting,
             Cause::RegionSilent(lasting) | Cause::NodeDown(lasting) => lasting,
-            Cause::Node(..) | Cause::SlowCommits | Cause::Diverged => Millis::ZERO,
+            Cause::Node(..) | Cause::SlowCommits { .. } | Cause::Diverged => Millis::ZERO,
         }
     }
 
@@ -363,7 +380,7 @@ impl DiagnosisGroup<'_> {
             Cause::Node(_, NodeCondition::Wiped) => "node_wiped",
             Cause::Node(_, NodeCondition::DiskHung) => "node_disk_hung",
             Cause::Node(_, NodeCondition::DiskSlow) => "node_disk_slow",
-            Cause::SlowCommits => "commits_slow",
+            Cause::SlowCommits { .. } => "commits_slow",
             Cause::Diverged | Cause::Node(_, NodeCondition::Diverged) => "nodes_diverged",
         }
     }

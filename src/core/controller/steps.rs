@@ -321,15 +321,19 @@ impl<'a> StepRun<'a> {
         self.is_past_deadline().then(|| self.failed(format!("{what} within {}", self.elapsed())))
     }
 
+    /// Returns a region's copy, unless it is unreachable, or is excluded from moves and not the target's.
     fn sink_session_and_report(
         &self,
         region: &RegionName,
     ) -> Option<(&'a Session, &'a crate::model::report::ScopeReport)> {
-        self.machine.sink_of(region, &self.scope.id)
+        match *region == self.promotion.to {
+            true => self.machine.sink_of(region, &self.scope.id),
+            false => self.machine.usable_sink_of(region, &self.scope.id),
+        }
     }
 
     fn has_usable_sink(&self, region: &RegionName) -> bool {
-        self.machine.usable_sink_of(region, &self.scope.id).is_some()
+        self.sink_session_and_report(region).is_some()
     }
 
     fn candidate(&self) -> Option<SessionKey> {

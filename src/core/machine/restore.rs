@@ -358,7 +358,7 @@ impl Machine {
         let ends: Vec<_> =
             self.reporting_sinks(scope).map(|(region, it)| (region.clone(), it.end)).collect();
         if ends.len() < scope.sinks_needed() {
-            let is_silent = |region: &&RegionName| self.sink_of(region, &scope.id).is_none();
+            let is_silent = |region: &&RegionName| self.usable_sink_of(region, &scope.id).is_none();
             let missing = comma_list(scope.policy.members.iter().filter(is_silent));
             return Err(Refusal::NotSealed { scope: scope.id.clone(), missing });
         }

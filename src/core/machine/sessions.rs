@@ -14,7 +14,9 @@ use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
 use crate::model::session::{Session, SessionKey, Stall, split_worker_name};
 use crate::model::users::{Actor, Role};
-use crate::types::feature::{APPLICATIONS_SINCE, RELEASE_TIME_SINCE, SEVERAL_WORKERS_SINCE};
+use crate::types::feature::{
+    APPLICATIONS_SINCE, ENDED_SESSION_WAITS_SINCE, RELEASE_TIME_SINCE, SEVERAL_WORKERS_SINCE,
+};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
 
@@ -257,7 +259,13 @@ impl Machine {
         let held: Vec<ScopeId> = self.index.scopes_held_by(&end.session).cloned().collect();
         let now = context.now();
         for id in held {
-            if self.is_newly_granted(&id, now) && self.has_cluster_version(RELEASE_TIME_SINCE) {
+            // An application whose session expired during a stall has not left, but a release would move its scope at once.
+            let may_return =
+                id.is_application() && self.has_cluster_version(ENDED_SESSION_WAITS_SINCE);
+            if self.is_newly_granted(&id, now)
+                && self.has_cluster_version(RELEASE_TIME_SINCE)
+                && !may_return
+            {
                 self.change_scope(context, &id, |scope| scope.kept_until = Some(now));
             }
             let detail = self.release_lease(context, &id);

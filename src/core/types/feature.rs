@@ -87,3 +87,5 @@ pub const EXCLUDED_COPIES_SINCE: u32 = 6;
 pub const UNKNOWN_AGE_SINCE: u32 = 6;
 /// First version whose snapshots and state stores list the last leaderships.
 pub const LINEAGE_SINCE: u32 = 6;
+/// First version in which an application that ends its session just after a grant has not released the lease.
+pub const ENDED_SESSION_WAITS_SINCE: u32 = 6;

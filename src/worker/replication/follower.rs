@@ -186,7 +186,7 @@ impl Follower {
     /// Returns a record at which this log, which ends at `end`, differs from the holder's. The longer log can tell.
     async fn compare_with_holder(&self, holder: &SinkHead, end: Position) -> Option<u64> {
         match holder.end.seq >= end.seq {
-            true => holder.differs.then_some(end.seq),
+            true => holder.differs.then(|| self.differs_from_holder_at.unwrap_or(end.seq)),
             false => match self.sink.read(holder.end, 0).await {
                 Err(SinkError::Chain(ChainError::Diverged { .. }) | SinkError::TooOld { .. }) => {
                     Some(self.differs_from_holder_at.unwrap_or(holder.end.seq))

@@ -104,7 +104,7 @@ pub(super) fn next_action(
         Cause::Node(_, NodeCondition::Restored) => {
             with("keep the other nodes running until it has caught up", "cluster nodes")
         }
-        Cause::SlowCommits => {
+        Cause::SlowCommits { .. } => {
             with("check these disks; moving a scope does not help", "cluster nodes")
         }
         Cause::Diverged

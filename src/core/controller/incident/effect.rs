@@ -23,7 +23,9 @@ pub(super) fn headline(machine: &Machine, group: &DiagnosisGroup<'_>, local: &Lo
         }
         Cause::NodeDown(_) => return format!("the node in {subject} does not respond"),
         Cause::Node(node, condition) => return format!("node {node} in {subject} {condition}"),
-        Cause::SlowCommits => return format!("commits are slow: {}", slow_disks(machine, local)),
+        Cause::SlowCommits { .. } => {
+            return format!("commits are slow: {}", slow_disks(machine, local));
+        }
         Cause::Diverged => {
             let nodes = name_nodes(&local.diverged_regions(machine));
             return format!("the committed history of {nodes} is contradicted by other nodes");
@@ -79,7 +81,9 @@ pub(super) fn headline(machine: &Machine, group: &DiagnosisGroup<'_>, local: &Lo
 }
 
 fn slow_disks(machine: &Machine, local: &LocalView) -> String {
+    let hung = local.regions_with(machine, |it| it == NodeCondition::DiskHung);
     match local.regions_with_slow_disks(machine).as_slice() {
+        regions @ [_] if regions == hung => format!("the disk of {} hangs", name_nodes(regions)),
         regions @ [_] => format!("the disk of {} is slow", name_nodes(regions)),
         regions => format!("the disks of {} are slow", name_nodes(regions)),
     }
@@ -152,8 +156,11 @@ pub(super) fn describe_effect(
             "its scopes stop when their leases expire"
         }
         _ if is_region_down => "no scope has stopped; one more lost node would stop all",
-        None if matches!(group.cause, Cause::SlowCommits) => {
-            "no scope has stopped; holders lose their leases if the disks get much slower"
+        None if matches!(group.cause, Cause::SlowCommits { ends_leases: true }) => {
+            "holders keep losing their leases, which delays candles and history; trades are still recorded"
+        }
+        None if matches!(group.cause, Cause::SlowCommits { .. }) => {
+            "renewals are late; holders lose their leases if the disks get much slower"
         }
         None if matches!(group.cause, Cause::Node(_, NodeCondition::DiskSlow)) => {
             "no scope has stopped; commits would wait for this disk if another node were lost"

@@ -130,3 +130,23 @@ fn unrelated_faults_stay_separate_incidents() {
     causes.sort();
     assert_eq!(causes, ["link_cut", "slow_disk"]);
 }
+
+#[test]
+fn conditions_of_nodes_are_named_and_divergence_pages() {
+    use NodeCondition::{DiskHung, DiskSlow, Diverged};
+    let mut world = world();
+    world.advance(Millis::secs(6));
+    let found = |conditions: &[(u64, NodeCondition)]| {
+        let conditions = conditions.iter().copied().collect();
+        let local = LocalView { region: EAST.into(), wall: world.wall(), conditions };
+        let all = incidents(&world.machine, &diagnose(&world.machine), &local);
+        all.into_iter().map(|it| format!("{} {:?}", it.cause, it.severity)).collect::<Vec<_>>()
+    };
+    assert_eq!(found(&[]), [""; 0]);
+    assert_eq!(found(&[(2, DiskSlow)]), ["node_disk_slow Ticket"]);
+    assert_eq!(found(&[(2, DiskSlow), (3, DiskHung)]), ["commits_slow Ticket"]);
+    assert_eq!(
+        found(&[(2, DiskHung), (3, Diverged)]),
+        ["nodes_diverged Page", "node_disk_hung Ticket"]
+    );
+}

@@ -1,6 +1,6 @@
 //! Tests of how the workers' check results affect promotions, diagnoses and the audit log.
 
-use super::world::{EAST, WEST, World, warm};
+use super::world::{EAST, EU, WEST, World, warm};
 use crate::machine::diagnose::{Class, Diagnosis, are_copies_verified, diagnose};
 use crate::model::checks::{Check, CheckResult, ValidationProgress};
 use crate::model::command::{AuditDataAct, Command, Outcome};
@@ -253,4 +253,22 @@ fn a_check_that_keeps_failing_after_a_split_brain_pages() {
         scope_report(it).set_escalated();
     });
     assert_eq!(failed_checks(&world), [(WEST.to_owned(), Severity::Page)]);
+}
+
+#[test]
+fn replica_with_a_foreign_log_neither_blocks_nor_delays_a_move() {
+    let mut world = World::at_latest_version(Mode::Approve);
+    world.worker_report_overrides.insert(EU.into(), |report| {
+        for copy in report.scopes.values_mut() {
+            (copy.highest.epoch, copy.token, copy.end.seq, copy.sealed) =
+                (18, Default::default(), 9_000, None);
+            copy.set_excluded();
+        }
+    });
+    world.advance(Millis::secs(3));
+    let id = world.switchover(WEST);
+    world.approve("ben", id).unwrap();
+    world.advance(Millis::secs(15));
+    assert_eq!(world.holder(), Some(WEST.into()));
+    assert!(!world.last_promotion().is_open(), "{:#?}", world.last_promotion());
 }

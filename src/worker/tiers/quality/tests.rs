@@ -87,3 +87,14 @@ fn minutes_awaiting_a_rebuild_are_not_proven() {
         [None; 2]
     );
 }
+
+#[test]
+fn age_does_not_count_withheld_minutes_at_the_end() {
+    let proof = SourceProof { proven_to: WallTime(330_000), ..SourceProof::default() };
+    let proven_to = |minutes: &[u64]| {
+        let withheld = minutes.iter().map(|minute| minute * 60_000_000);
+        Timeline::new(Some(proof), 0, 0, false).with_withheld_minutes(withheld).proven_to()
+    };
+    assert_eq!(proven_to(&[1, 6]), Some(proof.proven_to));
+    assert_eq!(proven_to(&[4, 5, 6, 1]), Some(WallTime(240_000)));
+}

@@ -172,11 +172,18 @@ impl Timeline {
     }
 
     /// Returns the time up to which the live recording is known to have every trade, or `None` if the source was never
-    /// recorded live.
+    /// recorded live. Withheld minutes at the end do not count, because readers do not get their trades.
     pub fn proven_to(&self) -> Option<WallTime> {
         let first_unproven =
             self.unproven_ranges.first().map(|(times, _)| WallTime(times.start / 1000));
-        self.proof.map(|it| it.proven_to).or(first_unproven)
+        let Some(proof) = self.proof else { return first_unproven };
+        let withheld =
+            self.unproven_ranges.iter().filter(|(_, reason)| *reason == UnprovenReason::Withheld);
+        let mut minutes: Vec<_> =
+            withheld.map(|(times, _)| times.start / 1000..times.end / 1000).collect();
+        minutes.sort_unstable_by_key(|it| std::cmp::Reverse(it.start));
+        let back = |to: u64, it: &Range<u64>| if to <= it.end { to.min(it.start) } else { to };
+        Some(WallTime(minutes.iter().fold(proof.proven_to.0, back)))
     }
 
     /// Returns the most severe reason why live trades may be missing in `times`, if there is any. For an empty range,
