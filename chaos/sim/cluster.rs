@@ -463,7 +463,13 @@ impl Cluster {
         let Some(first) = nodes.next() else { return false };
         let leader = first.leadership().borrow().leader;
         let index = first.applied_index();
+        // A sync that began before the healing may still hang.
+        let are_disks_working = state
+            .nodes
+            .values()
+            .all(|it| it.node.condition().is_none_or(|it| it.counts_as_voter()));
         let agreed = leader.is_some()
+            && are_disks_working
             && state.nodes.len() == NODES.len()
             && nodes.all(|node| {
                 node.leadership().borrow().leader == leader

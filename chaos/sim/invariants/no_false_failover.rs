@@ -1,6 +1,6 @@
-//! Invariant: the controller requests a failover only if the holder's own deadline has passed or its disk has failed or hangs,
-//! or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not mark a
-//! region as lost if its holder renewed during the detection time.
+//! Invariant: the controller requests a failover only if the holder's own deadline has passed or its disk has failed or
+//! hangs, or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not
+//! mark a region as lost if its holder renewed during the detection time.
 
 use super::{Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::{Command, SetLink};
