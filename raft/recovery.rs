@@ -364,6 +364,11 @@ pub(crate) async fn run(node: Arc<Inner>) {
         let voters = node.members.borrow().voters.clone();
         recovery.divergence.update(&peers, &voters).await;
         match phase {
+            // The node voted before the restore was detected, and the witness now differs. As in
+            // `check_batch_count`, no leader could be confirmed without this node.
+            Phase::Fenced if !recovery.divergence.differing_peers().is_empty() => {
+                lock(&recovery.state).phase = Phase::Recovered;
+            }
             Phase::Fenced => {
                 // If no peer is the leader, this node may be. That happens only if the peer that could reveal the
                 // restored disk was offline during the election.
