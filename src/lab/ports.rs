@@ -157,11 +157,9 @@ mod tests {
 
     #[test]
     fn a_block_hands_out_each_port_once() {
-        // Bind to port 0 to find a free port.
-        let base =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
-        let mut block = PortBlock::check_free(base, 1).unwrap();
-        assert_eq!(block.next_address().unwrap().port(), base);
+        // No port is bound here: any process may take a free port between its discovery and its check.
+        let mut block = PortBlock { next: 65_535, end: 65_536, count: 1 };
+        assert_eq!(block.next_address().unwrap().port(), 65_535);
         assert!(matches!(block.next_address(), Err(PortError::Exhausted { .. })));
         assert!(matches!(PortBlock::check_free(65_500, 100), Err(PortError::OutOfRange { .. })));
     }
