@@ -152,6 +152,8 @@ struct Inner {
     events_appended: Notify,
     /// Notified when space may have been freed.
     space_freed: Notify,
+    /// Held by the thread that deletes expired segments.
+    deletion: Arc<tokio::sync::Mutex<()>>,
     findings: Findings,
     /// Set if damage to the log may have destroyed trades that `coverage.json` still lists as received.
     has_lost_events: AtomicBool,
@@ -208,6 +210,7 @@ impl EventLog {
             status: Mutex::default(),
             events_appended: Notify::new(),
             space_freed: Notify::new(),
+            deletion: Arc::default(),
             findings,
             has_lost_events: AtomicBool::new(has_lost_events),
         };
@@ -377,7 +380,7 @@ impl EventLog {
         lock(&self.inner.summary).acknowledged.remove(name);
         // The consumer's removal becomes durable when the next segment starts, because each segment begins with a list
         // of the consumers.
-        self.inner.delete_acknowledged(self.inner.settings.retention);
+        self.inner.delete_expired();
     }
 
     /// Flushes pending writes and releases the directory.

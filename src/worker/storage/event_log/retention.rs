@@ -1,8 +1,9 @@
 //! The event log's retention: decides which segments are deleted, and when.
 
 use super::{Inner, codec, lock};
-use cryptorun_platform::segments::{LogOffset, SegmentedLog};
+use cryptorun_platform::segments::{LogOffset, SegmentedLog, WriterMode};
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Inner {
@@ -51,11 +52,28 @@ impl Inner {
         !behind.is_empty()
     }
 
-    /// Deletes fully acknowledged segments, oldest first, while they are older than `keep` or the log uses more than
-    /// half the size limit.
-    pub(super) fn delete_acknowledged(&self, keep: Duration) {
-        let Some(done) = lock(&self.summary).acknowledged.values().min().copied() else { return };
-        let log = self.log();
+    /// Deletes the segments whose retention has ended. A deletion syncs the folder, so it gets a thread of its own: a
+    /// hung disk must not stop the caller's runtime.
+    pub(super) fn delete_expired(self: &Arc<Self>) {
+        let keep = self.settings.retention;
+        if self.first_kept(&self.log(), keep).is_none() {
+            self.space_freed.notify_waiters();
+        } else if !matches!((self.make_writer_mode)(), WriterMode::Thread) {
+            self.delete_acknowledged(keep);
+        } else if let Ok(running) = Arc::clone(&self.deletion).try_lock_owned() {
+            let (inner, thread) = (Arc::clone(self), std::thread::Builder::new());
+            // If the thread does not start, the next acknowledgement tries again.
+            drop(thread.name("retention".to_owned()).spawn(move || {
+                inner.delete_acknowledged(keep);
+                drop(running);
+            }));
+        }
+    }
+
+    /// Returns the oldest segment to keep, if there are older ones. Fully acknowledged segments go, oldest first, while
+    /// they are older than `keep` or the log uses more than half the size limit.
+    fn first_kept(&self, log: &SegmentedLog, keep: Duration) -> Option<u64> {
+        let done = lock(&self.summary).acknowledged.values().min().copied()?;
         let (first, end) = (log.first_segment(), log.current_segment());
         let segments_max = self.settings.bytes_max / 2 / self.settings.segment_bytes.max(1);
         let now = self.clock.wall();
@@ -67,7 +85,13 @@ impl Inner {
             keep,
             now,
         );
-        if kept > first {
+        (kept > first).then_some(kept)
+    }
+
+    /// Deletes the segments before [`Self::first_kept`]. Blocks.
+    pub(super) fn delete_acknowledged(&self, keep: Duration) {
+        let log = self.log();
+        if let Some(kept) = self.first_kept(&log, keep) {
             match log.remove_segments_below(kept) {
                 Ok(_) => lock(&self.segment_starts).forget_below(kept),
                 // The next acknowledgement retries the deletion; correctness does not depend on it.

@@ -12,6 +12,7 @@
 //! 3. Records of an older token beyond the start of a later epoch are never served: they are cut before anything else
 //!    is exchanged.
 //! 4. Cancelling a call never leaves a write half done: each operation runs to completion in its own task.
+//! 5. Once the sink is open, only other threads use the disk. A hung sync must not stop the worker's renewals or API.
 //!
 //! The sink has no knowledge of leases (the writer supplies a `LeaseCheck`), the network or the meaning of rows.
 
@@ -33,6 +34,7 @@ use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::{
     BatchHeader, BatchRecord, RecordError, decode_header, position_after,
 };
+use crate::storage::fenced_log::start::LogStart;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::storage::findings::Findings;
 use crate::storage::watchdog;
@@ -46,11 +48,12 @@ use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
+use cryptorun_platform::disk::Disk;
 use cryptorun_platform::lock;
 use cryptorun_platform::segments::NoSpace;
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{oneshot, watch};
@@ -149,9 +152,12 @@ struct Inner {
     count_fork_rows: OnceLock<RowCounter>,
 }
 
+/// A sink's forks. Their mutex only lets the holder of the sink's write lock lend them to a blocking thread.
+type Forks = Arc<Mutex<ForkStore>>;
+
 /// The state that the sink's write lock (`Inner::gate`) protects in addition to the log.
 struct GateState {
-    forks: ForkStore,
+    forks: Forks,
     /// A record that was synced after its writer's lease ended and has not been removed from the log yet. Nothing may
     /// be appended until the record is removed.
     late_record: Option<ChainEntry>,
@@ -222,8 +228,8 @@ impl Sink {
         make: impl FnOnce(Position) -> R + Send + 'static,
     ) -> Result<(), SinkError> {
         self.run_to_completion(|inner| async move {
-            let mut gate = inner.lock_gate().await?;
-            inner.reject_late_write(&mut gate.forks, token, make(inner.log.end()).into())
+            let gate = inner.lock_gate().await?;
+            inner.reject_late_write(&gate.forks, token, make(inner.log.end()).into()).await
         })
         .await
     }
@@ -234,9 +240,9 @@ impl Sink {
         make: impl FnOnce(Position) -> R + Send + 'static,
     ) -> Result<(), SinkError> {
         self.run_to_completion(|inner| async move {
-            let mut gate = inner.lock_gate().await?;
-            let record = make(gate.forks.isolated_chain().0);
-            inner.save_as_fork(&mut gate.forks, Token::NONE, record.into())
+            let gate = inner.lock_gate().await?;
+            let record = make(lock(&gate.forks).isolated_chain().0);
+            inner.save_as_fork(&gate.forks, Token::NONE, record.into()).await
         })
         .await
     }
@@ -244,7 +250,7 @@ impl Sink {
     /// Returns whether the sink is in a period of writing without a lease. An earlier process may have started that
     /// period.
     pub async fn is_isolated(&self) -> bool {
-        self.0.gate.lock().await.forks.isolated_chain().1
+        lock(&self.0.gate.lock().await.forks).isolated_chain().1
     }
 
     /// Appends records replicated from another region, as far as they extend the chain and are valid under the
@@ -294,7 +300,7 @@ impl Sink {
     pub async fn apply_epochs(&self, epochs: Vec<Epoch>) -> Result<bool, SinkError> {
         let Some(last) = epochs.last().map(|epoch| epoch.token) else { return Ok(false) };
         self.run_to_completion(|inner| async move {
-            let mut gate = inner.lock_gate().await?;
+            let gate = inner.lock_gate().await?;
             if last > inner.log.highest_token() {
                 inner.raise_fence(last).await?;
             }
@@ -304,7 +310,7 @@ impl Sink {
             let Some(to) = fork::cut_point(&epochs, inner.log.tokens().into_iter()) else {
                 return Ok(false);
             };
-            inner.truncate_into_fork(&mut gate.forks, to).await?;
+            inner.truncate_into_fork(&gate.forks, to).await?;
             Ok(true)
         })
         .await
@@ -363,7 +369,7 @@ impl Sink {
     /// Returns the records of all forks.
     #[boxed]
     pub async fn fork_records(&self) -> Vec<Bytes> {
-        self.0.gate.lock().await.forks.records()
+        lock(&self.0.gate.lock().await.forks).records()
     }
 
     /// Sets the tier's function that counts the rows in a fork record. The counts appear in [`SinkView`] and
@@ -373,7 +379,7 @@ impl Sink {
         if self.0.count_fork_rows.get().is_none() {
             let gate = self.0.gate.lock().await;
             self.0.count_fork_rows.get_or_init(|| count);
-            self.0.update_view(Some(&gate.forks));
+            self.0.update_view(Some(&lock(&gate.forks)));
         }
     }
 
@@ -445,7 +451,7 @@ impl Inner {
         let current = self.log.highest_token();
         let record = make(self.log.end()).into();
         if token < current {
-            self.reject_late_write(&mut gate.forks, token, record)?;
+            self.reject_late_write(&gate.forks, token, record).await?;
             return Err(SinkError::Fenced { presented: token, current });
         }
         if token > current {
@@ -457,7 +463,7 @@ impl Inner {
         }
         let at = self.now();
         if !is_lease_valid() {
-            self.reject_late_write(&mut gate.forks, token, record)?;
+            self.reject_late_write(&gate.forks, token, record).await?;
             return Err(SinkError::Late { token, synced: false });
         }
         self.ensure_writable()?;
@@ -492,13 +498,12 @@ impl Inner {
         let GateState { forks, late_record } = gate;
         let Some(entry) = late_record else { return Ok(()) };
         let (header, token, seq) = (entry.header, entry.header.token, entry.position.seq);
-        let disk = self.platform.disk.as_ref();
-        forks.save(disk, token, std::slice::from_ref(&entry.bytes)).map_err(SinkError::Fork)?;
+        self.save_fork(forks, token, vec![entry.bytes.clone()]).await?;
         self.log.cut(seq - 1).await?;
         *late_record = None;
         self.journal_rejection(token, seq, header.rows.into(), Fate::Fenced);
         self.journal_rejection(token, seq, header.rows.into(), Fate::Forked);
-        self.update_view(Some(forks));
+        self.update_view(Some(&lock(forks)));
         Ok(())
     }
 
@@ -650,8 +655,8 @@ impl Inner {
             let Some(settled) = self.with_store(settle).await?? else { return Ok(()) };
             let start = self.log.next_start().await?;
             if settled >= start.base.seq {
-                start.write(self.platform.disk.as_ref(), &path).map_err(LogError::from)?;
-                self.log.delete_segments_before(&start).map_err(LogError::from)?;
+                self.save_start(&start, &path).await?;
+                self.delete_segments_before(start).await?;
             }
             Ok::<_, SinkError>(())
         };
@@ -664,7 +669,7 @@ impl Inner {
         lock(&self.store_error).clone()
     }
 
-    async fn truncate_into_fork(&self, forks: &mut ForkStore, to: u64) -> Result<(), SinkError> {
+    async fn truncate_into_fork(&self, forks: &Forks, to: u64) -> Result<(), SinkError> {
         self.log.position_at(to).ok_or(SinkError::CutTooDeep { to })?;
         let gone = self.log.entries_after(to).ok_or(SinkError::CutTooDeep { to })?;
         let mut by_token: BTreeMap<Token, Vec<&ChainEntry>> = BTreeMap::new();
@@ -672,8 +677,7 @@ impl Inner {
         let at = self.now();
         for (token, entries) in by_token {
             let records: Vec<Bytes> = entries.iter().map(|entry| entry.bytes.clone()).collect();
-            let disk = self.platform.disk.as_ref();
-            let fork = forks.save(disk, token, &records).map_err(SinkError::Fork)?;
+            let fork = self.save_fork(forks, token, records).await?;
             tracing::warn!(scope = %self.scope, fork = %fork.name, rows = fork.rows, "fork cut");
             self.log.add_journal_entry(JournalEntry {
                 token,
@@ -688,38 +692,61 @@ impl Inner {
         self.view.send_modify(|view| view.replicated_seq = view.replicated_seq.min(to));
         // The log stays truncated even if the store cannot roll back yet, so the error is ignored here.
         drop(self.catch_up().await);
-        self.update_view(Some(forks));
+        self.update_view(Some(&lock(forks)));
         Ok(())
     }
 
     /// Records in the journal that a write was rejected because its lease had ended, and saves the write's rows as a
     /// fork.
-    fn reject_late_write(
+    async fn reject_late_write(
         &self,
-        forks: &mut ForkStore,
+        forks: &Forks,
         token: Token,
         late: BatchRecord,
     ) -> Result<(), SinkError> {
         let (seq, rows) = (late.header.seq(), u64::from(late.header.rows));
         self.journal_rejection(token, seq, rows, Fate::Fenced);
         if rows > 0 {
-            self.save_as_fork(forks, token, late)?;
+            self.save_as_fork(forks, token, late).await?;
         }
         Ok(())
     }
 
     /// Saves a record that is not part of the chain as a fork.
-    fn save_as_fork(
+    async fn save_as_fork(
         &self,
-        forks: &mut ForkStore,
+        forks: &Forks,
         token: Token,
         record: BatchRecord,
     ) -> Result<(), SinkError> {
         let (seq, rows) = (record.header.seq(), u64::from(record.header.rows));
-        let bytes = Bytes::from(record.encode());
-        forks.save(self.platform.disk.as_ref(), token, &[bytes]).map_err(SinkError::Fork)?;
+        self.save_fork(forks, token, vec![record.encode().into()]).await?;
         self.journal_rejection(token, seq, rows, Fate::Forked);
-        self.update_view(Some(forks));
+        self.update_view(Some(&lock(forks)));
+        Ok(())
+    }
+
+    async fn save_fork(
+        &self,
+        forks: &Forks,
+        token: Token,
+        records: Vec<Bytes>,
+    ) -> Result<Fork, SinkError> {
+        let forks = Arc::clone(forks);
+        let save = move |disk: &dyn Disk| lock(&forks).save(disk, token, &records);
+        self.with_disk(save).await?.map_err(SinkError::Fork)
+    }
+
+    async fn save_start(&self, start: &LogStart, path: &Path) -> Result<(), SinkError> {
+        let (start, path) = (start.clone(), path.to_owned());
+        Ok(self.with_disk(move |disk| start.write(disk, &path)).await?.map_err(LogError::from)?)
+    }
+
+    async fn delete_segments_before(&self, start: LogStart) -> Result<(), SinkError> {
+        let log = Arc::clone(&self.log);
+        self.run_blocking(move || log.delete_segments_before(&start))
+            .await?
+            .map_err(LogError::from)?;
         Ok(())
     }
 
@@ -773,6 +800,14 @@ impl Inner {
     ) -> Result<T, SinkError> {
         let store = Arc::clone(&self.store);
         self.run_blocking(move || query(&mut *lock(&store))).await
+    }
+
+    async fn with_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk) -> T + Send + 'static,
+    ) -> Result<T, SinkError> {
+        let disk = Arc::clone(&self.platform.disk);
+        self.run_blocking(move || work(&*disk)).await
     }
 
     async fn run_blocking<T: Send + 'static>(

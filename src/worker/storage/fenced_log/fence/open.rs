@@ -141,7 +141,10 @@ impl Sink {
             log_dir: config.dir.join("log"),
             store,
             validate_record,
-            gate: tokio::sync::Mutex::new(GateState { forks, late_record: None }),
+            gate: tokio::sync::Mutex::new(GateState {
+                forks: Arc::new(forks.into()),
+                late_record: None,
+            }),
             view: watch::Sender::new(view),
             store_error: Mutex::default(),
             start_path: tokio::sync::Mutex::new(start),

@@ -3,13 +3,13 @@
 
 use super::catch_up::catch_up;
 use super::{Inner, Sink, SinkError, stored_proofs};
-use crate::storage::fenced_log::log::LogError;
 use crate::storage::fenced_log::start::LogStart;
 use crate::storage::fenced_log::store::{Store, StoreError, StoreFault};
 use crate::storage::findings::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::boxed;
+use cryptorun_platform::disk::Disk;
 use cryptorun_platform::lock;
 use std::sync::{Arc, Mutex};
 
@@ -91,9 +91,13 @@ impl Sink {
         damage.inspect(|cause| self.0.findings.found(StoredPart::BatchLog, cause));
         self.run_to_completion(|inner| async move {
             let (gate, disk) = (inner.lock_gate().await?, inner.platform.disk.as_ref());
-            gate.forks.scrub(disk, &inner.findings).map_err(SinkError::Fork)?;
+            let (forks, findings) = (Arc::clone(&gate.forks), inner.findings.clone());
+            let scrub = move |disk: &dyn Disk| lock(&forks).scrub(disk, &findings);
+            inner.with_disk(scrub).await?.map_err(SinkError::Fork)?;
             let path = inner.start_path.lock().await;
-            let start = LogStart::read(disk, &path).map_err(|error| error.to_string());
+            let file = path.clone();
+            let start = inner.with_disk(move |disk| LogStart::read(disk, &file)).await?;
+            let start = start.map_err(|error| error.to_string());
             let is_missing = |start| start == LogStart::default() && inner.log.is_shortened();
             let missing = || format!("{} is missing", disk.display_path(&path).display());
             if let Some(cause) = start.map_or_else(Some, |it| is_missing(it).then(missing)) {
@@ -110,9 +114,9 @@ impl Sink {
             if inner.with_store(settle).await?? {
                 inner.ensure_writable()?;
                 let start = inner.log.rewrite().await?;
-                start.write(disk, &path).map_err(LogError::from)?;
+                inner.save_start(&start, &path).await?;
                 inner.log.finish_rewrite(&start);
-                inner.log.delete_segments_before(&start).map_err(LogError::from)?;
+                inner.delete_segments_before(start).await?;
                 inner.findings.record_repair(StoredPart::BatchLog, "wrote its records again");
             }
             Ok(())

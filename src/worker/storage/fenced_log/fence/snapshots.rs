@@ -2,7 +2,7 @@
 
 use super::{Inner, Sink, SinkError};
 use crate::storage::fenced_log::fork;
-use crate::storage::fenced_log::log::{ChainError, LogError};
+use crate::storage::fenced_log::log::ChainError;
 use crate::storage::fenced_log::record::BatchHeader;
 use crate::storage::fenced_log::store::{RowPage, RowSnapshot, StoreError};
 use bytes::Bytes;
@@ -107,7 +107,7 @@ impl Inner {
         self.with_store(move |store| store.finish_staging(at)).await??;
         let start = self.log.start_after(at, last, count).await?;
         let path = self.start_path.lock().await;
-        start.write(self.platform.disk.as_ref(), &path).map_err(LogError::from)?;
+        self.save_start(&start, &path).await?;
         self.log.resume_from(start);
         self.catch_up().await
     }
