@@ -6,7 +6,8 @@
 //! Invariants:
 //!  1. No append or snapshot that contradicts a committed entry reaches openraft.
 //!  2. Two nodes that are known to differ exchange no vote, entry or read index. So at most one of them has a quorum.
-//!  3. A node that differs from most voters takes part in no quorum, also after a restart, while its marker file exists.
+//!  3. A node that differs from most voters takes part in no quorum, also after a restart, until its marker is
+//!     deleted.
 
 use crate::codec::rpc::AppendRequest;
 use crate::codec::snapshot::AppliedState;

@@ -3,9 +3,9 @@
 //!
 //! A new leader first applies its own first entry. By then everything that earlier leaders committed is applied, so the
 //! state machine's time is the highest timestamp so far. The leader takes that time as its base, adds [part of the
-//! election's duration](counted_election_time), and advances the result with its own [clock](LeaderClock), read after the
-//! base was taken. So `LogTime` never runs ahead of real time by more than the clock's rate error, and a long period
-//! without a leader does not count.
+//! election's duration](counted_election_time), and advances the result with its own [clock](LeaderClock), read after
+//! the base was taken. So `LogTime` never runs ahead of real time by more than the clock's rate error, and a long
+//! period without a leader does not count.
 //!
 //! Nor does the time that a commit takes beyond [its allowance](commit_allowance): holders cannot renew then.
 //!

@@ -59,9 +59,10 @@ struct State {
     checked_peers: BTreeSet<u64>,
     /// Each peer's number of synced batches.
     peer_synced_batches: BTreeMap<u64, u64>,
-    /// What each peer said about itself, and when.
+    /// Each peer's last report about itself, and when it arrived.
     reports: BTreeMap<u64, (PeerReport, Instant)>,
     has_quorum: bool,
+    voters: BTreeSet<u64>,
     /// A log index that a peer had applied before this node, and when the peer reported it. Used to detect that this
     /// node lags.
     peer_applied_ahead: Option<(u64, Instant)>,
@@ -108,7 +109,7 @@ impl Recovery {
             Some(RECOVERING_SENTINEL) => Phase::Fenced,
             _ => Phase::Normal,
         };
-        let (checked_peers, reports) = Default::default();
+        let (checked_peers, reports, voters) = Default::default();
         Self {
             id,
             synced_batches_at_start: log.segments().synced_batches(),
@@ -123,6 +124,7 @@ impl Recovery {
                 peer_synced_batches,
                 reports,
                 has_quorum: false,
+                voters,
                 peer_applied_ahead: None,
             }),
         }
@@ -262,12 +264,10 @@ impl Recovery {
     /// Compares, once for each peer, the batch count that the peer remembers with the count at this node's start.
     fn check_batch_count(&self, peer: u64, remembered: u64) {
         let mut state = lock(&self.state);
-        // If the peer differs, the restore has already done its harm. This node is then needed for a quorum, and a
-        // leader that waited for the peer to confirm it would wait forever.
         if state.checked_peers.insert(peer)
             && state.phase == Phase::Normal
             && remembered > self.synced_batches_at_start
-            && self.divergence.allows(peer)
+            && !self.is_needed_for_a_quorum(&state)
         {
             tracing::warn!(
                 peer,
@@ -277,6 +277,14 @@ impl Recovery {
             );
             state.phase = Phase::Fenced;
         }
+    }
+
+    /// Returns whether so many voters differ from this node that the rest cannot confirm a leader without it. A restored
+    /// node would then wait forever. If its vote loses committed entries, the differing voters report that.
+    fn is_needed_for_a_quorum(&self, state: &State) -> bool {
+        let differing = self.divergence.differing_peers();
+        let others = state.voters.difference(&differing).filter(|id| **id != self.id);
+        !state.voters.is_disjoint(&differing) && others.count() * 2 <= state.voters.len()
     }
 
     fn receive(&self, peer: u64, message: &Progress) {
@@ -359,14 +367,13 @@ pub(crate) async fn run(node: Arc<Inner>) {
             recovery.persist_batch_counts();
         }
         let wants_floor = phase == Phase::Fenced;
-        let peers = peers_of(&node);
+        let (peers, voters) = (peers_of(&node), node.members.borrow().voters.clone());
+        lock(&recovery.state).voters.clone_from(&voters);
         let floors = join_all(peers.iter().map(|peer| recovery.exchange(*peer, wants_floor))).await;
-        let voters = node.members.borrow().voters.clone();
         recovery.divergence.update(&peers, &voters).await;
+        let is_needed = recovery.is_needed_for_a_quorum(&lock(&recovery.state));
         match phase {
-            // The node voted before the restore was detected, and the witness now differs. As in
-            // `check_batch_count`, no leader could be confirmed without this node.
-            Phase::Fenced if !recovery.divergence.differing_peers().is_empty() => {
+            Phase::Fenced | Phase::CatchingUp(_) if is_needed => {
                 lock(&recovery.state).phase = Phase::Recovered;
             }
             Phase::Fenced => {

@@ -21,16 +21,20 @@ pub(crate) async fn run(node: Arc<Inner>) {
             None => tracing::info!("log writes are fast again"),
         }
         let is_hung = condition == Some(NodeCondition::DiskHung);
-        let is_unfit = is_hung || node.divergence.is_outvoted();
+        let is_leader = node.raft.server_metrics().borrow_watched().current_leader == Some(node.id);
+        // Like a new leader, one that resumes must first apply what it has proposed.
+        let is_resuming = is_leader && *node.is_unfit.borrow() && has_unapplied_entries(&node);
+        let is_unfit = is_hung || is_resuming || node.divergence.is_outvoted();
         node.is_unfit.send_if_modified(|known| std::mem::replace(known, is_unfit) != is_unfit);
-        if node.raft.server_metrics().borrow_watched().current_leader != Some(node.id) {
+        if !is_leader {
             continue;
         }
         let cause = if is_hung {
             "its disk hangs"
         } else if node.no_space().is_some() {
             "its disk is full"
-        } else if node.clock.is_host_wrong() {
+        } else if node.clock.is_host_wrong() && condition.is_none() {
+            // Entries carry the agreed time, so this can wait. An election on slow disks could outlast the leases.
             "its wall clock is wrong"
         } else {
             continue;
@@ -43,4 +47,11 @@ pub(crate) async fn run(node: Arc<Inner>) {
             tokio::time::sleep(node.timing.election_min.to_duration()).await;
         }
     }
+}
+
+fn has_unapplied_entries(node: &Inner) -> bool {
+    node.log
+        .last_and_purged()
+        .0
+        .is_some_and(|last| last.index > *node.machine.inner().applied.borrow())
 }

@@ -347,7 +347,8 @@ impl Inner {
             probe.applied(AppliedEntry { log_id: &log_id, entry, hash, machine });
         }
         if log_id.leader_id.node_id == self.id {
-            self.update_anchor(machine, entry);
+            let has_led = previous.is_some_and(|it| it.leader_id.node_id == self.id);
+            self.update_anchor(machine, entry, has_led);
         }
         let changed = held.machine.last_change() == log_id.index;
         drop(held);
@@ -359,14 +360,16 @@ impl Inner {
     }
 
     /// Sets the anchor of `LogTime` where needed, after an entry that this node appended as leader was applied.
-    fn update_anchor(&self, machine: &Machine, entry: &LogEntry) {
+    /// `has_led` says whether it also appended the entry before.
+    fn update_anchor(&self, machine: &Machine, entry: &LogEntry, has_led: bool) {
         let (leader, applied) = (entry.log_id.leader_id, machine.now().log);
         let anchor = self.log_time_anchor.borrow().filter(|anchor| anchor.leader == leader);
         // Read the clock only after the state machine's time, because `LogTime` may fall behind real time but must not
         // run ahead of it.
         let at = self.clock.boot();
         let base = match (anchor, &entry.payload) {
-            (None, EntryPayload::Blank) => {
+            // If a leader follows itself, no region has failed whose leases should expire sooner.
+            (None, EntryPayload::Blank) if !has_led => {
                 let arrived = self.append_times.of(entry.log_id.index.saturating_sub(1));
                 let election = machine.timing().zip(arrived);
                 applied

@@ -3,7 +3,7 @@
 //! Rates normally stay within the protocol's tolerance. Runs with `Theme::Wild` exceed it, and check only the
 //! guarantees that do not depend on clocks.
 
-use crate::world::World;
+use crate::world::{Theme, World};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::lock;
@@ -40,8 +40,9 @@ impl SimClock {
         let offset_s = 1 + world.random_below(100_000);
         let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0) - 4000;
         // Scripted runs test the diagnosis of bad clocks, so their healthy clocks are as accurate as clocks
-        // synchronized with a time server.
-        let max_offset_ms = if world.theme.is_directed() { 40 } else { 800 };
+        // synchronized with a time server. With slow disks, a leader's wrong clock would be a second fault.
+        let is_accurate = world.theme.is_directed() || world.theme == Theme::SlowNodes;
+        let max_offset_ms = if is_accurate { 40 } else { 800 };
         let wall = i64::try_from(world.random_below(2 * max_offset_ms)).unwrap_or(0)
             - i64::try_from(max_offset_ms).unwrap_or(0);
         Self {

@@ -76,6 +76,29 @@ async fn two_nodes_that_differ_form_no_quorum_and_both_say_so() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restored_node_votes_again_if_the_others_differ_from_each_other() {
+    let (mut cluster, witness, disk) = lose_a_committed_entry(3).await;
+    let leader = cluster.leader().await;
+    let restored = 6 - witness - leader;
+    tokio::time::sleep(secs(3)).await;
+    let image = cluster.nodes[&restored].1.copy();
+    image.crash(CrashSurvival::Nothing);
+    let last = cluster.propose(worker(), open_session(300)).await;
+    tokio::time::sleep(secs(3)).await;
+    let expected = cluster.node(leader).hash_at(last.index).expect("applied");
+    cluster.crash(restored);
+    cluster.start(restored, image.restarted()).await;
+    tokio::time::sleep(secs(20)).await;
+    assert_eq!(cluster.node(restored).condition(), Some(NodeCondition::Restored));
+
+    cluster.start(witness, disk).await;
+    tokio::time::sleep(secs(20)).await;
+    cluster.propose(worker(), open_session(301)).await;
+    assert_eq!(cluster.node(restored).hash_at(last.index), Some(expected));
+    assert_eq!(cluster.node(leader).node_conditions(), [(witness, NodeCondition::Diverged)].into());
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_with_a_hung_disk_resigns_and_is_named() {
     let cluster = Cluster::initialized().await;
     let hung = cluster.leader().await;
@@ -104,6 +127,29 @@ async fn time_in_which_nothing_commits_does_not_count() {
     cluster.start(hung % 3 + 1, disk).await;
     let after = cluster.propose(worker(), open_session(2)).await.stamp.log;
     assert!(after.since(before) < Millis::secs(3), "{before} {after}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_with_a_wrong_clock_resigns_only_once_its_disk_is_fast() {
+    let mut cluster = Cluster::with_profile(Profile::Near).await;
+    cluster.initialize().await;
+    let first = cluster.leader().await;
+    *lock(&cluster.sync_times) = (1..=3).map(|id| (id, Duration::from_millis(650))).collect();
+    let keep_writing = async || {
+        for number in 0..15 {
+            cluster.propose(worker(), open_session(number)).await;
+            tokio::time::sleep(secs(1)).await;
+        }
+        cluster.leader().await
+    };
+    assert_eq!(keep_writing().await, first);
+    let (clock, peers) = (cluster.node(first).clock(), [first % 3 + 1, (first + 1) % 3 + 1]);
+    let agreed = clock.wall() + Millis::secs(60);
+    clock.set_peers(&peers, false);
+    peers.iter().for_each(|peer| clock.record(*peer, agreed, Duration::ZERO));
+    assert_eq!(keep_writing().await, first);
+    lock(&cluster.sync_times).clear();
+    assert_ne!(keep_writing().await, first);
 }
 
 #[tokio::test(start_paused = true)]
