@@ -7,6 +7,7 @@
 //! During a promotion, a worker's status report can enable the next steps. Their commands are proposed as soon as the
 //! report is appended to the log, without waiting for the report to commit (`steps::plan_ahead`).
 
+use crate::grace::GracePeriod;
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
 use cryptorun_core::controller::steps::{due_commands, is_any_promotion_under_way, plan_ahead};
 use cryptorun_core::machine::Machine;
@@ -63,7 +64,7 @@ async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible
     let stopped = |_| LeadershipEnd::Stopped;
     let (mut leadership, mut last_change) = (log.leadership(), log.last_change());
     let mut appended = log.appended();
-    let mut memory = RecentProposals::default();
+    let (mut memory, grace) = (RecentProposals::default(), GracePeriod::begin(log));
     let mut under_way = FuturesUnordered::new();
     loop {
         last_change.mark_unchanged();
@@ -73,7 +74,7 @@ async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible
         let (commands, is_promoting) = read_machine(log, |machine, index| {
             let commands = plan_ahead(machine, index, in_flight.values(), |machine| {
                 let mut commands = all_commands(machine);
-                commands.retain(|command| memory.may_try(command, now));
+                commands.retain(|it| memory.may_try(it, now) && !grace.delays(machine, it));
                 commands
             });
             (commands, is_any_promotion_under_way(machine))

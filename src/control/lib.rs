@@ -12,6 +12,7 @@ pub mod controller;
 pub mod decoders;
 pub mod detector;
 pub mod drivers;
+mod grace;
 pub mod history;
 pub mod http;
 pub mod log;

@@ -75,7 +75,7 @@ async fn deliver_due_notices(service: &Service) {
     let mut busy: BTreeSet<CallKey> = BTreeSet::new();
     let mut in_flight = FuturesUnordered::new();
     let mut last_change = service.log().last_change();
-    let mut incidents = incidents::IncidentTracker::default();
+    let mut incidents = incidents::IncidentTracker::new(service);
     loop {
         // Record incidents first, so that an approval request caused by an incident does not page the operators a
         // second time.

@@ -6,8 +6,8 @@
 //! commits first extends the leases.
 //!
 //! A lease that the cluster stops extending expires on its own. If the cluster stops responding, all leases are dropped
-//! at once, the session is ended, and a new one is opened.
-//! Ending the old session frees its leases without waiting for them to expire.
+//! at once, the session is ended, and a new one is opened. Ending the old session frees its leases without waiting for
+//! them to expire.
 //!
 //! Invariants:
 //!  1. At most one renewal is outstanding, and each of its attempts stays in flight for as long as a lease lasts.

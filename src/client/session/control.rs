@@ -8,8 +8,8 @@ use bytes::Bytes;
 use cryptorun_core::model::refusal::NOT_GRANTED;
 use cryptorun_core::wire::Problem;
 use cryptorun_platform::https::{HttpError, HttpsClient, HttpsRequest, SseStream};
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use hyper::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -183,7 +183,8 @@ impl Caller {
     }
 
     /// Works like [`Self::ask`] with `interval` as its timeout, but accepts the response to an attempt until `limit`.
-    /// So a dead node delays the call briefly, and a slow commit does not fail it.
+    /// It keeps trying the endpoints in turn until each one's first attempt has ended. So neither a dead node nor a
+    /// change of leader delays the call for long, and a slow commit does not fail it.
     pub(crate) async fn ask_patiently<T: DeserializeOwned>(
         &self,
         call: Call,
@@ -191,24 +192,26 @@ impl Caller {
         limit: Duration,
     ) -> Answer<T> {
         let (count, first) = (self.control.endpoints(), self.preferred());
-        let mut untried = (0..count).map(|step| (first + step) % count).peekable();
         let (mut in_flight, mut sent, mut causes) = (FuturesUnordered::new(), false, Vec::new());
-        loop {
-            in_flight.extend(untried.next().map(|at| self.once(at, call.clone(), limit)));
-            let may_overlap = untried.peek().is_some() && interval < limit;
-            tokio::select! {
-                biased;
-                answer = in_flight.next() => match answer {
-                    Some(Answer::NoAnswer(failed)) => {
-                        sent |= failed.sent;
-                        causes.push(failed.what);
-                    }
-                    Some(answer) => return answer,
-                    None => break,
-                },
-                () = tokio::time::sleep(interval), if may_overlap => {}
+        let (mut attempts, mut is_due) = (0, true);
+        while causes.len() < count {
+            if is_due {
+                let (at, is_first) = ((first + attempts) % count, attempts < count);
+                in_flight.push(self.once(at, call.clone(), limit).map(move |it| (is_first, it)));
+                attempts += 1;
             }
+            is_due = tokio::select! {
+                biased;
+                Some((is_first, answer)) = in_flight.next() => {
+                    let Answer::NoAnswer(failed) = answer else { return answer };
+                    sent |= failed.sent;
+                    causes.extend(is_first.then_some(failed.what));
+                    attempts < count
+                }
+                () = tokio::time::sleep(interval), if interval < limit => true,
+            };
         }
+        sent |= !in_flight.is_empty();
         causes.dedup();
         let what = match causes.is_empty() {
             true => "no control endpoint is configured".to_owned(),

@@ -1,5 +1,6 @@
 //! Records the start and the end of incidents while this node leads.
 
+use crate::grace::GracePeriod;
 use crate::log::Proposal;
 use crate::service::Service;
 use cryptorun_core::controller::incident::{LocalView, incidents, open_incident_commands};
@@ -23,13 +24,18 @@ pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
     open_incident_commands(machine, &incidents(machine, &diagnose(machine), local)).is_empty()
 }
 
-#[derive(Default)]
 pub(super) struct IncidentTracker {
+    grace: GracePeriod,
     /// For each recorded open incident that is no longer diagnosed, the time at which it disappeared.
     gone_since: BTreeMap<Name, BootTime>,
 }
 
 impl IncidentTracker {
+    /// Creates the tracker of a leadership that has just begun.
+    pub fn new(service: &Service) -> Self {
+        Self { grace: GracePeriod::begin(service.log()), gone_since: BTreeMap::new() }
+    }
+
     /// Proposes to open new incidents and to close ended ones. A failed proposal is repeated by the next call.
     pub async fn update(&mut self, service: &Service) {
         let (local, now) = (service.local_view(), service.boot_time());
@@ -42,7 +48,9 @@ impl IncidentTracker {
             let open = machine.incidents().iter().filter(|(_, record)| record.ended.is_none());
             let gone: Vec<Name> =
                 open.map(|(subject, _)| subject.clone()).filter(|it| !pages(it)).collect();
-            (open_incident_commands(machine, &found), gone)
+            let mut commands = open_incident_commands(machine, &found);
+            commands.retain(|command| !self.grace.delays(machine, command));
+            (commands, gone)
         });
         self.gone_since.retain(|subject, _| gone.contains(subject));
         for subject in gone {

@@ -412,3 +412,27 @@ async fn paused_scope_is_diagnosed_but_not_failed_over() {
     let (_, seen): (u16, Status) = scenario.world.json(&service, "GET", "/v1/status", "").await;
     assert!(seen.diagnoses.iter().any(|d| d.confirmed), "{:?}", seen.diagnoses);
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_leader_waits_for_a_lost_holder_but_not_for_a_lost_region() {
+    let seconds_until_request = async |is_region_lost: bool, reelect_after: u64| {
+        let mut scenario = Scenario::healthy().await;
+        scenario.workers.remove(0);
+        scenario.down_region = is_region_lost.then_some(EAST);
+        for second in 0..120 {
+            if second == reelect_after {
+                scenario.world.log.reelect().await;
+            }
+            scenario.advance(1).await;
+            if !scenario.status("ana").await.open.is_empty() {
+                return second;
+            }
+        }
+        panic!("no failover was requested");
+    };
+    for (is_region_lost, delay) in [(false, 6..10), (true, 0..1)] {
+        let usual = seconds_until_request(is_region_lost, u64::MAX).await;
+        let later = seconds_until_request(is_region_lost, usual - 2).await;
+        assert!(delay.contains(&(later - usual)), "{usual} s, then {later} s");
+    }
+}

@@ -79,6 +79,13 @@ impl SoloLog {
         self.leadership.send_replace(Leadership { term: 2, leader, ..Leadership::default() });
     }
 
+    /// Ends this node's leadership, and starts another once its tasks have noticed.
+    pub async fn reelect(&self) {
+        let leading = self.leadership.send_replace(Leadership::default());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        self.leadership.send_replace(Leadership { term: leading.term + 1, ..leading });
+    }
+
     /// Sets how long the quorum has been lost. `None` restores it.
     pub fn lose_quorum(&self, since: Option<Millis>) {
         self.state().quorum_lost = since;

@@ -270,8 +270,8 @@ fn venues_that_are_ahead_make_data_older_and_future_data_has_no_age() {
     assert!(state.age_of(node + Millis(2 * hour)) > Millis(hour));
 }
 
-/// A mock cluster whose first node is dead, and whose second takes 2.5 s for a commit.
-struct SlowCluster;
+/// A mock cluster whose first node is dead. Its second has no leader until this time, and takes 2.5 s for a commit.
+struct SlowCluster(tokio::time::Instant);
 
 #[async_trait]
 impl Control for SlowCluster {
@@ -280,6 +280,9 @@ impl Control for SlowCluster {
     }
 
     async fn send(&self, n: usize, _: Call, limit: Duration) -> Result<(u16, Bytes), CallFailed> {
+        if n == 1 && tokio::time::Instant::now() < self.0 {
+            return json(503, &Problem::default());
+        }
         let commit = Duration::from_millis(if n == 0 { 60_000 } else { 2_500 });
         tokio::time::sleep(commit.min(limit)).await;
         if commit < limit {
@@ -296,11 +299,26 @@ impl Control for SlowCluster {
 
 #[tokio::test(start_paused = true)]
 async fn patient_call_passes_a_dead_node_and_waits_for_a_slow_commit() {
-    let (caller, second) = (Caller::new(Arc::new(SlowCluster)), Duration::from_secs(1));
+    let cluster = SlowCluster(tokio::time::Instant::now());
+    let (caller, second) = (Caller::new(Arc::new(cluster)), Duration::from_secs(1));
     assert!(matches!(caller.ask::<usize>(delete("/"), second).await, Answer::NoAnswer(_)));
     let begun = tokio::time::Instant::now();
     assert!(matches!(caller.ask_patiently(delete("/"), second, second * 5).await, Answer::Done(1)));
     assert_eq!(begun.elapsed(), Duration::from_millis(3_500));
+}
+
+#[tokio::test(start_paused = true)]
+async fn patient_call_finds_a_new_leader_while_it_waits_for_a_dead_node() {
+    let (begun, second) = (tokio::time::Instant::now(), Duration::from_secs(1));
+    let caller = Caller::new(Arc::new(SlowCluster(begun + Duration::from_millis(1_500))));
+    assert!(matches!(caller.ask_patiently(delete("/"), second, second * 9).await, Answer::Done(1)));
+    assert_eq!(begun.elapsed(), Duration::from_millis(5_500));
+
+    let begun = tokio::time::Instant::now();
+    let caller = Caller::new(Arc::new(SlowCluster(begun + second * 60)));
+    let answer = caller.ask_patiently::<usize>(delete("/"), second, second * 5).await;
+    assert!(matches!(answer, Answer::NoAnswer(_)));
+    assert_eq!(begun.elapsed(), second * 5);
 }
 
 #[tokio::test(start_paused = true)]

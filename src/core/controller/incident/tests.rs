@@ -150,3 +150,19 @@ fn conditions_of_nodes_are_named_and_divergence_pages() {
         ["nodes_diverged Page", "node_disk_hung Ticket"]
     );
 }
+
+#[test]
+fn slow_commits_page_once_a_holder_keeps_losing_its_lease() {
+    let mut world = world();
+    world.advance(Millis::secs(6));
+    let conditions = [(2, NodeCondition::DiskSlow), (3, NodeCondition::DiskSlow)].into();
+    let local = LocalView { region: EAST.into(), wall: world.wall(), conditions };
+    for expected in [Severity::Ticket, Severity::Ticket, Severity::Page] {
+        let found = incidents(&world.machine, &diagnose(&world.machine), &local);
+        let [only] = &found[..] else { panic!("{found:?}") };
+        assert_eq!((only.cause.as_str(), only.severity), ("commits_slow", expected));
+        world.end_session(world.scope().lease.as_ref().unwrap().holder.clone());
+        world.advance(Millis::secs(8));
+        assert_eq!(world.holder(), Some(EAST.into()));
+    }
+}
