@@ -15,6 +15,7 @@ use crate::error::RaftStartError;
 use crate::lineage::HistoryEnd;
 use crate::log_store::LogStore;
 use crate::state_machine::StateMachine;
+use crate::types::LogId;
 use cryptorun_platform::disk::{self, Disk};
 use cryptorun_platform::lock;
 use std::collections::BTreeSet;
@@ -116,6 +117,16 @@ impl Divergence {
             self.record_difference(peer, own.id.index);
         }
         self.allows(peer)
+    }
+
+    /// Returns whether a read may be served after applying up to the index of `id`, an entry that its leader has just
+    /// confirmed. A longer history that contradicts the leader's reaches that index without receiving any entry.
+    pub fn admits_read(&self, id: LogId) -> bool {
+        let leader = id.leader_id.node_id;
+        if self.machine.inner().with_applied_state(|own| own.lineage.contradicts(id, None)) {
+            self.record_difference(leader, id.index);
+        }
+        self.allows(leader)
     }
 
     /// Records that the histories of this node and `peer` differ at or before `index`.

@@ -1,7 +1,7 @@
 //! Linearizable, lease and stale reads, each of which reports its freshness.
 //!
 //! - Linearizable: the leader confirms its leadership with a round of heartbeats, and returns the index that a reader
-//!   must have applied. A follower requests that index and waits for it.
+//!   must have applied. A follower requests that index, waits for it, and checks that it has the same entry there.
 //! - Lease: the leader relies on acknowledgements younger than four fifths of its lease. The rest is a margin for clock
 //!   drift, and covers two hosts that slew their clocks by 11 % in opposite directions.
 //! - Stale: the local state, with its age.
@@ -11,6 +11,7 @@ use crate::error::RaftReadError;
 use crate::network::lane;
 use crate::node::{Inner, Node};
 use crate::types::TypeConfig;
+use crate::types::{LeaderId, LogId};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Consistency;
 use cryptorun_platform::boxed;
@@ -72,6 +73,12 @@ impl Node {
             _ => self.0.confirm_leadership(lease).await?,
         };
         self.wait_applied(index, self.0.read_timeout()).await?;
+        if let Some(node_id) = now.leader.filter(|id| *id != self.0.id) {
+            let id = LogId { leader_id: LeaderId { term, node_id }, index };
+            if !self.0.divergence.admits_read(id) {
+                return Err(RaftReadError::NoLeader);
+            }
+        }
         let leader = self.0.leadership.borrow().leader;
         Ok(ReadInfo { index, term, leader, age: Millis::ZERO })
     }

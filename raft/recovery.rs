@@ -279,10 +279,13 @@ impl Recovery {
         }
     }
 
-    /// Returns whether so many voters differ from this node that the rest cannot confirm a leader without it. A restored
-    /// node would then wait forever. If its vote loses committed entries, the differing voters report that.
+    /// Returns whether so many voters differ, from this node or from each other, that the rest cannot confirm a leader.
+    /// A restored node would then wait forever. If its vote loses committed entries, the differing voters report that.
     fn is_needed_for_a_quorum(&self, state: &State) -> bool {
-        let differing = self.divergence.differing_peers();
+        let mut differing = self.divergence.differing_peers();
+        let reports = state.recent_reports();
+        let diverged = reports.filter(|(_, it)| it.condition == Some(NodeCondition::Diverged));
+        differing.extend(diverged.map(|(peer, _)| peer));
         let others = state.voters.difference(&differing).filter(|id| **id != self.id);
         !state.voters.is_disjoint(&differing) && others.count() * 2 <= state.voters.len()
     }

@@ -80,6 +80,18 @@ fn invariants_hold_in_regression_seeds() {
     assert_seeds_pass(49..50, options);
 }
 
+/// Runs seeds that once exposed a bug in handling sick nodes.
+#[test]
+fn invariants_hold_in_regression_seeds_with_sick_nodes() {
+    let with = |theme| Options { theme: Some(theme), ..Options::default() };
+    // A returning witness served a read, because its longer history had passed the new leader's read index.
+    assert_seeds_pass(3154..3155, with(Theme::LateRestore));
+    // A restored node waited for a leader, which the other two could not confirm because they differed.
+    assert_seeds_pass(3577..3578, with(Theme::LateRestore));
+    // After several elections, a scope left a holder that had had no time to return.
+    assert_seeds_pass(1192..1193, with(Theme::SickNodes));
+}
+
 #[test]
 fn a_seed_repeats_bit_for_bit() {
     for signing in [Signing::Off, Signing::On] {

@@ -131,7 +131,7 @@ async fn time_in_which_nothing_commits_does_not_count() {
 
 #[tokio::test(start_paused = true)]
 async fn leader_with_a_wrong_clock_resigns_only_once_its_disk_is_fast() {
-    let mut cluster = Cluster::with_profile(Profile::Near).await;
+    let cluster = Cluster::with_profile(Profile::Near).await;
     cluster.initialize().await;
     let first = cluster.leader().await;
     *lock(&cluster.sync_times) = (1..=3).map(|id| (id, Duration::from_millis(650))).collect();

@@ -60,9 +60,12 @@ impl Invariant for HistoriesApart {
                 self.last_served.insert(*node, *began);
                 for (pair, (met, index)) in &self.meetings {
                     if pair.iter().all(|node| self.last_served.get(node) > Some(met)) {
-                        return Err(format!(
+                        let text = format!(
                             "{pair:?} differ at {index}, met at {met:?}, and both served since"
-                        ));
+                        );
+                        self.meetings.clear();
+                        self.last_served.clear();
+                        return Err(text);
                     }
                 }
             }
