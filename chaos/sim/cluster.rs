@@ -15,6 +15,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::scope::{Mode, PartitionWrites, Phase, ScopeId, ScopePolicy, Tier};
+use cryptorun_core::model::users::Actor;
 use cryptorun_core::model::users::{Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, Profile, Timing};
@@ -438,9 +439,7 @@ impl Cluster {
                 }
                 self.start(end).await;
             }
-            // A holder that lost its disk does not get its lease back automatically. The controller requests a
-            // promotion, which users must approve.
-            if self.has_lost_a_disk() && self.awaits_approval() {
+            if self.awaits_users() {
                 workload::resolve_open_requests(&world).await;
             }
             if round % 5 == 0 && self.has_converged() {
@@ -451,9 +450,14 @@ impl Cluster {
         world.record_violation(format!("converges: {}", self.describe_divergence()));
     }
 
-    fn awaits_approval(&self) -> bool {
-        let is_waiting =
-            |machine: &Machine| machine.promotions().values().any(|it| it.state == State::Waiting);
+    /// Returns whether a promotion waits that users are expected to decide. That is one of their own, which they cannot
+    /// decide while a sync still hangs, or the controller's request for a holder that lost its disk.
+    fn awaits_users(&self) -> bool {
+        let has_lost_a_disk = self.has_lost_a_disk();
+        let is_waiting = |machine: &Machine| {
+            let mut waiting = machine.promotions().values().filter(|it| it.state == State::Waiting);
+            waiting.any(|it| has_lost_a_disk || it.requester != Actor::Controller)
+        };
         self.query_leader(is_waiting) == Some(true)
     }
 
