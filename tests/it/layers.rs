@@ -60,6 +60,7 @@ const CONTROL_LAYERS: &[&str] = &[
     "service",
     "peer_server",
     "http",
+    "grace",
     "controller",
     "detector",
     "notifier",
