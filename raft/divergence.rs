@@ -9,13 +9,13 @@
 //!  3. A node that differs from most voters takes part in no quorum, also after a restart, until its marker is
 //!     deleted.
 
-use crate::codec::rpc::AppendRequest;
+use crate::codec::rpc::{AppendRequest, ReadFrom};
 use crate::codec::snapshot::AppliedState;
 use crate::error::RaftStartError;
 use crate::lineage::HistoryEnd;
 use crate::log_store::LogStore;
 use crate::state_machine::StateMachine;
-use crate::types::LogId;
+use crate::types::{LeaderId, LogId};
 use cryptorun_platform::disk::{self, Disk};
 use cryptorun_platform::lock;
 use std::collections::BTreeSet;
@@ -119,11 +119,12 @@ impl Divergence {
         self.allows(peer)
     }
 
-    /// Returns whether a read may be served after applying up to the index of `id`, an entry that its leader has just
-    /// confirmed. A longer history that contradicts the leader's reaches that index without receiving any entry.
-    pub fn admits_read(&self, id: LogId) -> bool {
-        let leader = id.leader_id.node_id;
-        if self.machine.inner().with_applied_state(|own| own.lineage.contradicts(id, None)) {
+    /// Returns whether a read may be served after applying up to the index that `leader` has just confirmed. A longer
+    /// history that contradicts the leader's reaches that index without receiving any entry.
+    pub fn admits_read(&self, leader: u64, from: ReadFrom) -> bool {
+        let ReadFrom { index, term, leadership } = from;
+        let id = LogId { leader_id: LeaderId { term, node_id: leader }, index };
+        if self.machine.inner().with_applied_state(|own| own.lineage.contradicts(id, leadership)) {
             self.record_difference(leader, id.index);
         }
         self.allows(leader)

@@ -44,10 +44,15 @@ impl Lineage {
         }
     }
 
+    /// Returns the beginning of the leadership that appended the applied entry at `index`, unless it is forgotten.
+    pub fn leadership_at(&self, index: u64) -> Option<LeadershipStart> {
+        self.0.iter().rev().find(|it| it.first.index <= index).copied()
+    }
+
     /// Returns whether this history, which must reach the index of `id`, provably has another entry there.
     /// `leadership` is the beginning of that entry's leadership in the other history.
     pub fn contradicts(&self, id: LogId, leadership: Option<LeadershipStart>) -> bool {
-        let Some(own) = self.0.iter().rev().find(|it| it.first.index <= id.index) else {
+        let Some(own) = self.leadership_at(id.index) else {
             return self.0.front().is_some_and(|next| next.first.leader_id <= id.leader_id);
         };
         let differs = |other: LeadershipStart| {

@@ -6,12 +6,11 @@
 //!   drift, and covers two hosts that slew their clocks by 11 % in opposite directions.
 //! - Stale: the local state, with its age.
 
-use crate::codec::rpc;
+use crate::codec::rpc::{self, ReadFrom};
 use crate::error::RaftReadError;
 use crate::network::lane;
 use crate::node::{Inner, Node};
 use crate::types::TypeConfig;
-use crate::types::{LeaderId, LogId};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Consistency;
 use cryptorun_platform::boxed;
@@ -63,31 +62,46 @@ impl Node {
         }
     }
 
+    /// Answers a follower's request for a read index.
+    pub(crate) async fn read_index_for(
+        &self,
+        follower: u64,
+        lease: bool,
+    ) -> Result<ReadFrom, RaftReadError> {
+        let (index, term) = self.read_as_leader(lease).await?;
+        let own = self.0.machine.inner().with_applied_state(|it| it.lineage.leadership_at(index));
+        let leadership = own.filter(|_| self.0.recovery.has_current_program(follower));
+        Ok(ReadFrom { index, term, leadership })
+    }
+
     async fn read_confirmed(&self, lease: bool) -> Result<ReadInfo, RaftReadError> {
         let now = *self.0.leadership.borrow();
         let (index, term) = match now.leader {
             Some(leader) if !self.0.divergence.allows(leader) => {
                 return Err(RaftReadError::NoLeader);
             }
-            Some(leader) if leader != self.0.id => self.request_read_index(leader, lease).await?,
-            _ => self.0.confirm_leadership(lease).await?,
+            Some(leader) if leader != self.0.id => self.read_as_follower(leader, lease).await?,
+            _ => self.read_as_leader(lease).await?,
         };
-        self.wait_applied(index, self.0.read_timeout()).await?;
-        if let Some(node_id) = now.leader.filter(|id| *id != self.0.id) {
-            let id = LogId { leader_id: LeaderId { term, node_id }, index };
-            if !self.0.divergence.admits_read(id) {
-                return Err(RaftReadError::NoLeader);
-            }
-        }
         let leader = self.0.leadership.borrow().leader;
         Ok(ReadInfo { index, term, leader, age: Millis::ZERO })
     }
 
-    async fn request_read_index(
+    async fn read_as_leader(&self, lease: bool) -> Result<(u64, u64), RaftReadError> {
+        let (index, term) = self.0.confirm_leadership(lease).await?;
+        self.wait_applied(index, self.0.read_timeout()).await?;
+        Ok((index, term))
+    }
+
+    async fn read_as_follower(
         &self,
         leader: u64,
         lease: bool,
     ) -> Result<(u64, u64), RaftReadError> {
+        // A node that has just started knows its leader from its stored vote, before they have compared histories.
+        if !self.0.recovery.check_for_restore_with(leader).await {
+            return Err(RaftReadError::NoLeader);
+        }
         let refused = |_| RaftReadError::NoQuorum;
         let body = rpc::encode_read_index(lease).map_err(refused)?;
         let ttl = self.0.read_timeout();
@@ -97,6 +111,10 @@ impl Node {
             CallError::TimedOut | CallError::Refused(_) => RaftReadError::NoQuorum,
         })?;
         let from = rpc::decode_read_index_reply(&response).map_err(refused)?;
+        self.wait_applied(from.index, ttl).await?;
+        if !self.0.divergence.admits_read(leader, from) {
+            return Err(RaftReadError::NoLeader);
+        }
         Ok((from.index, from.term))
     }
 

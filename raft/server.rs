@@ -5,10 +5,10 @@
 //! of the receive buffer.
 
 use crate::codec::frame::FrameKind;
-use crate::codec::rpc::{self, Chunk, ChunkReply, ReadFrom};
+use crate::codec::rpc::{self, Chunk, ChunkReply};
 use crate::disk_id::WrongDisk;
 use crate::network::lane;
-use crate::node::Inner;
+use crate::node::{Inner, Node};
 use crate::types::{SnapshotOf, Vote};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -177,9 +177,8 @@ impl PeerHandler for PeerService {
             }
             lane::READ_INDEX => {
                 let lease = rpc::decode_read_index(&body).map_err(to_service_error)?;
-                let (index, term) =
-                    self.node.confirm_leadership(lease).await.map_err(to_service_error)?;
-                rpc::encode_read_index_reply(ReadFrom { index, term })
+                let reply = Node(self.node.clone()).read_index_for(from, lease).await;
+                rpc::encode_read_index_reply(reply.map_err(to_service_error)?)
             }
             lane::PROGRESS => {
                 let request = rpc::decode_progress(&body).map_err(to_service_error)?;

@@ -86,6 +86,9 @@ fn invariants_hold_in_regression_seeds_with_sick_nodes() {
     let with = |theme| Options { theme: Some(theme), ..Options::default() };
     // A returning witness served a read, because its longer history had passed the new leader's read index.
     assert_seeds_pass(3154..3155, with(Theme::LateRestore));
+    // The same, where the restored node had won the witness's last term a second time.
+    assert_seeds_pass(3645..3646, with(Theme::LateRestore));
+    assert_seeds_pass(3933..3934, with(Theme::LateRestore));
     // A restored node waited for a leader, which the other two could not confirm because they differed.
     assert_seeds_pass(3577..3578, with(Theme::LateRestore));
     // After several elections, a scope left a holder that had had no time to return.

@@ -7,7 +7,7 @@ use super::log::{
 };
 use super::snapshot::{get_leadership_start, put_leadership_start};
 use super::{MESSAGE_MAX, get, put};
-use crate::lineage::HistoryEnd;
+use crate::lineage::{HistoryEnd, LeadershipStart};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::node_condition::NodeCondition;
@@ -53,6 +53,8 @@ pub(crate) enum ChunkReply {
 pub(crate) struct ReadFrom {
     pub index: u64,
     pub term: u64,
+    /// The beginning of that term's leadership. `None` in a message from or to a program of cluster version 5.
+    pub leadership: Option<LeadershipStart>,
 }
 
 /// The message with which nodes detect a restored disk ([`crate::recovery`]) and tell each other their condition.
@@ -308,14 +310,22 @@ pub(crate) fn decode_read_index(bytes: &[u8]) -> Result<bool, RaftCodecError> {
 }
 
 pub(crate) fn encode_read_index_reply(reply: ReadFrom) -> Result<Vec<u8>, RaftCodecError> {
-    let body = [reply.index.to_le_bytes(), reply.term.to_le_bytes()].concat();
-    frame::wrap(FrameKind::ReadIndexResponse, VERSION, &body)
+    let version = frame::extensible_version(reply.leadership.is_some());
+    frame::frame(FrameKind::ReadIndexResponse, version, |out| {
+        out.extend_from_slice(&reply.index.to_le_bytes());
+        out.extend_from_slice(&reply.term.to_le_bytes());
+        reply.leadership.inspect(|start| put_leadership_start(out, start));
+        Ok(())
+    })
 }
 
 pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ReadFrom, RaftCodecError> {
-    decode_message(bytes, FrameKind::ReadIndexResponse, |fields| {
-        Ok(ReadFrom { index: fields.u64()?, term: fields.u64()? })
-    })
+    let (body, has_leadership) = frame::open_extensible(bytes, FrameKind::ReadIndexResponse)?;
+    let mut fields = FieldReader(body);
+    let (index, term) = (fields.u64()?, fields.u64()?);
+    let leadership = has_leadership.then(|| get_leadership_start(&mut fields)).transpose()?;
+    fields.ensure_fully_read()?;
+    Ok(ReadFrom { index, term, leadership })
 }
 
 pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecError> {

@@ -362,6 +362,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         is_outvoted: true,
         has_quorum: false,
     });
+    let read_from = |leadership| ReadFrom { index: 9, term: 4, leadership };
     let conflict = |hint| Err(AppendError::Conflict { log_id: id(3, 9), hint });
     let mut machine = Machine::default();
     samples::records().into_iter().for_each(|record| machine.load(record));
@@ -408,7 +409,8 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("transferred changed", rpc::encode_transfer_reply(&Err(changed))),
         ("transferred unflushed", rpc::encode_transfer_reply(&Err(unflushed))),
         ("read index", rpc::encode_read_index(true)),
-        ("read from", rpc::encode_read_index_reply(ReadFrom { index: 9, term: 4 })),
+        ("read from", rpc::encode_read_index_reply(read_from(None))),
+        ("read from with leadership", rpc::encode_read_index_reply(read_from(Some(starts[0])))),
         ("audit fetch", rpc::encode_audit_fetch(5, 100)),
         ("audit bodies", rpc::encode_audit_entries(&audited)),
         ("forward", rpc::encode_opaque(FrameKind::Forward, b"opaque")),
