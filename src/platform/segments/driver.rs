@@ -335,19 +335,25 @@ impl SharedLogState {
             if first >= last {
                 return Ok(removed);
             }
-            match self.disk.remove(&self.dir.join(file_name(first))) {
-                // An earlier call removed the file but failed to sync the directory.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                other => other?,
-            }
-            let kept = self.dir.join(damaged_file_name(first));
-            if self.disk.exists(&kept)? {
-                self.disk.remove(&kept)?;
-            }
-            self.disk.sync_dir(&self.dir)?;
-            self.view().segments.remove(&first);
+            // Unlist the segment first. Otherwise a reader would take the missing file for damage, and its repair would
+            // wait for the sync.
+            let listed = self.view().segments.remove_entry(&first);
+            self.remove_files(first).inspect_err(|_| self.view().segments.extend(listed))?;
             removed += 1;
         }
+    }
+
+    fn remove_files(&self, segment: u64) -> io::Result<()> {
+        match self.disk.remove(&self.dir.join(file_name(segment))) {
+            // An earlier call removed the file but failed to sync the directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            other => other?,
+        }
+        let kept = self.dir.join(damaged_file_name(segment));
+        if self.disk.exists(&kept)? {
+            self.disk.remove(&kept)?;
+        }
+        self.disk.sync_dir(&self.dir)
     }
 
     pub fn repair(&self, number: u64, filler_kind: u8) -> io::Result<Option<RepairedSegment>> {

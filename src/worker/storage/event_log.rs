@@ -152,8 +152,8 @@ struct Inner {
     events_appended: Notify,
     /// Notified when space may have been freed.
     space_freed: Notify,
-    /// Held by the thread that deletes expired segments.
-    deletion: Arc<tokio::sync::Mutex<()>>,
+    /// While segments are being deleted, the oldest one that will remain.
+    deleting_below: Mutex<Option<u64>>,
     findings: Findings,
     /// Set if damage to the log may have destroyed trades that `coverage.json` still lists as received.
     has_lost_events: AtomicBool,
@@ -210,7 +210,7 @@ impl EventLog {
             status: Mutex::default(),
             events_appended: Notify::new(),
             space_freed: Notify::new(),
-            deletion: Arc::default(),
+            deleting_below: Mutex::default(),
             findings,
             has_lost_events: AtomicBool::new(has_lost_events),
         };
@@ -229,7 +229,7 @@ impl EventLog {
         mut on_event: impl FnMut(FeedEvent),
     ) -> Result<(), EventLogError> {
         let log = self.inner.log();
-        let segment = log.end().segment.saturating_sub(1).max(log.first_segment());
+        let segment = log.end().segment.saturating_sub(1).max(self.first_segment());
         let mut at = LogOffset { segment, offset: 0 };
         loop {
             let (events, next) = self.read(at)?;
@@ -244,24 +244,25 @@ impl EventLog {
     /// Returns the offset from which to read a source's trades from `id` onward, as far as they are retained.
     pub fn start_offset_for(&self, source: &Source, id: u64) -> LogOffset {
         let segment = lock(&self.inner.segment_starts).start_segment_for(source, id);
-        LogOffset { segment: segment.max(self.inner.log().first_segment()), offset: 0 }
+        LogOffset { segment: segment.max(self.first_segment()), offset: 0 }
     }
 
     /// Returns the number of the oldest segment that is kept.
     pub fn first_segment(&self) -> u64 {
-        self.inner.log().first_segment()
+        let deleting_below = lock(&self.inner.deleting_below).unwrap_or_default();
+        self.inner.log().first_segment().max(deleting_below)
     }
 
     /// Returns, for each source, a trade id such that the log has not deleted any later trade. The map is empty if no
     /// segment was ever deleted. Blocks.
     pub fn retained_after_ids(&self) -> Result<BTreeMap<Source, u64>, EventLogError> {
-        let log = self.inner.log();
-        if log.first_segment() == 0 {
+        let (log, first) = (self.inner.log(), self.first_segment());
+        if first == 0 {
             return Ok(BTreeMap::new()); // Nothing was ever deleted.
         }
         // The summary at the start of a segment may omit the last batch before it. Use the summary of the second-oldest
         // segment, because a batch omitted there is still stored in the oldest.
-        let segment = (log.first_segment() + 1).min(log.current_segment());
+        let segment = (first + 1).min(log.current_segment());
         let at = LogOffset { segment, offset: 0 };
         let mut before = LogSummary::default();
         for record in self.inner.read(at, 1)? {
@@ -363,7 +364,9 @@ impl EventLog {
         if name.is_empty() || name.len() > usize::from(u8::MAX) {
             return Err(EventLogError::InvalidConsumerName);
         }
-        let at = *lock(&self.inner.summary).acknowledged.entry(name.to_owned()).or_default();
+        let segment = lock(&self.inner.deleting_below).unwrap_or_default();
+        let oldest = LogOffset { segment, offset: 0 };
+        let at = *lock(&self.inner.summary).acknowledged.entry(name.to_owned()).or_insert(oldest);
         Ok(Consumer::new(self.clone(), name, at))
     }
 
@@ -380,7 +383,7 @@ impl EventLog {
         lock(&self.inner.summary).acknowledged.remove(name);
         // The consumer's removal becomes durable when the next segment starts, because each segment begins with a list
         // of the consumers.
-        self.inner.delete_expired();
+        self.inner.delete_acknowledged(self.inner.settings.retention);
     }
 
     /// Flushes pending writes and releases the directory.

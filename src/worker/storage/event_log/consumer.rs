@@ -84,7 +84,7 @@ impl Consumer {
         }
         let fill = |to: &mut Vec<u8>| codec::write_acknowledged(&self.name, next, to);
         inner.log().append(codec::ACKNOWLEDGED, fill, None);
-        inner.delete_expired();
+        inner.delete_acknowledged(inner.settings.retention);
         inner.log_level_change();
     }
 

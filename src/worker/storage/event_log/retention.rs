@@ -25,7 +25,7 @@ impl Inner {
 
     /// Frees space by making the consumers that lag by more than half the size limit skip their oldest events. Does
     /// nothing if all consumers lag that far. Returns whether any consumer was moved.
-    pub(super) fn skip_lagging_consumers(&self) -> bool {
+    pub(super) fn skip_lagging_consumers(self: &Arc<Self>) -> bool {
         let log = self.log();
         let (end, half) = (log.end(), self.settings.bytes_max / 2);
         let segments = half.saturating_sub(end.offset) / self.settings.segment_bytes.max(1);
@@ -52,21 +52,23 @@ impl Inner {
         !behind.is_empty()
     }
 
-    /// Deletes the segments whose retention has ended. A deletion syncs the folder, so it gets a thread of its own: a
-    /// hung disk must not stop the caller's runtime.
-    pub(super) fn delete_expired(self: &Arc<Self>) {
-        let keep = self.settings.retention;
-        if self.first_kept(&self.log(), keep).is_none() {
-            self.space_freed.notify_waiters();
-        } else if !matches!((self.make_writer_mode)(), WriterMode::Thread) {
-            self.delete_acknowledged(keep);
-        } else if let Ok(running) = Arc::clone(&self.deletion).try_lock_owned() {
-            let (inner, thread) = (Arc::clone(self), std::thread::Builder::new());
-            // If the thread does not start, the next acknowledgement tries again.
-            drop(thread.name("retention".to_owned()).spawn(move || {
-                inner.delete_acknowledged(keep);
-                drop(running);
-            }));
+    /// Starts to delete the segments before [`Self::first_kept`]. A deletion syncs the folder, so it runs on a thread
+    /// if the log's writer does: a hung disk must not stop the caller's runtime.
+    pub(super) fn delete_acknowledged(self: &Arc<Self>, keep: Duration) {
+        self.space_freed.notify_waiters();
+        let Some(kept) = self.first_kept(&self.log(), keep) else { return };
+        match &mut *lock(&self.deleting_below) {
+            Some(below) => {
+                *below = kept.max(*below);
+                return;
+            }
+            idle => *idle = Some(kept),
+        }
+        let (inner, thread) = (Arc::clone(self), std::thread::Builder::new());
+        let is_started = matches!((self.make_writer_mode)(), WriterMode::Thread)
+            && thread.name("retention".to_owned()).spawn(move || inner.delete_below(kept)).is_ok();
+        if !is_started {
+            self.delete_below(kept);
         }
     }
 
@@ -88,19 +90,21 @@ impl Inner {
         (kept > first).then_some(kept)
     }
 
-    /// Deletes the segments before [`Self::first_kept`]. Blocks.
-    pub(super) fn delete_acknowledged(&self, keep: Duration) {
-        let log = self.log();
-        if let Some(kept) = self.first_kept(&log, keep) {
-            match log.remove_segments_below(kept) {
+    /// Deletes the segments before `kept`, and those whose deletion is requested in the meantime. Blocks.
+    fn delete_below(&self, mut kept: u64) {
+        loop {
+            match self.log().remove_segments_below(kept) {
                 Ok(_) => lock(&self.segment_starts).forget_below(kept),
                 // The next acknowledgement retries the deletion; correctness does not depend on it.
                 Err(error) => {
                     tracing::warn!(error = &error as &dyn Error, "cannot delete event log segments")
                 }
             }
+            let mut requested = lock(&self.deleting_below);
+            *requested = requested.filter(|below| *below > kept);
+            let Some(next) = *requested else { return };
+            kept = next;
         }
-        self.space_freed.notify_waiters();
     }
 
     /// Counts and logs the unprocessed bytes that a consumer is about to skip by moving to `to`.

@@ -154,6 +154,41 @@ async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
     assert_eq!(resume.last, TradeIdAndTime { id: 1_000, at_us: 1_000_000_000 });
 }
 
+#[tokio::test]
+async fn deletion_on_a_hung_disk_blocks_no_caller_and_overtakes_no_new_consumer() {
+    const DEADLINE: Duration = Duration::from_secs(60);
+    let (disk, clock) = (SimDisk::new(), Arc::new(ManualClock::new(WallTime(0))));
+    let threads: MakeWriterMode = Arc::new(|| WriterMode::Thread);
+    let log = EventLog::open(clock, Arc::new(disk.clone()), settings(), threads).expect("opens");
+    let mut consumer = log.consumer("warm/global").expect("a name");
+    for first in (0..300).step_by(10) {
+        log.append(&trades(first..first + 10)).await.expect("stored");
+    }
+    let logged = poll(&mut consumer);
+    let (middle, late) = (logged[100].next_offset, logged[250].next_offset);
+    let (caller, (done, result)) = (log.clone(), std::sync::mpsc::channel());
+    let mut added = None;
+    // Every other operation on the disk waits for this one.
+    let hang = |_: &mut Vec<u8>| {
+        std::thread::spawn(move || {
+            consumer.acknowledge(middle);
+            consumer.acknowledge(late);
+            drop(done.send(caller.consumer("warm/new").expect("a name")));
+        });
+        added = result.recv_timeout(DEADLINE).ok();
+    };
+    disk.corrupt(&disk.files()[0], hang).expect("a file");
+    let mut added = added.expect("the caller waited for the disk");
+    assert_eq!(added.position().segment, late.segment);
+
+    let deadline = Instant::now() + DEADLINE;
+    while lock(&log.inner.deleting_below).is_some() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(log.inner.log().first_segment(), late.segment);
+    assert!(read_to_end(&mut added).ends_with(&ids(&logged[251..])));
+}
+
 #[tokio::test(start_paused = true)]
 async fn backlog_is_reported_per_consumer() {
     let (_, event_log, mut quick) = new_log(settings());
