@@ -10,8 +10,11 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct LossesReported {
     histories: Histories,
-    /// The state hash at each index, on the first node that applied it.
-    committed: BTreeMap<u64, Hash>,
+    /// The state hash at each index and the entry's term and leader, on the first node that applied it.
+    committed: BTreeMap<u64, (Hash, [u64; 2])>,
+    /// Whether two leaderships have committed at one index. If both entries are blank, the states stay equal, but the
+    /// logs cannot be joined, so an incident is true.
+    do_logs_differ: bool,
     /// The first index at which a node applied something else, and the two hashes.
     conflict: Option<(u64, [Hash; 2])>,
 }
@@ -22,7 +25,10 @@ impl Invariant for LossesReported {
         match event {
             Event::Applied { seen, .. } => {
                 let index = seen.log_id.index;
-                let first = *self.committed.entry(index).or_insert(seen.hash);
+                let leader = [seen.log_id.leader_id.term, seen.log_id.leader_id.node_id];
+                let (first, first_leader) =
+                    *self.committed.entry(index).or_insert((seen.hash, leader));
+                self.do_logs_differ |= first_leader != leader;
                 self.conflict =
                     self.conflict.or((first != seen.hash).then_some((index, [first, seen.hash])));
                 Ok(())
@@ -32,7 +38,7 @@ impl Invariant for LossesReported {
                 let is_reported = open.any(|it| it.opening.cause == "nodes_diverged");
                 let Some((index, hashes)) = self.conflict else {
                     context.tally.add("restore_harmless", 1);
-                    return if is_reported {
+                    return if is_reported && !self.do_logs_differ {
                         Err("nothing was lost, but that is reported".into())
                     } else {
                         Ok(())
