@@ -5,7 +5,7 @@ use crate::Arguments;
 use crate::judge::run_case;
 use crate::runbook::Runbook;
 use crate::verdict::{check, note};
-use crate::world::{LabConfig, RECOVERY_TIMEOUT, TimeShim, World, is_done, is_partitioned};
+use crate::world::{LabConfig, RECOVERY_TIMEOUT, TimeShim, World, fetch_page, is_done};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_lab::demo::DemoOptions;
 use cryptorun_lab::demo::stages::warm_scope;
@@ -15,7 +15,7 @@ use std::time::Duration;
 const NAME: &str = "slow-disk";
 const RUNBOOK: &str = include_str!("../../../../docs/runbooks/slow-disk.md");
 const SYNC_MS: u64 = 650;
-const SLOWER_MS: [u64; 8] = [1000, 1250, 1500, 2000, 2500, 3000, 4000, 5000];
+const SLOWER_MS: [u64; 9] = [800, 1000, 1250, 1500, 2000, 2500, 3000, 4000, 5000];
 const SLOW_FOR: Duration = Duration::from_secs(40);
 const HANG_MS: u64 = 60_000;
 
@@ -100,7 +100,7 @@ async fn hang_holder(world: &World) -> Result {
     // The former holder now tries to save its last records as a fork.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let health = world.site(holder)?.worker_health;
-    let answer = is_partitioned(health, Duration::from_secs(3)).await;
+    let answer = fetch_page(health, "/partition").await;
     check("the worker with the hung disk still responds", answer.is_ok(), format!("{answer:?}"));
     world.heal()?;
     book.follow(&["Verification"]).await
