@@ -60,6 +60,26 @@ async fn contradicted_node_keeps_its_log_and_leaves_the_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn follower_serves_no_read_for_another_leadership_of_the_same_term() {
+    // Both clusters have the same disk ids and log ids, as if the leader had been restored and elected again.
+    let (longer, shorter) = (Cluster::initialized().await, Cluster::of_three().await);
+    shorter.propose(worker(), open_session(0)).await;
+    for number in 1..10 {
+        longer.propose(worker(), open_session(number)).await;
+    }
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    let follower = longer.node(2);
+    let own = follower.read(Consistency::Lease).await.expect("reads");
+    let other = shorter.node(1).read(Consistency::Lease).await.expect("reads");
+    assert_eq!((own.leader, own.term), (other.leader, other.term));
+    assert!(own.index > other.index);
+
+    lock(&longer.services).insert(1, shorter.node(1).service());
+    assert!(follower.read(Consistency::Lease).await.is_err());
+    assert_eq!(follower.0.divergence.differing_peers(), [1].into());
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_nodes_that_differ_form_no_quorum_and_both_say_so() {
     let (mut cluster, witness, disk) = lose_a_committed_entry(3).await;
     let leader = cluster.leader().await;
