@@ -15,7 +15,7 @@
 use crate::codec::log::{LogRecord, decode_record, last_appended_index, purged_log_id, put_record};
 use crate::disk_id::DiskId;
 use crate::error::RaftStartError;
-use crate::types::{EntryPayload, LogEntry, LogId, TypeConfig, Vote};
+use crate::types::{EntryPayload, LeaderId, LogEntry, LogId, TypeConfig, Vote};
 use crate::write_times::WriteTimes;
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::time::{LogTime, Timing};
@@ -212,6 +212,13 @@ impl LogStore {
             Some(purged) if purged.index == index => Some(*purged),
             _ => cache.entry(index).map(|cached| cached.entry.log_id),
         }
+    }
+
+    /// Returns the index of the first entry that a later leadership than `leader` has appended.
+    pub(crate) fn first_index_after_leader(&self, leader: LeaderId) -> Option<u64> {
+        let cache = lock(&self.cache);
+        let mut ids = cache.entries.iter().map(|cached| cached.entry.log_id);
+        ids.find(|id| id.leader_id > leader).map(|id| id.index)
     }
 
     /// Returns the ids of the last entry and of the last purged entry.

@@ -5,11 +5,11 @@
 //! of the receive buffer.
 
 use crate::codec::frame::FrameKind;
-use crate::codec::rpc::{self, Chunk, ChunkReply};
+use crate::codec::rpc::{self, AppendRequest, Chunk, ChunkReply};
 use crate::disk_id::WrongDisk;
 use crate::network::lane;
 use crate::node::{Inner, Node};
-use crate::types::{SnapshotOf, Vote};
+use crate::types::{LogId, SnapshotOf, Vote};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_platform::identity::IdentityClass;
@@ -40,7 +40,7 @@ pub(crate) struct PeerService {
 /// The chunks of a snapshot that have been received so far.
 pub(crate) struct IncomingSnapshot {
     vote: Vote,
-    last: Option<crate::types::LogId>,
+    last: Option<LogId>,
     bytes: Vec<u8>,
 }
 
@@ -121,11 +121,35 @@ impl PeerService {
         if !self.node.divergence.admits_snapshot(from, &state) {
             return Err(OTHER_HISTORY.into());
         }
+        if let Some(last) = last {
+            self.truncate_superseded_tail(from, chunk.vote, last).await?;
+        }
         let snapshot = SnapshotOf { meta: chunk.meta, snapshot: Bytes::from(whole) };
         let raft = &self.node.raft;
         let response =
             raft.install_full_snapshot(chunk.vote, snapshot).await.map_err(to_service_error)?;
         Ok(ChunkReply::Done(response.vote))
+    }
+
+    /// Drops uncommitted entries that lie before the `last` entry of a snapshot, but are from a later leadership.
+    ///
+    /// openraft looks for a conflict only at the snapshot's index. It would take a shorter log with such entries for
+    /// the newer one, and after a crash during the installation would start with a gap before its applied state.
+    async fn truncate_superseded_tail(
+        &self,
+        from: u64,
+        vote: Vote,
+        last: LogId,
+    ) -> Result<(), ServiceError> {
+        let first = self.node.log.first_index_after_leader(last.leader_id);
+        let Some(index) = first.filter(|index| *index < last.index) else { return Ok(()) };
+        // An append truncates the log where its previous entry does not match.
+        let prev_log_id = Some(LogId { index, ..last });
+        let request = AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+        if !self.node.divergence.admits_append(from, &request) {
+            return Err(OTHER_HISTORY.into());
+        }
+        self.node.raft.append_entries(request).await.map(drop).map_err(to_service_error)
     }
 }
 

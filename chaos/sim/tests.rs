@@ -89,6 +89,8 @@ fn invariants_hold_in_regression_seeds_with_sick_nodes() {
     // The same, where the restored node had won the witness's last term a second time.
     assert_seeds_pass(3645..3646, with(Theme::LateRestore));
     assert_seeds_pass(3933..3934, with(Theme::LateRestore));
+    // A snapshot replaced a shorter log that ended with uncommitted entries of a later term.
+    assert_seeds_pass(3692..3693, with(Theme::LateRestore));
     // A restored node waited for a leader, which the other two could not confirm because they differed.
     assert_seeds_pass(3577..3578, with(Theme::LateRestore));
     // After several elections, a scope left a holder that had had no time to return.
