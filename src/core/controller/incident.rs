@@ -17,7 +17,7 @@ use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::model::command::{Command, truncate_text};
 use crate::model::incident::OpenIncident;
 use crate::model::node_condition::NodeCondition;
-use crate::model::scope::{Epoch, Scope, ScopeId};
+use crate::model::scope::{Epoch, Scope, ScopeId, Tier};
 use crate::model::severity::Severity;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
@@ -32,6 +32,8 @@ const NODE_DOWN_AFTER: Millis = Millis::secs(10);
 const MAX_ELECTION_DURATION: Millis = Millis::secs(10);
 
 const RECENT_REGRANT_AGE_MAX: Millis = Millis::mins(1);
+/// A warm holder writes a batch at least every minute, and reports it with its next renewal.
+const WARM_BATCH_AGE_MAX: Millis = Millis::secs(70);
 
 /// The subjects of incidents that concern all nodes.
 const DIVERGENCE_SUBJECT: &str = "cluster history";
@@ -180,7 +182,9 @@ fn group_by_cause<'a>(
         }
     }
     if local.are_commits_slow(machine) {
-        let ends_leases = machine.scopes().values().any(|it| keeps_losing_its_lease(machine, it));
+        let ends_leases = machine.scopes().values().any(|it| {
+            keeps_losing_its_lease(machine, it) || gets_no_candles(it, diagnoses, local.wall)
+        });
         add(
             &mut ungrouped,
             SLOW_COMMITS_SUBJECT.to_owned(),
@@ -239,6 +243,24 @@ fn keeps_losing_its_lease(machine: &Machine, scope: &Scope) -> bool {
     let is_repeated =
         matches!(&scope.history[..], [_, .., a, b] if is_recent_regrant(a) && is_recent_regrant(b));
     is_repeated && !machine.is_job(scope)
+}
+
+/// Returns whether a warm scope's next batch is overdue, although its region has no fault that would stop it.
+///
+/// This counts wall time. While commits are very slow, `LogTime` almost stands still, so the cluster still shows a
+/// lease that its holder has long given up.
+fn gets_no_candles(scope: &Scope, diagnoses: &[Diagnosis], now: WallTime) -> bool {
+    let stops_writes = |it: &Diagnosis| match &it.class {
+        Class::RegionLost { region }
+        | Class::Drained { region }
+        | Class::WorkerDown { region }
+        | Class::HolderDegraded { region, .. } => *region == scope.assigned,
+        _ => false,
+    };
+    let written = scope.last_known.as_ref().map(|it| it.sealed_at).filter(|at| at.0 > 0);
+    scope.id.tier == Tier::Warm
+        && written.is_some_and(|at| now.since(at) > WARM_BATCH_AGE_MAX)
+        && !diagnoses.iter().any(stops_writes)
 }
 
 /// Returns whether renewals that commit too late can cause this problem.

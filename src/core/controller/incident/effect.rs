@@ -33,13 +33,18 @@ pub(super) fn headline(machine: &Machine, group: &DiagnosisGroup<'_>, local: &Lo
     };
     let evidence = found.evidence.first().map_or("", String::as_str);
     match &found.class {
-        Class::IsolatedSelf if group.is_election() => {
-            format!("the node in {} has had no leader for {}", local.region, found.lasting)
+        Class::IsolatedSelf => {
+            let state = match group.is_election() {
+                true => format!("has had no leader for {}", found.lasting),
+                false => "has no quorum".to_owned(),
+            };
+            match local.regions_with_slow_disks(machine).is_empty() {
+                true => format!("the node in {} {state}", local.region),
+                false => {
+                    format!("the node in {} {state}: {}", local.region, slow_disks(machine, local))
+                }
+            }
         }
-        Class::IsolatedSelf if !local.regions_with_slow_disks(machine).is_empty() => {
-            format!("the node in {} has no quorum: {}", local.region, slow_disks(machine, local))
-        }
-        Class::IsolatedSelf => format!("the node in {} has no quorum", local.region),
         Class::RegionLost { region } if found.confirmed => format!("{region} is lost"),
         Class::RegionLost { region } => format!("{region} has not responded for {}", found.lasting),
         Class::Drained { region } => format!("{region} is drained"),
@@ -160,7 +165,7 @@ pub(super) fn describe_effect(
             "holders keep losing their leases, which delays candles and history; trades are still recorded"
         }
         None if matches!(group.cause, Cause::SlowCommits { .. }) => {
-            "renewals are late; holders lose their leases if the disks get much slower"
+            "renewals are late, so holders may lose their leases"
         }
         None if matches!(group.cause, Cause::Node(_, NodeCondition::DiskSlow)) => {
             "no scope has stopped; commits would wait for this disk if another node were lost"

@@ -166,3 +166,20 @@ fn slow_commits_page_once_a_holder_keeps_losing_its_lease() {
         assert_eq!(world.holder(), Some(EAST.into()));
     }
 }
+
+#[test]
+fn slow_commits_page_once_candles_stop_even_if_log_time_stands_still() {
+    let mut world = world();
+    world.advance(Millis::secs(6));
+    let severity_after = |world: &World, seconds| {
+        let conditions = [(2, NodeCondition::DiskSlow), (3, NodeCondition::DiskSlow)].into();
+        let wall = world.wall() + Millis::secs(seconds);
+        let local = LocalView { region: EAST.into(), wall, conditions };
+        let found = incidents(&world.machine, &diagnose(&world.machine), &local);
+        found.iter().find(|it| it.cause == "commits_slow").unwrap().severity
+    };
+    assert_eq!(severity_after(&world, 30), Severity::Ticket);
+    assert_eq!(severity_after(&world, 90), Severity::Page);
+    world.lose_holder_region();
+    assert_eq!(severity_after(&world, 90), Severity::Ticket, "the lost region has its own page");
+}
