@@ -62,21 +62,24 @@ async fn contradicted_node_keeps_its_log_and_leaves_the_quorum() {
 #[tokio::test(start_paused = true)]
 async fn follower_serves_no_read_for_another_leadership_of_the_same_term() {
     // Both clusters have the same disk ids and log ids, as if the leader had been restored and elected again.
-    let (longer, shorter) = (Cluster::initialized().await, Cluster::of_three().await);
-    shorter.propose(worker(), open_session(0)).await;
-    for number in 1..10 {
+    let (longer, shorter) = (Cluster::initialized().await, Cluster::initialized().await);
+    for cluster in [&shorter, &longer] {
+        tokio::time::sleep(secs(1)).await;
+        cluster.node(1).transfer_leader(2).await.expect("hands over");
+    }
+    for number in 0..10 {
         longer.propose(worker(), open_session(number)).await;
     }
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    let follower = longer.node(2);
-    let own = follower.read(Consistency::Lease).await.expect("reads");
-    let other = shorter.node(1).read(Consistency::Lease).await.expect("reads");
-    assert_eq!((own.leader, own.term), (other.leader, other.term));
-    assert!(own.index > other.index);
+    let (follower, leader) = (longer.node(3), shorter.node(2));
+    follower.read(Consistency::Lease).await.expect("reads");
+    let [own, other] = [follower, leader].map(|it| it.0.divergence.history_end().expect("an end"));
+    assert_eq!(own.leadership.map(|it| it.first), other.leadership.map(|it| it.first));
+    assert!(own.id.index > other.id.index);
 
-    lock(&longer.services).insert(1, shorter.node(1).service());
-    assert!(follower.read(Consistency::Lease).await.is_err());
-    assert_eq!(follower.0.divergence.differing_peers(), [1].into());
+    lock(&longer.services).insert(2, leader.service());
+    assert!(follower.read(Consistency::Lease).await.is_err(), "{own:?} {other:?}");
+    assert_eq!(follower.0.divergence.differing_peers(), [2].into());
 }
 
 #[tokio::test(start_paused = true)]
