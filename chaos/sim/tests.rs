@@ -78,6 +78,8 @@ fn invariants_hold_in_regression_seeds() {
     // Guards against this bug: a heartbeat was changed to refer to a log entry that a follower no longer had after its
     // disk was restored.
     assert_seeds_pass(49..50, options);
+    // Guards against this bug: a table version stayed published after its rollback, because its number was reused.
+    assert_seeds_pass(96..97, options);
 }
 
 /// Runs seeds that once exposed a bug in handling sick nodes.

@@ -44,18 +44,18 @@ impl TableReplica {
                 Ok((store.version_count(table)?, store.last_up_to_seq(table, upto)?))
             });
             let (count, settled) = ends.await?;
-            let known = lock(&self.inventories).get(&table).map(|seen| seen.versions);
+            let mut known = lock(&self.inventories).get(&table).map(|seen| seen.versions);
             let count_published =
                 move |folder: &Folder, table: &str| folder.published_count(table, count);
             let mut published = match known {
                 Some(published) => published,
                 None => self.copier.run_on_table_files(&table, count_published).await?,
             };
-            while published > count && self.was_rolled_back(&table, published - 1).await {
+            while published > 0 && self.was_rolled_back(&table, published - 1).await? {
                 let (of, number) = (table.clone(), published - 1);
                 self.copier.run_on_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
-                published = number;
+                (published, known) = (number, None);
                 lock(&self.checkpoints).retain(|(of, _), _| *of != table);
                 lock(&self.inventories).entry(table.clone()).or_default().verified_chain = None;
             }
@@ -83,13 +83,23 @@ impl TableReplica {
         Ok(has_gaps)
     }
 
-    /// Returns whether a version was rolled back into a fork. Any other published version that the store lacks is newer
-    /// than this worker's state, and stays published.
-    async fn was_rolled_back(&self, table: &str, number: u64) -> bool {
-        self.forked_versions()
-            .await
-            .iter()
-            .any(|it| it.table == table && it.version.number == number)
+    /// Returns whether the last published version was rolled back into a fork, even if the store already has another
+    /// with its number. Any other published version that the store lacks is newer than this worker's state, and stays.
+    async fn was_rolled_back(&self, table: &str, number: u64) -> Result<bool, ReplicaError> {
+        let stored = self.version(table, number).await?;
+        let published_head = lock(&self.inventories).get(table).map(|seen| seen.head);
+        if stored.as_ref().is_some_and(|it| Some(it.head()) == published_head) {
+            return Ok(false);
+        }
+        let mut forked = self.forked_versions().await;
+        forked.retain(|it| it.table == table && it.version.number == number);
+        let Some(stored) = stored else { return Ok(!forked.is_empty()) };
+        for entry in forked.into_iter().filter(|it| it.bytes != stored.bytes) {
+            if self.copier.run_on_folder(move |folder| folder.is_published(&entry)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the versions that were rolled back into this region's forks.
