@@ -42,7 +42,10 @@ impl RecoveryError {
 /// Returns an error if a worker's log reported damage when it was opened. In production, other regions would supply the
 /// damaged records.
 pub fn ensure_undamaged(findings: &Findings) -> Result<(), RecoveryError> {
-    findings.take_unreported().map_or(Ok(()), |cause| Err(RecoveryError::Refused(cause)))
+    let result = findings.result();
+    let unrepaired = result.is_failure().then(|| result.cause().to_owned());
+    let cause = unrepaired.or_else(|| findings.take_unreported());
+    cause.map_or(Ok(()), |cause| Err(RecoveryError::Refused(cause)))
 }
 
 /// Runs a future on a new runtime with paused time. Tasks that are still running when it completes are dropped.
