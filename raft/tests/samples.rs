@@ -12,6 +12,7 @@ use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::drain::{Drain, Stage};
 use cryptorun_core::model::enrollment::{Enrollment, Invitation, Invite, Join};
 use cryptorun_core::model::incident::{CloseIncident, IncidentRecord, OpenIncident};
+use cryptorun_core::model::job::JobRun;
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::membership::MemberChange;
 use cryptorun_core::model::notify::OnSilence;
@@ -406,7 +407,7 @@ fn revoked() -> BTreeSet<RevokedCertificate> {
     [RevokedCertificate { issuer: "c0ffee".to_owned(), serial: "0a".to_owned() }].into()
 }
 
-fn records_of_version_5() -> [Record; 6] {
+fn records_of_version_5() -> [Record; 7] {
     let invitation = Invitation {
         invite: invite(),
         by: "ana".into(),
@@ -447,6 +448,14 @@ fn records_of_version_5() -> [Record; 6] {
                 ended_by: Some(UniverseExit::BelowRule),
             }],
             ..Universe::new(warm_scope(), "kraken".to_owned(), WallTime(10))
+        }),
+        Record::Job(JobRun {
+            scope: "app/report".parse().unwrap(),
+            region: east(),
+            started_at: Some(WallTime(20)),
+            ended_at: WallTime(30),
+            exit_code: Some(7),
+            succeeded_at: Some(WallTime(10)),
         }),
     ]
 }

@@ -2,6 +2,7 @@
 
 use crate::cache::Reading;
 use crate::monitor::Monitor;
+use cryptorun_core::model::slo::Objective;
 use cryptorun_view::slo::{SloStatus, measure};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,9 +15,9 @@ const RETENTION: Duration = Duration::from_secs(15 * 60);
 /// The current service levels and their recent values, in the order of `Objective::ALL`.
 #[derive(Clone)]
 pub struct Trends {
-    pub reading: Reading<[SloStatus; 8]>,
+    pub reading: Reading<[SloStatus; Objective::ALL.len()]>,
     /// The samples, oldest first. A value is `None` if it could not be measured.
-    pub samples: VecDeque<(Instant, [Option<u64>; 8])>,
+    pub samples: VecDeque<(Instant, [Option<u64>; Objective::ALL.len()])>,
 }
 
 impl Default for Trends {

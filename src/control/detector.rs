@@ -59,12 +59,19 @@ async fn probe_and_report(service: &Service, stalls: &Stalls) {
     let mut probes = Probes::default();
     let mut last: Option<(BootTime, ReportSummary)> = None;
     let mut counted = ResponseCounts::default();
+    let mut lacks_quorum = false;
     let mut unsent = UnsentReports::default();
     let leadership = service.log().leadership();
     loop {
         let began = clock.boot();
         probes.probe_all(service).await;
         probes.record_stall(stalls.take_unreported());
+        // Refusals for lack of a quorum belong to that outage, and are no fault of this node afterwards.
+        let lacked_quorum =
+            std::mem::replace(&mut lacks_quorum, service.log().quorum_lost_for().is_some());
+        if lacked_quorum {
+            counted = ResponseCounts::default();
+        }
         let answers = counted.recent(&service.deps().metrics, clock.boot());
         let (longest, all) = stalls.recent(clock.boot());
         let (report, every) = service.read_machine(|machine, _| {

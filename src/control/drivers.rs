@@ -19,6 +19,7 @@ use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::read_secret;
 use cryptorun_platform::web::{Web, WebClient};
 use services::ServiceRequest;
+pub(crate) use services::for_driver;
 use std::fmt::Display;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;

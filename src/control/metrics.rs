@@ -9,13 +9,18 @@
 use crate::peer_server::RejectReason;
 use crate::service::Service;
 use crate::views;
+use cryptorun_core::controller::effects::best_pairs;
+use cryptorun_core::controller::incident::{LocalView, incidents};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Diagnosis, health, worst_clock};
 use cryptorun_core::machine::notify::due;
+use cryptorun_core::machine::notify::firing::firing_notices;
+use cryptorun_core::model::config::market::VENUES;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{PromotionId, State, StepState};
 use cryptorun_core::model::scope::{Scope, ScopeId, Tier};
 use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::severity::Severity;
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::time::{LogTime, Millis, WallTime};
 use cryptorun_platform::lock;
@@ -38,7 +43,11 @@ pub fn export(service: &Service, metrics: &Metrics) {
         let in_partition = f64::from(u8::from(partition.partition_mode));
         metrics.partition_mode.set([partition.region.as_str()], in_partition);
         let lost = service.log().quorum_lost_for();
+        let local = service.local_view();
         service.read_machine(|machine, _| {
+            export_open_alerts(machine, lost.is_none().then_some(&local), metrics);
+            export_fresh_pairs(machine, metrics);
+            export_jobs(machine, metrics);
             scopes(machine, wall, metrics);
             regions(machine, metrics);
             sinks(machine, metrics);
@@ -58,6 +67,43 @@ pub fn export(service: &Service, metrics: &Metrics) {
 
 fn seconds(span: Millis) -> f64 {
     std::time::Duration::from_millis(span.0).as_secs_f64()
+}
+
+/// Exports one series for each page and ticket. A node without a quorum has no `local` view, and exports none.
+fn export_open_alerts(machine: &Machine, local: Option<&LocalView>, metrics: &Metrics) {
+    metrics.open_alerts.clear();
+    let Some(local) = local else { return };
+    for notice in firing_notices(machine).iter().filter(|it| it.urgent) {
+        metrics.open_alerts.set([notice.alert.as_str(), Severity::Page.as_str()], 1.0);
+    }
+    for it in incidents(machine, &views::diagnoses(machine, None), local) {
+        if it.confirmed && it.severity == Severity::Ticket {
+            metrics.open_alerts.set([it.subject.as_str(), it.severity.as_str()], 1.0);
+        }
+    }
+}
+
+fn export_fresh_pairs(machine: &Machine, metrics: &Metrics) {
+    metrics.fresh_pairs_ratio.clear();
+    for scope in machine.scopes().values() {
+        for pairs in VENUES.iter().filter_map(|venue| best_pairs(machine, scope, venue)) {
+            let labels = [scope.id.group.as_str(), pairs.venue.as_str()];
+            metrics.fresh_pairs_ratio.set(labels, pairs.share() as f64 / 1e6);
+        }
+    }
+}
+
+fn export_jobs(machine: &Machine, metrics: &Metrics) {
+    let gauges = [&metrics.job_last_start, &metrics.job_last_success, &metrics.job_last_exit_code];
+    gauges.iter().for_each(|gauge| gauge.clear());
+    let unix = |at: Option<WallTime>| at.map_or(0.0, |at| seconds(Millis(at.0)));
+    for run in machine.scopes().values().filter_map(|scope| machine.last_job_run(scope)) {
+        let values =
+            [unix(run.started_at), unix(run.succeeded_at), run.exit_code.map_or(-1.0, f64::from)];
+        for (gauge, value) in gauges.iter().zip(values) {
+            gauge.set([run.scope.group.as_str()], value);
+        }
+    }
 }
 
 fn export_review_ages(machine: &Machine, metrics: &Metrics) {

@@ -39,6 +39,7 @@ pub async fn run(service: Service) {
         biased;
         () = while_leading(&service) => {}
         () = no_quorum::run(&service) => {}
+        () = incidents::time_effects(&service) => {}
     }
 }
 
@@ -89,11 +90,14 @@ async fn deliver_due_notices(service: &Service) {
             (due, is_recorded)
         });
         tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
-        // Delay notices of approval requests until the next iteration if a newly confirmed incident is not in the log
-        // yet.
-        for call in
-            due.into_iter().filter(|it| is_recorded || it.notice.key.event != NoticeEvent::Asked)
-        {
+        // These notices may belong to an incident, so they wait until a newly confirmed one is in the log.
+        let needs_record = |it: &PendingDelivery| {
+            matches!(
+                it.notice.key.event,
+                NoticeEvent::Asked | NoticeEvent::Overdue | NoticeEvent::Isolated
+            )
+        };
+        for call in due.into_iter().filter(|it| is_recorded || !needs_record(it)) {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
             if busy.len() < MAX_CONCURRENT_DELIVERIES
                 && now >= before.not_before

@@ -18,6 +18,7 @@ mod invitations;
 mod members;
 mod nodes;
 mod notify;
+mod outside_commits;
 mod promotions;
 mod read;
 mod region_failover;
@@ -42,6 +43,7 @@ use crate::problem::{ApiResult, RequestFailure};
 use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
 use access_denials::AccessDenialLog;
+use cryptorun_core::controller::effects::EffectTimers;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::refusal::Refusal;
@@ -54,6 +56,7 @@ use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::tls::TlsStore;
 use cryptorun_platform::{Platform, lock};
 use expiries::Expiries;
+use outside_commits::OutsideCommits;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -72,6 +75,8 @@ pub(crate) struct LocalState {
     last_probes: Mutex<BTreeMap<u64, BootTime>>,
     pub access_denials: AccessDenialLog,
     pub expiries: Expiries,
+    pub effect_timers: Mutex<EffectTimers>,
+    pub outside_commits: Mutex<OutsideCommits>,
 }
 
 /// The components and settings from which a [`Service`] is built.

@@ -82,7 +82,7 @@ pub fn status(
     let mut todo = pending_actions(machine, &open, &diagnoses, caller);
     let universe_problems = universe::universe_problems(machine);
     if !universe_problems.is_empty() {
-        todo.push("compare the rule with the venue's pairs: cryptorun hot pairs".to_owned());
+        todo.push("see whether the venue refuses requests with `cryptorun hot feeds`, and compare the rule with its pairs: cryptorun hot pairs".to_owned());
     }
     let mut incidents = incidents(machine, &diagnoses, local);
     for incident in &mut incidents {

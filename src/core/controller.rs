@@ -2,6 +2,7 @@
 
 pub mod directive;
 pub mod dry_run;
+pub mod effects;
 pub mod explain;
 pub mod feed_stand_in;
 pub mod incident;

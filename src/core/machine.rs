@@ -33,8 +33,10 @@ mod duplicates;
 mod enrollment;
 mod incidents;
 mod index;
+mod jobs;
 pub mod lease_expiry;
 mod leases;
+mod measures;
 mod node_addresses;
 mod notifications;
 pub mod notify;
@@ -68,6 +70,7 @@ use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
 use crate::model::drain::Drain;
 use crate::model::enrollment::Enrollment;
 use crate::model::incident::IncidentRecord;
+use crate::model::job::JobRun;
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::reconcile::Reconciliation;
@@ -117,6 +120,7 @@ pub struct Machine {
     pub(crate) incidents: BTreeMap<Name, IncidentRecord>,
     pub(crate) signing: SigningState,
     pub(crate) universes: BTreeMap<(ScopeId, String), Universe>,
+    pub(crate) job_runs: BTreeMap<ScopeId, JobRun>,
     pub(crate) index: index::Index,
 }
 
@@ -157,6 +161,9 @@ impl fmt::Debug for Machine {
         }
         if !self.universes.is_empty() {
             fields.field("universes", &self.universes);
+        }
+        if !self.job_runs.is_empty() {
+            fields.field("job_runs", &self.job_runs);
         }
         fields.finish()
     }
@@ -601,6 +608,7 @@ impl Machine {
             RecordKey::Revocations => {
                 Some(&self.signing.revoked).filter(|it| !it.is_empty()).map(RecordRef::Revocations)
             }
+            RecordKey::Job(scope) => self.job_runs.get(scope).map(RecordRef::Job),
             RecordKey::Universe(scope, venue) => {
                 self.universes.get(&(scope.clone(), venue.clone())).map(RecordRef::Universe)
             }
@@ -642,6 +650,7 @@ impl Machine {
         keys.extend(
             self.universes.keys().cloned().map(|(id, venue)| RecordKey::Universe(id, venue)),
         );
+        keys.extend(self.job_runs.keys().cloned().map(RecordKey::Job));
         keys
     }
 
@@ -704,6 +713,7 @@ impl Machine {
             Record::Proof(it) => drop(self.signing.proofs.insert(it.scope.clone(), it)),
             Record::Enrollment(enrollment) => self.signing.enrollment = enrollment,
             Record::Revocations(revoked) => self.signing.revoked = revoked,
+            Record::Job(it) => drop(self.job_runs.insert(it.scope.clone(), it)),
             Record::Universe(it) => {
                 drop(self.universes.insert((it.scope.clone(), it.venue.clone()), it));
             }

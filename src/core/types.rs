@@ -15,6 +15,6 @@ pub mod quality;
 pub mod region;
 pub mod ssh;
 pub mod symbol;
-pub(crate) mod text;
+pub mod text;
 pub mod time;
 pub mod token;

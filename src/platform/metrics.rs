@@ -117,6 +117,16 @@ families! {
     Gauge clock_offset_seconds = "cryptorun_clock_offset_seconds" ["region"];
     /// Number of confirmed diagnoses, by class and severity.
     Gauge diagnoses = "cryptorun_diagnoses" ["class", "severity"];
+    /// 1 for each open page or ticket of the cluster. One incident has one series.
+    Gauge open_alerts = "cryptorun_open_alerts" ["subject", "severity"];
+    /// Share of a venue's pairs with recent proven candles, in the best copy of a warm scope.
+    Gauge fresh_pairs_ratio = "cryptorun_fresh_pairs_ratio" ["group", "venue"];
+    /// Unix time at which a job's last finished run started.
+    Gauge job_last_start = "cryptorun_job_last_start_timestamp_seconds" ["group"];
+    /// Unix time of a job's last success; 0 if there was none.
+    Gauge job_last_success = "cryptorun_job_last_success_timestamp_seconds" ["group"];
+    /// Exit code of a job's last run; -1 if its last period was skipped.
+    Gauge job_last_exit_code = "cryptorun_job_last_exit_code" ["group"];
     /// Writes rejected because their fencing token was stale.
     Counter fenced_writes_total = "cryptorun_fenced_writes_total" ["tier", "region"];
     /// Epoch of a scope's current fencing token.

@@ -80,6 +80,7 @@ pub fn read_at() -> ReadAt {
 
 pub fn sink(role: SinkRole, age: u64, level: Level) -> SinkStatus {
     SinkStatus {
+        pairs: Vec::new(),
         checks: Vec::new(),
         role,
         end: Position { seq: 812, hash: Hash::ZERO },
@@ -99,6 +100,7 @@ pub fn scope(id: ScopeId, holder: &str, regions: &[&str]) -> ScopeStatus {
     let candidate =
         |name: &&str| Candidate { region: region(name), ready: true, why: None, proof_age };
     ScopeStatus {
+        last_run: None,
         job: false,
         scope: id,
         mode: Mode::Approve,

@@ -2,7 +2,7 @@
 
 use crate::client::CliClient;
 use crate::failure::Failure;
-use crate::render::status::tone;
+use crate::render::status::{OFF_TARGET, tone};
 use crate::render::table::{Cell, Tone};
 use crate::render::text::{NONE, list};
 use crate::workers::{RegionResponses, query_all_regions};
@@ -52,6 +52,8 @@ pub struct SloStatus {
     /// How the value compares with the objective's thresholds. `None` if nothing is measured, or if the measured
     /// regions are healthy but other regions are unmeasured.
     pub level: Option<Level>,
+    /// Whether the value meets the target. It may miss the target without reaching the warning level.
+    pub within_target: Option<bool>,
     pub unmeasured: Vec<RegionName>,
     pub target: String,
     pub warning: String,
@@ -62,7 +64,7 @@ pub struct SloStatus {
 }
 
 /// Measures every objective in all regions.
-pub async fn measure(client: &CliClient) -> Result<[SloStatus; 8], Failure> {
+pub async fn measure(client: &CliClient) -> Result<[SloStatus; Objective::ALL.len()], Failure> {
     let (status, regions) = (client.get("/v1/status").await?, client.get("/v1/regions").await?);
     let (streams, caches, tables, samples) = tokio::join!(
         query_all_regions("/v1/hot/streams", None, client),
@@ -98,6 +100,7 @@ fn evaluate(objective: Objective, observed: &Observations) -> SloStatus {
         Objective::Integrity => worst_damage_share(observed),
         Objective::RoundTrip => worst_round_trip(observed),
         Objective::ClockSkew => worst_clock_skew(observed),
+        Objective::FreshPairs => worst_fresh_share(observed),
     }
     .unzip();
     let mut level = value.map(|value| thresholds.level(value));
@@ -105,7 +108,9 @@ fn evaluate(objective: Objective, observed: &Observations) -> SloStatus {
         (level, at) = (Some(Level::Ok), Some(format!("fewer than {MIN_CACHE_READS} reads")));
     }
     let unmeasured = match objective {
-        Objective::WarmLag => regions_with_unreported_copy(observed, Tier::Warm),
+        Objective::WarmLag | Objective::FreshPairs => {
+            regions_with_unreported_copy(observed, Tier::Warm)
+        }
         Objective::ColdLag => regions_with_unreported_copy(observed, Tier::Cold),
         Objective::RoundTrip => Vec::new(),
         _ => observed.unavailable.clone(),
@@ -121,6 +126,7 @@ fn evaluate(objective: Objective, observed: &Observations) -> SloStatus {
         now_ppm: value.filter(|_| !is_time),
         at,
         level: level.filter(|level| *level > Level::Ok || unmeasured.is_empty()),
+        within_target: value.map(|value| thresholds.is_within_target(value)),
         unmeasured,
         target: text(thresholds.target),
         warning: text(thresholds.warning),
@@ -159,6 +165,7 @@ impl SloStatus {
         match self.level {
             None if self.unmeasured.is_empty() => Cell::from("not measured"),
             None => Cell::toned(format!("not measured in {}", list(&self.unmeasured)), Tone::Warn),
+            Some(Level::Ok) if self.within_target == Some(false) => OFF_TARGET.into(),
             Some(level) => Cell::toned(level, tone(level)),
         }
     }
@@ -211,6 +218,15 @@ fn worst_hit_rate(observed: &Observations) -> WorstValue {
     active
         .map(|it| (parts_per_million(it.hits, it.reads), format!("{} in {}", it.scope, it.region)))
         .min()
+}
+
+/// Returns the smallest share of a venue's fresh pairs in any copy.
+fn worst_fresh_share(observed: &Observations) -> WorstValue {
+    let copies = observed.status.scopes.iter().flat_map(|scope| &scope.regions);
+    let shares = copies.flat_map(|(region, sink)| {
+        sink.pairs.iter().map(move |it| (it.share(), format!("{} in {region}", it.venue)))
+    });
+    shares.min()
 }
 
 /// Returns the age of the oldest copy of a tier's data.
@@ -281,6 +297,7 @@ fn worst_clock_skew(observed: &Observations) -> WorstValue {
 mod tests {
     use super::*;
     use crate::fixtures;
+    use cryptorun_core::model::fresh_pairs::FreshPairs;
     use cryptorun_core::model::scope::ScopeId;
 
     fn observations() -> Observations {
@@ -301,6 +318,26 @@ mod tests {
         let region = region.clone();
         let slo = evaluate(Objective::WarmLag, &observed);
         assert_eq!((slo.level, slo.unmeasured), (None, vec![region]));
+    }
+
+    #[test]
+    fn ok_is_shown_only_within_the_target() {
+        for (fresh, verdict, summary) in [
+            (190, "ok", "all within target"),
+            (185, "off target", "no warning, but off target: warm/global"),
+            (130, "CRIT", "70 of 200 kraken pairs are stale"),
+        ] {
+            let mut observed = observations();
+            let warm =
+                observed.status.scopes.iter_mut().find(|it| it.scope.to_string() == "warm/global");
+            let sink = warm.unwrap().regions.values_mut().next().unwrap();
+            let pairs =
+                FreshPairs { venue: "kraken".to_owned(), fresh, all: 200, stale_since: None };
+            (sink.level, sink.pairs) = (pairs.level(), vec![pairs]);
+            assert_eq!(evaluate(Objective::FreshPairs, &observed).verdict_cell().text, verdict);
+            let shown = crate::render::status::status(&observed.status, None, &Default::default());
+            assert!(shown.contains(summary), "{shown}");
+        }
     }
 
     #[test]

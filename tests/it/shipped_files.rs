@@ -38,7 +38,7 @@ fn read_and_check_metrics(path: &str) -> String {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let named: Vec<&str> =
         text.split(|c| !word(c)).filter(|name| name.starts_with("cryptorun_")).collect();
-    assert!(named.len() > 20, "{named:?}");
+    assert!(named.len() > 10, "{named:?}");
     for name in named {
         assert!(declared.contains(&name), "{name} is not a declared metric");
     }
@@ -54,7 +54,8 @@ fn the_dashboard_is_json_and_uses_declared_metrics() {
 #[test]
 fn alerts_use_declared_metrics_and_existing_runbooks() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let rules = read_and_check_metrics("config/prometheus/alerts.yaml");
+    let rules = read_and_check_metrics("config/prometheus/alerts.yaml")
+        + &read_and_check_metrics("config/prometheus/recommended.yaml");
     let links: Vec<&str> =
         rules.lines().filter_map(|l| l.trim().strip_prefix("runbook: ")).collect();
     assert!(links.len() > 15, "{links:?}");

@@ -39,8 +39,14 @@ pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
     let ended = match verb {
         Verb::Exec(args) => Ok(processes::exec(&args)),
         Verb::Guard(args) => block_on(guard::serve(args)),
-        Verb::Run(args) => start_logging().and_then(|()| block_on(wrapper::run(args, &client))),
-        Verb::Agent(args) => start_logging().and_then(|()| block_on(agent::run(args, &client))),
+        Verb::Run(args) => {
+            // cron mails every output, so a job that succeeds prints nothing.
+            let level = if args.once { "error" } else { "info" };
+            start_logging(level).and_then(|()| block_on(wrapper::run(args, &client)))
+        }
+        Verb::Agent(args) => {
+            start_logging("info").and_then(|()| block_on(agent::run(args, &client)))
+        }
     };
     ExitCode::from(ended.unwrap_or_else(|failure| {
         telemetry::write_error(&failure.text());
@@ -48,8 +54,8 @@ pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
     }))
 }
 
-fn start_logging() -> Result<(), Failure> {
-    telemetry::start(LogFormat::Text, "info").map_err(Failure::usage)
+fn start_logging(level: &str) -> Result<(), Failure> {
+    telemetry::start(LogFormat::Text, level).map_err(Failure::usage)
 }
 
 fn block_on(command: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {

@@ -3,6 +3,7 @@
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
 use cryptorun_core::model::record::Review;
+use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::ReasonRequest;
 use cryptorun_view::render::text::format_time;
 
@@ -69,7 +70,7 @@ fn format_review(review: &Review) -> String {
             scope.tier, scope.group
         ),
     };
-    format!("{id} {scope} {} {what}\n  {next}\n", format_time(at.wall))
+    format!("{id} {scope} {} {}\n  {next}\n", format_time(at.wall), plain(what))
 }
 
 async fn claim(args: Claim, context: &mut Context) -> CommandResult {

@@ -111,6 +111,6 @@ async fn history_shows_notifications_and_the_no_response_policy() {
     assert_snapshot!(lines.join("\n"), @r"
     notified  2026-01-02T14:02:31.900Z pager: asked
     notified  2026-01-02T14:07:31Z phone: asked, not taken: no modem
-    silence   one person is enough from 2026-01-02T14:12:31.900Z on, 10 min after somebody was notified
+    silence   one person is enough from 2026-01-02T14:12:31.900Z on, 10 min after the first notification
     ");
 }

@@ -346,7 +346,7 @@ async fn refusals_show_time_spans_and_unmet_conditions() {
       region_lost us-east-1: us-west-2 and eu-west-1 agree
       ✗ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       to go: 1 more person
-      to go: 12 s more
+      to go: wait for 12 s
     ");
     let ended = run(&answering(none), line).await;
     assert_eq!(ended.exit, Exit::CheckFailed);

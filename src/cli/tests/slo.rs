@@ -32,7 +32,7 @@ async fn each_objective_shows_its_value_or_not_measured() {
         let line = ran.out.lines().find(|line| line.contains(what)).unwrap();
         line.split_whitespace().collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(ran.out.lines().count(), 9, "{}", ran.out);
+    assert_eq!(ran.out.lines().count(), 10, "{}", ran.out);
     let slow = "all round trip 210 ms eu-west-1 to us-west-2 WARN 150 ms 200 ms 500 ms –";
     assert_eq!(line("round trip"), slow);
     assert!(line("batch sync").contains("ok"), "{}", ran.out);

@@ -5,6 +5,7 @@ use crate::session::client::Reporter;
 use crate::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
 use cryptorun_core::model::application::JobState;
+use cryptorun_core::model::job::JobResult;
 use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
 use cryptorun_core::model::scope::{ScopeId, SinkRole};
 use cryptorun_core::types::position::Position;
@@ -38,6 +39,7 @@ struct Work {
     /// The cause of the reported failure, and whether the work keeps failing.
     failure: Option<(String, bool)>,
     job: Option<JobState>,
+    job_result: Option<JobResult>,
 }
 
 /// Waits for changes to the controller's directives, the held leases or the state of the application's work.
@@ -90,6 +92,10 @@ impl CandidateState {
 
     pub fn set_job(&self, state: JobState) {
         self.work.send_modify(|work| work.job = Some(state));
+    }
+
+    pub fn set_job_result(&self, result: JobResult) {
+        self.work.send_modify(|work| work.job_result = Some(result));
     }
 
     pub fn is_job(&self) -> bool {
@@ -163,6 +169,9 @@ impl CandidateState {
             report.last_visible = work.stopped;
             if let Some(state) = work.job {
                 report.set_job(state);
+            }
+            if let Some(result) = work.job_result {
+                report.set_job_result(result);
             }
             if let Some((cause, keeps_failing)) = &work.failure {
                 report.set_program_failure(cause, *keeps_failing && held.is_some());

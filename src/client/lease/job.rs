@@ -8,15 +8,21 @@ use super::candidate_state::ChangeWatcher;
 use super::{Candidate, LeaseError, Tenure};
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::application::JobState;
+use cryptorun_core::model::job::JobResult;
 use cryptorun_core::types::feature::LIVENESS_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+const RESULT_TIMEOUT: Duration = Duration::from_secs(3);
+const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of waiting for permission to run a scheduled job in the current period.
 pub enum Turn {
-    /// This process runs the job. When the job has finished, drop the [`Tenure`] and call [`Candidate::leave`].
+    /// This process runs the job. When the job has finished, call [`Candidate::report_exit_code`], drop the [`Tenure`]
+    /// and call [`Candidate::leave`].
     Run(Tenure),
     /// Another process, in the given region, was granted the lease to run the job in this period.
     Served(RegionName),
@@ -65,6 +71,37 @@ impl Candidate {
                     _ => Turn::Unreachable(state.trouble().unwrap_or_else(|| "timed out".to_owned())),
                 }),
             }
+        }
+    }
+
+    /// Records the exit code of a job that this process has run. Any code but 0 pages until a later run succeeds.
+    ///
+    /// Call this before [`Candidate::leave`]. It waits up to three seconds for the cluster.
+    pub async fn report_exit_code(&self, code: u8) {
+        self.report_job_result(JobResult::Exited(code)).await;
+    }
+
+    /// Records that a period was skipped, after [`Turn::Missed`]. This pages until a later run succeeds.
+    pub async fn report_skipped(&self) {
+        self.report_job_result(JobResult::Skipped).await;
+    }
+
+    async fn report_job_result(&self, result: JobResult) {
+        let state = &self.shared.state;
+        self.shared.set_job_result(result);
+        let renewals = state.renewals();
+        let committed =
+            || renewals.answered.load(Ordering::Relaxed) + renewals.retried.load(Ordering::Relaxed);
+        // The renewal that is under way may have been built without the result.
+        let needed = committed() + 2;
+        let wait = async {
+            while committed() < needed {
+                state.renew_now();
+                tokio::time::sleep(RESULT_POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(RESULT_TIMEOUT, wait).await.is_err() {
+            tracing::error!("the cluster has not confirmed the job's result");
         }
     }
 

@@ -1,19 +1,23 @@
 //! Renders an incident on the overview page, with its cause, its effect and one action to take.
 
 use super::approvals::Forms;
-use super::widgets::{DisplaySeverity, command};
+use super::widgets::{DisplaySeverity, badge, command, describe_promotion, table};
 use crate::facts::{Facts, target_checks};
 use crate::monitor::NodeSnapshot;
 use crate::page::{PageAddress, ViewKind};
 use cryptorun_core::controller::incident::ActiveIncident;
+use cryptorun_core::machine::diagnose::Class;
+use cryptorun_core::model::config::market::VENUES;
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
+use cryptorun_core::model::incident::is_failover_of;
 use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::model::statement::ProposalId;
-use cryptorun_core::wire::PromotionStatus;
+use cryptorun_core::wire::{PromotionStatus, RegionStatus};
 use cryptorun_view::render::incident::tone;
 use cryptorun_view::render::table::Tone;
-use cryptorun_view::render::text::list;
+use cryptorun_view::render::text::{list, or_none};
 use maud::{Markup, html};
+use std::collections::BTreeSet;
 
 pub fn incident_severity(incident: &ActiveIncident) -> DisplaySeverity {
     match tone(incident) {
@@ -29,6 +33,8 @@ pub fn render(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
             h2 aria-live="polite" { (incident.headline) }
             p { (format_as_sentence(&incident.effect)) }
             p { strong { (format_as_sentence(&incident.action)) } }
+            (feeds(incident, snapshot))
+            @for it in requests(incident, snapshot) { (request(it, false)) }
             @if ready.is_empty() {
                 @if let Some(line) = &incident.command { (command(line)) }
             } @else {
@@ -36,6 +42,66 @@ pub fn render(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
             }
         }
     }
+}
+
+/// Returns the incident's failovers that wait for this user.
+pub fn requests<'a>(
+    incident: &'a ActiveIncident,
+    snapshot: &'a NodeSnapshot,
+) -> impl Iterator<Item = &'a Promotion> {
+    snapshot.promotions.iter().map(|it| &it.promotion).filter(|it| {
+        snapshot.me.waiting.contains(&it.id)
+            && is_failover_of(it, &incident.subject, &incident.scopes)
+    })
+}
+
+/// Renders a request with its possible loss beside its button.
+pub fn request(it: &Promotion, is_primary: bool) -> Markup {
+    html! {
+        div.request id={ "review-" (it.id) } {
+            p { strong { (it.id) " " (describe_promotion(it)) } br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier)) }
+            (review_button(&it.id.to_string(), is_primary))
+        }
+    }
+}
+
+pub fn review_button(id: &str, is_primary: bool) -> Markup {
+    html! { a.button.primary[is_primary] href={ "./approvals#" (id) } { "Review " (id) } }
+}
+
+/// Renders each region's feed, if the incident is about a venue.
+fn feeds(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
+    let diagnosed = incident.symptoms.iter().filter_map(|it| match it {
+        Class::ProviderOutage { venue } | Class::ProviderDegradedLocal { venue, .. } => {
+            Some(venue.as_str())
+        }
+        _ => None,
+    });
+    let venues: BTreeSet<&str> =
+        diagnosed.chain(VENUES.into_iter().filter(|it| *it == incident.subject)).collect();
+    let row = |venue: &str, region: &RegionStatus| {
+        let is_current = region.inputs.get("heartbeat") != Some(&0);
+        let state = match region
+            .report
+            .as_ref()
+            .filter(|_| is_current)
+            .and_then(|it| it.feeds.get(venue))
+        {
+            None => badge(DisplaySeverity::Neutral, "unknown"),
+            Some(feed) if feed.live => badge(DisplaySeverity::Good, "live"),
+            Some(_) => badge(DisplaySeverity::Bad, "down"),
+        };
+        let copies = snapshot.status.scopes.iter().filter_map(|it| it.regions.get(&region.region));
+        let pairs = copies
+            .flat_map(|it| &it.pairs)
+            .filter(|it| it.venue == venue)
+            .min_by_key(|it| it.share());
+        let pairs = or_none(pairs.map(|it| format!("{} of {}", it.fresh, it.all)));
+        vec![html! { (venue) " in " (region.region) }, state, html! { (pairs) }]
+    };
+    let rows = venues.iter().flat_map(|venue| snapshot.regions.iter().map(|it| row(venue, it)));
+    let id = format!("feeds-{}", incident.subject.replace(' ', "-"));
+    html! { @if !venues.is_empty() { (table(&id, &["Feed", "Connection", "Fresh pairs"], rows)) } }
 }
 
 /// Returns the incident's failovers that this user can approve together. A failover with a warning must be reviewed
@@ -49,7 +115,7 @@ fn ready_failovers<'a>(
         let mut conditions =
             decision.predicates.iter().filter(|it| it.name != PredicateName::People);
         let is_ready = promotion.kind == Kind::Failover
-            && incident.scopes.contains(&promotion.scope)
+            && is_failover_of(promotion, &incident.subject, &incident.scopes)
             && snapshot.me.waiting.contains(&promotion.id)
             && conditions.all(|it| {
                 it.verdict == Verdict::Yes || (!it.hard && it.name == PredicateName::Cooldown)

@@ -17,7 +17,8 @@ pub fn render(cluster: &PolledCluster, is_overview: bool) -> Markup {
         Connection::NoQuorum => (
             "No quorum",
             "No node that this console reaches can confirm its view. Until a majority of the nodes is connected, \
-             nothing can be approved and leases expire. If this lasts, follow the runbook for a lost quorum.",
+             no candles or history are written and nothing can be approved. Running workers still record trades. \
+             If this lasts, follow docs/runbooks/lost-quorum.md.",
         ),
         Connection::Unreachable => (
             "No node can be read",

@@ -55,22 +55,20 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
             @for PromotionStatus { promotion: it, .. } in &others {
                 li { (badge(Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (describe_promotion(it)) } }
             }
-            @if problems.is_empty() { li { (badge(Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
+            @if problems.is_empty() { li { span { "Every scope has a holder. Copies: " (status::summary_without_warnings(&snapshot.status)) "." } } }
         }
     };
-    let review = |id: String| html! { a.button.primary[open.is_empty()] href={ "./approvals#" (id) } { "Review " (id) } };
+    let is_under_incident =
+        |id| open.iter().flat_map(|it| incidents::requests(it, snapshot)).any(|it| it.id == id);
     html! {
         section #attention class={ "panel " (severity.class()) } {
             @for incident in open { (incidents::render(incident, snapshot)) }
             @if open.is_empty() { h2 aria-live="polite" { (title) } }
             @for PromotionStatus { promotion: it, .. } in mine {
-                div.request id={ "review-" (it.id) } {
-                    p { strong { (it.id) " " (describe_promotion(it)) } br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier)) }
-                    (review(it.id.to_string()))
-                }
+                @if !is_under_incident(it.id) { (incidents::request(it, open.is_empty())) }
             }
             @for it in &snapshot.rules {
-                div.request id={ "review-" (it.rule.id) } { p { strong { (it.rule.id) " " (it.what) } } (review(it.rule.id.to_string())) }
+                div.request id={ "review-" (it.rule.id) } { p { strong { (it.rule.id) " " (it.what) } } (incidents::review_button(&it.rule.id.to_string(), open.is_empty())) }
             }
             @if open.is_empty() { (findings) } @else { details #symptoms { summary { "Symptoms" } (findings) } }
             @if !steps.is_empty() {
@@ -132,7 +130,9 @@ fn service_levels(trends: &Trends) -> Markup {
     let period = trends.samples.front().map(|(at, _)| at.elapsed()).unwrap_or_default();
     let level = |place: usize, it: &SloStatus| {
         let verdict = it.verdict_cell();
-        let severity = if it.level.is_none() && verdict.tone == Tone::Plain {
+        let severity = if (it.level.is_none() || it.within_target == Some(false))
+            && verdict.tone == Tone::Plain
+        {
             Neutral
         } else {
             verdict.tone.into()

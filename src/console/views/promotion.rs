@@ -12,6 +12,7 @@ use crate::sources::promotions::PromotionSource;
 use cryptorun_core::model::promotion::{
     Promotion, PromotionId, PromotionOutcome, State, StepRecord, StepState,
 };
+use cryptorun_core::model::wording::plain;
 use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_view::render::promotion::{
@@ -154,7 +155,7 @@ fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
         let (from, to) = (started.log, record.ended.map_or(last, |at| at.log));
         html! { (charts::bar(from.since(first).0, to.since(from).0, last.since(first).0)) span { (to.since(from)) } }
     });
-    let note = html! { (label) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (note) } };
+    let note = html! { (label) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (plain(note)) } };
     entry(
         record.started.or(record.ended).map(|at| at.wall),
         severity,

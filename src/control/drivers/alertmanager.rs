@@ -81,6 +81,7 @@ fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
         "asked" if !notice.urgent => ("CryptorunWaitsForPeople", "info"),
         "asked" | "expiring" => ("CryptorunWaitsForPeople", "critical"),
         "ended" => ("CryptorunWentWrong", "critical"),
+        "isolated" if !notice.urgent => ("CryptorunRegionCutOff", "info"),
         "isolated" => ("CryptorunRegionCutOff", "critical"),
         "still_isolated" => ("CryptorunRegionCutOffForLong", "critical"),
         "overdue" => ("CryptorunPromotionOverdue", "critical"),

@@ -1,10 +1,11 @@
 //! Builds the requests for PagerDuty's Events API v2, Opsgenie's Alert API and Slack's incoming webhooks.
 //!
-//! PagerDuty and Opsgenie keep one alert per key. A paging notice opens or updates the alert, and a resolving notice
+//! PagerDuty and Opsgenie keep one alert per key. A paging notice opens the alert, and a resolving notice
 //! closes it. Other notices are not sent to these two services, because each would open an alert that is never closed.
 
-use cryptorun_core::model::notify::NoticeEvent;
+use cryptorun_core::model::notify::{Driver, NoticeEvent, Notify, Way};
 use cryptorun_core::model::severity::Severity;
+use cryptorun_core::types::name::Name;
 use cryptorun_core::wire::NoticeSent;
 use serde_json::{Value, json};
 
@@ -28,6 +29,19 @@ enum AlertAction {
     Page,
     Test,
     Resolve,
+}
+
+/// Returns a notice with the key that one driver needs.
+///
+/// Opsgenie's aliases belong to the whole account, so a second team would not get an alert that the first has open.
+pub(crate) fn for_driver(notice: &NoticeSent, name: &Name, notify: &Notify) -> NoticeSent {
+    let is_opsgenie = |it: &Driver| matches!(it.way, Way::Opsgenie { .. });
+    let shares_aliases = notify.drivers.get(name).is_some_and(is_opsgenie)
+        && notify.drivers.values().filter(|it| is_opsgenie(it)).count() > 1;
+    // A leader of an older release sends no `pager_key`.
+    let key = if notice.pager_key.is_empty() { &notice.alert } else { &notice.pager_key };
+    let pager_key = if shares_aliases { format!("{key}.{name}") } else { key.clone() };
+    NoticeSent { pager_key, ..notice.clone() }
 }
 
 pub(super) fn pagerduty(
@@ -113,7 +127,7 @@ fn alert_action(notice: &NoticeSent) -> Option<AlertAction> {
 
 /// Returns a key that is safe in a URL's path.
 fn alert_key(notice: &NoticeSent) -> String {
-    let key = format!("cryptorun.{}.{}", notice.cluster, notice.alert);
+    let key = format!("cryptorun.{}.{}", notice.cluster, notice.pager_key);
     let safe = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
     key.chars().map(safe).take(PAGERDUTY_KEY_MAX).collect()
 }
@@ -143,7 +157,7 @@ mod tests {
     fn paging_notice() -> NoticeSent {
         NoticeSent {
             severity: Some(Severity::Page),
-            alert: "app/a b".to_owned(),
+            pager_key: "app/a b".to_owned(),
             ..notice("incident")
         }
     }

@@ -35,6 +35,7 @@ pub(crate) fn notice(event: &str) -> NoticeSent {
         link: None,
         until: Some(WallTime(1_735_691_400_000)),
         alert: "P-3".to_owned(),
+        pager_key: "P-3".to_owned(),
         resolves: false,
         severity: None,
         leads: None,

@@ -1,23 +1,38 @@
-//! Records the start and the end of incidents while this node leads.
+//! Times the effects on every node, and records the start and the end of incidents while this node leads.
 
 use crate::grace::GracePeriod;
 use crate::log::Proposal;
 use crate::service::Service;
-use cryptorun_core::controller::incident::{LocalView, incidents, open_incident_commands};
+use cryptorun_core::controller::incident::{
+    LocalView, ended_incidents, incidents, open_incident_commands,
+};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::diagnose;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::incident::CloseIncident;
-use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::name::Name;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An incident is closed once it has not been diagnosed for this long, so that a brief gap in the regions' health
-/// reports does not close it.
+/// An incident is closed once its effects have been gone for this long, so that a brief recovery does not close it.
 const INCIDENT_END_DELAY: Duration = Duration::from_secs(10);
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Advances the effects' timers forever. Time in which this node has no quorum or is suspended does not count.
+pub(super) async fn time_effects(service: &Service) {
+    loop {
+        tokio::time::sleep(OBSERVATION_INTERVAL).await;
+        if service.log().quorum_lost_for().is_none() {
+            let LocalView { wall, timers, .. } = service.local_view();
+            let elapsed = OBSERVATION_INTERVAL.into();
+            let timers = service.read_machine(|machine, _| timers.advanced(machine, wall, elapsed));
+            *lock(&service.state.effect_timers) = timers;
+        }
+    }
+}
 
 /// Returns whether every incident that is severe enough to page an operator is recorded in the state machine.
 pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
@@ -26,7 +41,7 @@ pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
 
 pub(super) struct IncidentTracker {
     grace: GracePeriod,
-    /// For each recorded open incident that is no longer diagnosed, the time at which it disappeared.
+    /// For each recorded open incident without effects, the time at which they ended.
     gone_since: BTreeMap<Name, BootTime>,
 }
 
@@ -40,14 +55,9 @@ impl IncidentTracker {
     pub async fn update(&mut self, service: &Service) {
         let (local, now) = (service.local_view(), service.boot_time());
         let (mut commands, gone) = service.read_machine(|machine, _| {
-            let found = incidents(machine, &diagnose(machine), &local);
-            let pages = |subject: &Name| {
-                let mut paging = found.iter().filter(|it| it.severity == Severity::Page);
-                paging.any(|it| it.subject == subject.as_str())
-            };
-            let open = machine.incidents().iter().filter(|(_, record)| record.ended.is_none());
-            let gone: Vec<Name> =
-                open.map(|(subject, _)| subject.clone()).filter(|it| !pages(it)).collect();
+            let diagnoses = diagnose(machine);
+            let found = incidents(machine, &diagnoses, &local);
+            let gone = ended_incidents(machine, &diagnoses, &local);
             let mut commands = open_incident_commands(machine, &found);
             commands.retain(|command| !self.grace.delays(machine, command));
             (commands, gone)

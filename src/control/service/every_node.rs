@@ -3,7 +3,7 @@
 //! Test notices need this because any node may become the leader. Commands that redirect traffic need it because each
 //! host may have its own load balancer.
 
-use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError};
+use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError, for_driver};
 use crate::log::MemberView;
 use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use crate::service::Service;
@@ -48,10 +48,13 @@ pub(crate) async fn deliver_here(
     driver: &Name,
     notice: &NoticeSent,
 ) -> Result<(), DeliveryError> {
-    let driver =
-        service.read_machine(|machine, _| machine.cluster()?.config.driver(driver).cloned());
-    let driver = driver.ok_or_else(|| "the driver is not configured any more".to_owned())?;
-    service.deps().notification_sender.send(&driver, notice).await
+    let found = service.read_machine(|machine, _| {
+        let config = &machine.cluster()?.config;
+        Some((config.driver(driver)?.clone(), for_driver(notice, driver, &config.notify)))
+    });
+    let (driver, notice) =
+        found.ok_or_else(|| "the driver is not configured any more".to_owned())?;
+    service.deps().notification_sender.send(&driver, &notice).await
 }
 
 /// Delivers a notice from all Raft members at once. Only the leader may ask other nodes to deliver a notice.

@@ -5,7 +5,7 @@ use crate::authz::check_global_role;
 use crate::caller::Caller;
 use crate::drivers::redacted_destination;
 use crate::problem::{ApiResult, RequestFailure};
-use crate::service::every_node::{NodeResult, deliver_everywhere, describe_failures};
+use crate::service::every_node::{NodeResult, deliver_everywhere, deliver_here, describe_failures};
 use crate::views;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::notify::due::due_deliveries;
@@ -18,9 +18,12 @@ use cryptorun_core::wire::{
     CallDue, DriverStatus, DriverTried, NoticeSent, NotifyStatus, NotifyTestRequest,
 };
 use futures_util::future::join_all;
+use std::time::Duration;
 
 /// Number of recent delivery receipts in a response.
 const RECEIPTS_SHOWN: usize = 100;
+/// How long a test's alert stays open, so that the pager has time to notify.
+const TEST_ALERT_LIFETIME: Duration = Duration::from_secs(15);
 
 impl Service {
     /// Handles `GET /v1/notify`.
@@ -78,6 +81,10 @@ impl Service {
                 let begun = clock.boot();
                 let results = deliver_everywhere(self, &name, sent).await;
                 let took = Millis::from(clock.boot() - begun);
+                if driver.way.keeps_alerts() {
+                    let resolve = resolve_test(self.clone(), name.clone(), sent.clone());
+                    drop(self.deps().platform.spawn.spawn("test-alert", Box::pin(resolve)));
+                }
                 let call = CallKey { notice: notice.key.clone(), driver: name.clone() };
                 let failed = describe_failures(
                     &results,
@@ -93,6 +100,14 @@ impl Service {
             }
         });
         join_all(tries).await.into_iter().collect()
+    }
+}
+
+async fn resolve_test(service: Service, driver: Name, test: NoticeSent) {
+    tokio::time::sleep(TEST_ALERT_LIFETIME).await;
+    let resolution = NoticeSent { id: format!("{}/resolved", test.id), resolves: true, ..test };
+    if let Err(why) = deliver_here(&service, &driver, &resolution).await {
+        tracing::warn!(%driver, %why, "cannot resolve the test alert");
     }
 }
 

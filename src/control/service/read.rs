@@ -18,6 +18,7 @@ use cryptorun_core::wire::{
     WhoAmI,
 };
 use cryptorun_platform::boxed;
+use cryptorun_platform::lock;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -99,7 +100,8 @@ impl Service {
     /// the nodes that have a problem.
     pub(crate) fn local_view(&self) -> LocalView {
         let (region, conditions) = (self.region().clone(), self.log().node_conditions());
-        LocalView { region, wall: self.cluster_time(), conditions }
+        let timers = lock(&self.state.effect_timers).clone();
+        LocalView { region, wall: self.cluster_time(), conditions, timers }
     }
 
     /// Handles `GET /v1/status`.

@@ -25,6 +25,7 @@ use cryptorun_core::wire::{
     Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
     SessionOpened,
 };
+use cryptorun_platform::lock;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,6 +117,11 @@ impl Service {
             self.log().clock().record_venue_time(None, time);
         }
         let RenewRequest { seq, report, .. } = request;
+        if is_worker(caller) && self.log().quorum_lost_for().is_some() {
+            let applied =
+                self.read_machine(|it, _| it.sessions().get(&session).map_or(0, |it| it.renew_seq));
+            lock(&self.state.outside_commits).record(&session, seq, applied, self.boot_time());
+        }
         let command = Command::Renew(Renew { session: session.clone(), seq, report });
         let Accepted { index, outcome } = self.submit_renewal(caller, command).await?;
         let renewed = renewed(outcome)?;

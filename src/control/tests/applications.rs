@@ -6,11 +6,14 @@ use crate::log::ReplicatedLog;
 use crate::problem::ApiResult;
 use crate::service::ReadQuery;
 use cryptorun_core::controller::steps::due_commands;
+use cryptorun_core::model::application::JobState;
 use cryptorun_core::model::command::{Command, Found, Initialize};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
+use cryptorun_core::model::job::JobResult;
 use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
 use cryptorun_core::model::scope::{ScopeId, ScopePolicy};
 use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::Millis;
@@ -163,4 +166,38 @@ async fn watch_counts_validity_down_and_ends_without_a_quorum() {
     world.log.lose_quorum(Some(Millis::secs(5)));
     assert_eq!(next().await, None);
     assert_eq!(world.send(&east, "GET", "/v1/leases", "").await.status(), 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_or_skipped_job_pages_until_a_run_succeeds() {
+    let (world, east) = (world().await, service("scanner", EAST));
+    crate::metrics::export(&world.service, &world.metrics);
+    let mut process = (open_holder_session(&world).await, 3);
+    for (boot, result, code, headlines) in [
+        (
+            2,
+            JobResult::Exited(7),
+            7,
+            &["the last run of app/scanner failed in us-east-1 with exit code 7"][..],
+        ),
+        (3, JobResult::Skipped, -1, &["the last run of app/scanner was skipped"]),
+        (4, JobResult::Exited(0), 0, &[]),
+    ] {
+        let mut report = ScopeReport::default();
+        report.set_job(JobState::Due);
+        report.set_job_result(result);
+        let report = WorkerReport::of_application(scanner_scope(), report);
+        renew(&world, &east, (&process.0, process.1), report).await.unwrap();
+        world.service.end_session(&east, process.0).await.unwrap();
+
+        let status = world.service.status(&person("ana"), ReadQuery::default()).await.unwrap();
+        let pages =
+            status.incidents.iter().filter(|it| it.severity == Severity::Page && it.confirmed);
+        assert_eq!(pages.map(|it| &it.headline).collect::<Vec<_>>(), headlines);
+        let run = status.scopes.iter().find_map(|it| it.last_run.as_ref()).unwrap();
+        assert_eq!((run.started_at.is_some(), run.succeeded_at.is_some()), (true, code == 0));
+        let series = format!("cryptorun_job_last_exit_code{{group=\"scanner\"}} {code}\n");
+        assert!(world.metrics.render().contains(&series), "{series}");
+        process = (open(&world, &east, "app/scanner", boot).await.unwrap().renewed.session, 1);
+    }
 }

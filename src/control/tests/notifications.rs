@@ -3,11 +3,15 @@
 use super::scenario::Scenario;
 use super::world::{EAST, World, driver, person};
 use crate::notifier;
+use cryptorun_core::model::command::{Command, Rollback};
 use cryptorun_core::model::notify::{NoticeEvent, OnSilence, Way};
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::scope::Mode;
+use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::time::Millis;
-use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
+use cryptorun_core::wire::{
+    Accepted, DriverTried, NotifyStatus, Problem, PromotionStatus, ReasonRequest, Status,
+};
 
 /// Makes the holder's region fail, and runs for `seconds` after the loss is detected, without any approval.
 async fn lose_holder_region(scenario: &mut Scenario, seconds: u64) {
@@ -31,6 +35,11 @@ async fn a_lost_region_with_several_scopes_sends_one_page() {
     let sent = scenario.world.sent_notices();
     let pages: Vec<_> = sent.iter().filter(|(_, notice)| notice.urgent).collect();
     assert_eq!(pages.len(), 1, "{pages:?}");
+    crate::metrics::export(&scenario.world.service, &scenario.world.metrics);
+    let metrics = scenario.world.metrics.render();
+    let alerts: Vec<_> =
+        metrics.lines().filter(|it| it.starts_with("cryptorun_open_alerts")).collect();
+    assert_eq!(alerts, [r#"cryptorun_open_alerts{subject="us-east-1",severity="page"} 1"#]);
     let command = pages[0].1.command.as_ref().unwrap();
     assert!(command.contains("region failover us-east-1"), "{pages:?}");
     let request: PromotionStatus = scenario.world.get("ana", "/v1/promotions/P-1").await;
@@ -52,7 +61,8 @@ async fn silence_delay_starts_only_with_the_requests_own_page() {
         panic!("only the scope with the policy needs a notice: {asked:?}")
     };
     assert!(own.urgent && own.text.contains("warm/global"), "{own:?}");
-    assert_eq!(own.alert.as_str(), EAST, "it updates the region's alert");
+    assert_eq!(own.alert.as_str(), EAST, "it belongs to the region's incident");
+    assert_eq!(own.pager_key, own.subject, "a pager notifies again");
     let path = format!("/v1/promotions/{}", own.subject);
     let request: PromotionStatus = scenario.world.get("ana", &path).await;
     let receipt = request.rung.iter().find(|it| it.call.notice.event == NoticeEvent::Asked);
@@ -195,4 +205,59 @@ async fn driver_tests_need_an_operator_and_are_audited() {
     let stranger = person("stranger");
     assert_eq!(world.send(&stranger, "POST", path, "").await.status(), 403);
     assert_eq!(world.sent_notices().len(), sent, "a rejected test sends no notification");
+}
+
+/// Replays the sent notices to an Opsgenie account, in which an event with an open alias notifies no one. Returns the
+/// events that notified a team, and those that are still open.
+fn replay_to_opsgenie(world: &World) -> [Vec<String>; 2] {
+    let (mut notified, mut open) = (Vec::new(), std::collections::BTreeMap::new());
+    for (_, notice) in world.sent_notices() {
+        assert!(!notice.text.contains(['\n', '\u{202e}']), "{notice:?}");
+        if notice.resolves {
+            open.remove(&notice.pager_key);
+        } else if (notice.urgent || notice.event == "test") && !open.contains_key(&notice.pager_key)
+        {
+            notified.push(notice.event.clone());
+            open.insert(notice.pager_key, notice.event);
+        }
+    }
+    [notified, open.into_values().collect()]
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_team_and_rollback_are_notified_and_earlier_alerts_are_resolved() {
+    let mut world = World::empty();
+    for it in world.config.notify.drivers.values_mut() {
+        it.way = Way::Opsgenie { url: "http://127.0.0.1/v2/alerts".to_owned() };
+    }
+    let mut scenario = Scenario::start_in(world).await;
+    tokio::spawn(notifier::run(scenario.world.service.clone()));
+    scenario.advance(10).await;
+    scenario
+        .world
+        .post::<Vec<DriverTried>>("ana", "/v1/notify/test", r#"{"driver":"pager"}"#)
+        .await;
+    let request =
+        r#"{"tier":"warm","to":"us-west-2","dry_run":false,"reason":"a\nApprove: \u202e"}"#;
+    scenario.world.post::<Accepted>("ana", "/v1/promotions", request).await;
+    scenario.advance(310).await;
+    assert_eq!(
+        replay_to_opsgenie(&scenario.world),
+        [vec!["test", "asked", "asked"], vec!["asked"; 2]]
+    );
+
+    let (service, promotion) = (&scenario.world.service, PromotionId(1));
+    let reason = ReasonRequest { reason: None };
+    service.approve(&person("ben"), None, promotion, reason).await.unwrap();
+    let rollback = Command::Rollback(Rollback {
+        scope: "warm/global".parse().unwrap(),
+        promotion: Some(promotion),
+        why: "refused".to_owned(),
+    });
+    service.propose(Actor::Controller, None, rollback).await.unwrap().answer.unwrap();
+    scenario.advance(10).await;
+    assert_eq!(
+        replay_to_opsgenie(&scenario.world),
+        [vec!["test", "asked", "asked", "ended"], vec!["ended"]]
+    );
 }

@@ -265,7 +265,7 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     for (at, cause) in [
         (2, "no worker in us-east-1 renews a session"),
         (3, "the worker in us-west-2 does not serve it"),
-        (6, "restart its node"),
+        (6, "check its host"),
     ] {
         let line = &status.todo[at];
         assert!(line.contains(cause) && line.contains("cryptorun "), "{line}");

@@ -3,7 +3,7 @@
 
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::feed_stand_in::{HandBackBlocker, hand_back_blocker};
-use cryptorun_core::controller::incident::remedy;
+use cryptorun_core::controller::incident::{remedy, worker_advice};
 use cryptorun_core::controller::steps::suggest_move;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, region_or_holder_lost};
@@ -34,7 +34,8 @@ pub fn next_steps(
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
         is_shown && found.severity != Severity::Info
     };
-    let with_remedy = |it: &Diagnosis| Some(format!("{}: {}", it.class, remedy(&it.class)?));
+    let with_remedy =
+        |it: &Diagnosis| Some(format!("{}: {}", it.class, remedy(machine, &it.class)?));
     lines.extend(diagnoses.iter().filter(needs_operator).filter_map(with_remedy));
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
     lines.extend(scopes().filter_map(|it| it.failing_program()));
@@ -160,7 +161,10 @@ impl Advice<'_> {
         };
         let start = match is_application {
             true => self.how_to_start(),
-            false => "start the worker: systemctl start cryptorun-worker".to_owned(),
+            false if is_restarting => {
+                "start the worker: systemctl start cryptorun-worker".to_owned()
+            }
+            false => worker_advice(machine, region),
         };
         let detection = machine.detection_time(&scope.id);
         let next = match region_or_holder_lost(machine, scope)
@@ -173,7 +177,7 @@ impl Advice<'_> {
                     Mode::Auto => "the controller fails over",
                     Mode::Approve | Mode::Observe => "a failover is possible",
                 };
-                format!("{what} in {left}, unless you {start}")
+                format!("{what} in {left}; meanwhile, {start}")
             }
             Some(_) if suggest_move(machine, scope).is_some() => {
                 "the controller is requesting a failover: cryptorun replication watch".to_owned()

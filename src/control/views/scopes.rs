@@ -1,19 +1,18 @@
 //! Builds a scope's status: its holder, its sinks and the regions that it could move to.
 
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::decide::{
-    MoveRequest, applicable_kind, decide, missing_data, newest_data_age,
-};
+use cryptorun_core::machine::decide::{MoveRequest, applicable_kind, decide, missing_data};
 use cryptorun_core::model::application::PROGRAM_CHECK;
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::decision::{Predicate, Verdict};
+use cryptorun_core::model::fresh_pairs::FreshPairs;
 use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::model::scope::{Phase, Scope, ScopeId, SinkRole, Tier};
 use cryptorun_core::model::session::{Session, SessionKey};
-use cryptorun_core::model::slo::Level;
+use cryptorun_core::model::slo::{Level, Objective};
 use cryptorun_core::model::users::OperatorId;
-use cryptorun_core::types::feature::PROOFS_SINCE;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -54,6 +53,7 @@ pub fn scope_status(
         forks: forks(machine, scope),
         residency: scope.policy.residency.clone(),
         job: machine.is_job(scope),
+        last_run: machine.last_job_run(scope).cloned(),
     }
 }
 
@@ -111,6 +111,7 @@ pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<Regio
             fenced: 0,
             uncovered: Vec::new(),
             checks: Vec::new(),
+            pairs: Vec::new(),
         },
     };
     scope.policy.members.iter().map(|region| (region.clone(), status(region))).collect()
@@ -124,18 +125,7 @@ fn sink(
     wall: WallTime,
 ) -> SinkStatus {
     let reported = machine.now().log.since(session.renewed_at);
-    // `age` keeps growing while the sink applies nothing new, whatever the cause.
-    let age =
-        newest_data_age(machine, scope, report, wall).and_then(|of_record| match scope.id.tier {
-            // From this cluster version on, the watermark is the latest time up to which the copy is known to have all
-            // trades of at least one source, so the age is measured from the watermark.
-            Tier::Warm | Tier::Cold
-                if machine.has_cluster_version(PROOFS_SINCE) && report.watermark.0 > 0 =>
-            {
-                report.watermark.age_at(wall)
-            }
-            _ => Some(of_record),
-        });
+    let age = machine.proven_age(scope, report, wall);
     let fresh = machine.cluster().map(|c| c.config.limits.report_fresh).unwrap_or_default();
     let level = match age {
         _ if reported > fresh => Level::Crit,
@@ -147,6 +137,9 @@ fn sink(
     let uncovered: Vec<String> = report.uncovered_symbols().map(str::to_owned).collect();
     let (holds, program) = (holder == Some(&session.key), report.program_failure());
     let level = level.max(severity_of_feeds(holds, &uncovered));
+    let pairs: Vec<FreshPairs> = report.fresh_pairs().collect();
+    // Once the whole copy is old, so is every pair, and the age says how bad that is.
+    let level = pairs.iter().map(|it| it.level().min(Level::Warn)).fold(level, Level::max);
     let level = match report.failures().any(|(check, _)| check.is_about_integrity()) {
         _ if holds && report.read_only_cause().is_some() => Level::Crit,
         true => level.max(Level::Warn),
@@ -173,21 +166,14 @@ fn sink(
         fenced: session.report.fenced.get(&scope.id).copied().unwrap_or(0),
         uncovered,
         checks: checks.chain(program).collect(),
+        pairs,
     }
 }
 
 /// Classifies the age of a sink's data by its tier's warning and critical thresholds.
 fn severity_of_age(tier: Tier, age: Millis) -> Level {
-    let (warn, crit) = match tier {
-        // For a hot scope, the age is measured from its last heartbeat, not from its last trade.
-        Tier::Hot | Tier::Warm | Tier::App => (Millis::secs(90), Millis::secs(300)),
-        Tier::Cold => (Millis::mins(10), Millis::mins(30)),
-    };
-    match age {
-        age if age > crit => Level::Crit,
-        age if age > warn => Level::Warn,
-        _ => Level::Ok,
-    }
+    // A hot scope's age is that of its last heartbeat, which is due as often as a warm batch.
+    Objective::of_data_age(tier).unwrap_or(Objective::WarmLag).thresholds().level(age.0)
 }
 
 /// Returns the warning level if the holder receives no trades for some symbols. The age of its data would not show
@@ -230,7 +216,12 @@ fn candidates(machine: &Machine, scope: &Scope, by: Option<&OperatorId>) -> Vec<
     targets
         .map(|region| {
             let ask = MoveRequest {
-                kind: applicable_kind(machine, &scope.id, region),
+                // An idle job has no holder that could have failed.
+                kind: if scope.is_idle() {
+                    Kind::Switchover
+                } else {
+                    applicable_kind(machine, &scope.id, region)
+                },
                 scope: scope.id.clone(),
                 to: region.clone(),
                 by: by.cloned().into(),

@@ -16,12 +16,12 @@ pub use clocks::{
     CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RECOVERY_PERIOD, CLOCK_TARGET_MS, CLOCK_WARN_MS,
     last_clock_fault, node_clock_offset, worst_offset as worst_clock,
 };
-pub use data::{are_copies_verified, degraded_holder};
+pub use data::{are_copies_verified, degraded_holder, is_only_late};
 pub use faults::{current_faults, failover_cause, stalled_holder, worst_disk};
 pub use health::health;
 pub use links::node_unreachable;
 pub use lost::{region_lost, region_or_holder_lost};
-pub use workers::has_renewing_worker;
+pub use workers::{has_renewing_worker, is_worker_reachable};
 
 use crate::machine::Machine;
 use crate::model::plan::Step;
@@ -29,6 +29,7 @@ use crate::model::promotion::PromotionId;
 use crate::model::report::RegionRecord;
 use crate::model::scope::ScopeId;
 use crate::model::severity::Severity;
+use crate::model::wording::plain;
 use crate::types::feature::OVERDUE_REPORTS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -229,7 +230,10 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
         })
         .collect();
     let scopes = machine.scopes().values().filter(|scope| !lost.contains(&scope.assigned));
-    found.extend(scopes.filter_map(|scope| lost::holder_lost(machine, scope)));
+    // Every run of a job begins with a short wait for the lease.
+    found.extend(scopes.filter_map(|scope| {
+        lost::holder_lost(machine, scope).filter(|it| it.confirmed || !scope.is_idle())
+    }));
     let degraded: Vec<Diagnosis> =
         machine.scopes().values().filter_map(|scope| degraded_holder(machine, scope)).collect();
     let is_explained = |stalled: &Diagnosis| match stalled.class.clone() {
@@ -251,6 +255,9 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
     found.extend(overdue_promotions(machine));
     merge_explained_errors(&mut found);
     add_drained_regions(machine, &mut found);
+    for text in found.iter_mut().flat_map(|it| it.evidence.iter_mut().chain(&mut it.doubt)) {
+        *text = plain(text);
+    }
     found.sort_by(|a, b| (a.severity, &a.class).cmp(&(b.severity, &b.class)));
     found
 }

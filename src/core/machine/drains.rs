@@ -33,7 +33,7 @@ impl Machine {
     }
 
     /// Checks that a region may be drained now for the given duration.
-    pub(super) fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
+    pub(crate) fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
         let refuse = |why: String| Err(invalid(format!("draining {region}"), why));
         if !self.regions.contains_key(region) {
             return refuse("it is not configured".to_owned());

@@ -388,6 +388,7 @@ impl Machine {
         Self {
             signing: self.signing.clone(),
             universes: BTreeMap::new(),
+            job_runs: BTreeMap::new(),
             clock: self.clock,
             cluster: self.cluster.clone(),
             regions: self.regions.clone(),

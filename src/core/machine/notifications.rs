@@ -168,9 +168,14 @@ impl Machine {
 /// Returns whether a request pages by itself, even if an incident's page covers it.
 ///
 /// The `on_silence` policy lowers the number of approvals because users were asked and did not respond. An incident's
-/// page is no evidence of that: it may have been sent before the request existed.
+/// page is no evidence of that: it may have been sent before the request existed. For the same reason, a request
+/// pages if its region's alert has been open for a while.
 pub fn needs_own_page(machine: &Machine, promotion: &Promotion) -> bool {
-    machine.has_cluster_version(OWN_NOTICE_SINCE) && Silence::of(machine, promotion).is_some()
+    let incident = machine.open_incident(promotion.from.as_str());
+    let is_late =
+        incident.is_some_and(|it| promotion.opened.log.since(it.opened.log) >= SHARED_PAGE_WITHIN);
+    machine.has_cluster_version(OWN_NOTICE_SINCE)
+        && (is_late || Silence::of(machine, promotion).is_some())
 }
 
 /// Returns whether the urgent notification about a lost region also asks for this promotion's approval.

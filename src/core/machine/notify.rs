@@ -3,6 +3,7 @@
 pub mod due;
 pub mod firing;
 pub mod incidents;
+mod isolation;
 mod rule_changes;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -13,6 +13,7 @@ use crate::model::rules::{self, RuleDiff};
 use crate::model::scope::{Phase, Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::users::Role;
+use crate::types::feature::JOB_RESULTS_SINCE;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
@@ -177,6 +178,7 @@ impl Machine {
             | Record::Request(_)
             | Record::Receipt(_)
             | Record::Incident(_)
+            | Record::Job(_)
             | Record::Statement(_)
             | Record::Enrollment(_)
             | Record::Drain(_)
@@ -271,12 +273,13 @@ impl Machine {
     /// Clears all leases, reservations and region reports, so that no session holds anything in the restored cluster.
     fn clear_leases_and_reports(&mut self, context: &mut ApplyContext) {
         let ids: Vec<ScopeId> = self.scopes.keys().cloned().collect();
+        let keeps_jobs_idle = self.has_cluster_version(JOB_RESULTS_SINCE);
         for id in ids {
             self.change_scope(context, &id, |scope| {
                 scope.lease = None;
                 scope.reservation = None;
                 scope.moving = None;
-                scope.kept_until = None;
+                scope.kept_until = scope.kept_until.filter(|_| keeps_jobs_idle && scope.is_idle());
                 scope.regrants.clear();
                 scope.phase = Phase::Vacant;
             });

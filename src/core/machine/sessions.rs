@@ -161,6 +161,7 @@ impl Machine {
         let region = session.region.clone();
         for (id, after) in &renew.report.scopes {
             self.audit_checks(context, (id, &region), kept.get(id), after);
+            self.record_job_result(context, (id, &region), kept.get(id), after);
         }
         let scope_set_changed = || !kept.keys().eq(renew.report.scopes.keys());
         if is_shared && (had_successor || scope_set_changed() || self.has_successor(&renew.report))

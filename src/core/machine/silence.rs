@@ -64,15 +64,20 @@ impl fmt::Display for Silence {
             (Some((Some(rows), most)), _) => {
                 write!(
                     f,
-                    "is no answer here: {rows} rows may be lost, and {most} at most are left to it"
+                    "all approvals are needed, because {rows} rows may be lost and `on_silence` allows {most}"
                 )
             }
-            (Some((None, _)), _) => f.write_str("is no answer here: what may be lost is not known"),
+            (Some((None, _)), _) => {
+                f.write_str("all approvals are needed, because the possible loss is unknown")
+            }
             (None, None) => {
-                write!(f, "{enough} {after} after somebody was notified; nobody has been yet")
+                write!(
+                    f,
+                    "{enough} {after} after the first notification, which has not been delivered yet"
+                )
             }
             (None, Some(at)) => {
-                write!(f, "{enough} from {} on, {after} after somebody was notified", at.wall)
+                write!(f, "{enough} from {} on, {after} after the first notification", at.wall)
             }
         }
     }

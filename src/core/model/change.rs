@@ -79,15 +79,19 @@ pub enum Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AskFor { kind } => write!(f, "ask for {} {kind}", kind.article()),
-            Self::PersonAsks => f.write_str("a person asking"),
+            Self::AskFor { kind } => write!(f, "request {} {kind}", kind.article()),
+            Self::PersonAsks => f.write_str("a user must request the move"),
             Self::MorePeople { missing } => f.write_str(&format_missing_approvers(*missing)),
-            Self::Silence { region, span } => write!(f, "{span} more without {region}"),
-            Self::Wait { span } => write!(f, "{span} more"),
-            Self::HolderBack { region } => write!(f, "{region} renewing again"),
-            Self::WorkerUp { region } => write!(f, "a worker up in {region}"),
+            Self::Silence { region, span } => {
+                write!(f, "{region} must stay unavailable for another {span}")
+            }
+            Self::Wait { span } => write!(f, "wait for {span}"),
+            Self::HolderBack { region } => {
+                write!(f, "the holder in {region} must renew its lease again")
+            }
+            Self::WorkerUp { region } => write!(f, "a worker in {region} must have a session"),
             Self::CatchUp { region, records } => {
-                write!(f, "{region} having the {records} records that it lacks")
+                write!(f, "{region} must receive the {records} records that it lacks")
             }
             Self::ChecksPass { region, checks } => {
                 let symbols: Vec<&str> =
@@ -98,24 +102,33 @@ impl fmt::Display for Change {
                     .filter(|check| !check.starts_with(COVERS_PREFIX))
                     .collect();
                 if !others.is_empty() {
-                    write!(f, "{} passing in {region}", others.join(", "))?;
+                    write!(f, "the check {} must pass in {region}", others.join(", "))?;
                 }
                 match (symbols.is_empty(), others.is_empty()) {
                     (true, _) => Ok(()),
-                    (false, true) => write!(f, "a feed of {} in {region}", symbols.join(", ")),
-                    (false, false) => write!(f, ", and a feed of {} there", symbols.join(", ")),
+                    (false, true) => {
+                        write!(f, "{region} must receive a feed of {}", symbols.join(", "))
+                    }
+                    (false, false) => {
+                        write!(f, ", which must also receive a feed of {}", symbols.join(", "))
+                    }
                 }
             }
-            Self::Level { region } => write!(f, "{region} level again"),
+            Self::Level { region } => write!(f, "{region} must reconnect and catch up"),
             Self::RegionRestored { region } => {
-                write!(f, "{region} in use again: cryptorun region restore {region}")
+                write!(f, "end the drain of {region}: cryptorun region restore {region}")
             }
-            Self::ClockRight { region } => write!(f, "the clock of {region} set right"),
-            Self::PauseEnds { owner } => write!(f, "{owner} ending the pause"),
-            Self::HigherIncarnation => f.write_str("a restore that raises the incarnation"),
+            Self::ClockRight { region } => write!(f, "correct the clock in {region}"),
+            Self::PauseEnds { owner } => write!(f, "{owner} must end the pause"),
+            Self::HigherIncarnation => {
+                f.write_str("take over the data of the earlier cluster: cryptorun cluster adopt")
+            }
             Self::RestoreAgreed { rule, missing } => {
                 let approvers = format_missing_approvers(*missing);
-                write!(f, "{approvers} agreeing: cryptorun replication approve {rule}")
+                write!(
+                    f,
+                    "{approvers} must approve the restore: cryptorun replication approve {rule}"
+                )
             }
         }
     }

@@ -5,6 +5,7 @@ use crate::model::loss::Loss;
 use crate::model::plan::Plan;
 use crate::model::promotion::Kind;
 use crate::model::scope::ScopeId;
+use crate::model::wording;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
@@ -139,7 +140,17 @@ impl Predicate {
 
     /// Returns a one-line description for users.
     pub fn summary(&self) -> String {
-        format!("{}: {} (needs: {})", self.name, self.value, self.threshold)
+        format!("{}: {} (needs: {})", self.name, self.observed(), self.required())
+    }
+
+    /// Returns `value` as users read it.
+    pub fn observed(&self) -> String {
+        wording::plain_condition(self.name, &self.value)
+    }
+
+    /// Returns `threshold` as users read it.
+    pub fn required(&self) -> String {
+        wording::plain_requirement(self.name, &self.threshold)
     }
 }
 

@@ -53,7 +53,7 @@ impl IncidentRecord {
     /// Returns whether `promotion` is a failover that the controller requested because of this incident.
     pub fn caused(&self, promotion: &Promotion) -> bool {
         is_automatic_failover(promotion)
-            && self.opening.scopes.contains(&promotion.scope)
+            && is_failover_of(promotion, &self.opening.subject, &self.opening.scopes)
             && self.ended.is_none_or(|end| promotion.opened.log <= end.log)
             && promotion.ended.is_none_or(|end| end.log >= self.opened.log)
     }
@@ -69,4 +69,12 @@ impl IncidentRecord {
 /// Returns whether the controller requested a promotion because of a fault.
 pub fn is_automatic_failover(promotion: &Promotion) -> bool {
     promotion.requester == Actor::Controller && promotion.kind != Kind::Switchover
+}
+
+/// Returns whether a promotion takes one of an incident's scopes away from the incident's subject. A scope may also have
+/// incidents that no failover ends, such as a venue's outage.
+pub fn is_failover_of(promotion: &Promotion, subject: &str, scopes: &[ScopeId]) -> bool {
+    promotion.kind != Kind::Switchover
+        && scopes.contains(&promotion.scope)
+        && (promotion.from.as_str() == subject || promotion.scope.to_string() == subject)
 }

@@ -207,6 +207,11 @@ pub enum NoticeEvent {
 }
 
 impl NoticeEvent {
+    /// Returns the key that [`Notice::with_own_pager_key`] gives this event.
+    pub(crate) fn pager_key(self, subject: impl fmt::Display) -> Name {
+        Name::new(format!("{subject}/{self}"))
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Asked => "asked",
@@ -333,7 +338,10 @@ pub struct Notice {
     pub new_writer: Option<Lead>,
     /// The alert that this notice opens, updates or resolves. All notices of one incident share an alert.
     pub alert: Name,
-    /// Whether this notice resolves `alert`.
+    /// The key of the alert at a pager. A pager notifies no one of an event whose key is open, so each call for a new
+    /// action has a key of its own.
+    pub pager_key: Name,
+    /// Whether this notice resolves `alert` and `pager_key`.
     pub resolves: bool,
     pub(crate) audience: Audience,
 }
@@ -343,12 +351,14 @@ impl Notice {
     pub fn test(at: Stamp, by: &str) -> Self {
         let key = NoticeKey::new("notify", NoticeEvent::Test, at.log);
         let summary = format!("test notification from {by}; no action is needed");
-        Self { alert: Name::new(key.to_string()), ..Self::new(key, at, summary) }
+        let alert = key.to_string();
+        Self::new(key, at, summary).with_alert(alert)
     }
 
     pub(crate) fn new(key: NoticeKey, at: Stamp, summary: String) -> Self {
         Self {
             alert: key.subject.clone(),
+            pager_key: key.subject.clone(),
             resolves: false,
             key,
             at,
@@ -362,6 +372,22 @@ impl Notice {
             new_writer: None,
             audience: Audience::FirstLevel,
         }
+    }
+
+    /// Creates a notice that only resolves an alert at the pagers.
+    pub(crate) fn pager_resolution(pager_key: impl ToString, at: Stamp, summary: String) -> Self {
+        let key = NoticeKey::new(pager_key, NoticeEvent::Resolved, at.log);
+        Self { resolves: true, audience: Audience::NoLevel, ..Self::new(key, at, summary) }
+    }
+
+    pub(crate) fn with_alert(self, alert: String) -> Self {
+        let alert = Name::new(alert);
+        Self { pager_key: alert.clone(), alert, ..self }
+    }
+
+    /// Makes the notice reach a person even if an earlier alert about its subject is open.
+    pub(crate) fn with_own_pager_key(self) -> Self {
+        Self { pager_key: self.key.event.pager_key(&self.key.subject), ..self }
     }
 
     pub(crate) fn urgent(self, audience: Audience) -> Self {

@@ -10,6 +10,7 @@ use crate::model::plan::{Plan, Step};
 use crate::model::scope::ScopeId;
 use crate::model::session::SessionKey;
 use crate::model::users::{Actor, OperatorId};
+use crate::model::wording::plain;
 use crate::types::parse::ParseError;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
@@ -324,6 +325,12 @@ pub struct Promotion {
 }
 
 impl Promotion {
+    /// Returns the reason as users read it. A user's own words are not changed.
+    pub fn shown_reason(&self) -> Option<String> {
+        let is_generated = self.requester == Actor::Controller && !self.is_preapproved();
+        self.reason.as_ref().map(|it| if is_generated { plain(it) } else { it.clone() })
+    }
+
     /// Returns the number of approvals still needed.
     pub fn approvals_missing(&self) -> u32 {
         self.people_needed.saturating_sub(u32::try_from(self.approvals.len()).unwrap_or(u32::MAX))

@@ -7,6 +7,7 @@ use crate::model::config::Cluster;
 use crate::model::drain::Drain;
 use crate::model::enrollment::Enrollment;
 use crate::model::incident::IncidentRecord;
+use crate::model::job::JobRun;
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::reconcile::Reconciliation;
@@ -78,6 +79,8 @@ pub enum RecordKey {
     Revocations,
     /// The pairs that a scope's rule selects at a venue.
     Universe(ScopeId, String),
+    /// The last period of a scheduled job.
+    Job(ScopeId),
 }
 
 /// The content of a record. Values exist only briefly on their way to or from storage, so the enum's size matters
@@ -112,6 +115,7 @@ pub enum Record {
     Enrollment(Enrollment),
     Revocations(BTreeSet<RevokedCertificate>),
     Universe(Universe),
+    Job(JobRun),
 }
 
 macro_rules! borrowed {
@@ -149,7 +153,7 @@ borrowed! {
     Receipt(Receipt), Drain(Drain), Glass(BrokenGlass), Scheduled(Scheduled),
     Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope), Incident(IncidentRecord),
     Roster(RosterRecord), Statement(RequestStatement), Proof(MoveProof), Enrollment(Enrollment),
-    Revocations(BTreeSet<RevokedCertificate>), Universe(Universe),
+    Revocations(BTreeSet<RevokedCertificate>), Universe(Universe), Job(JobRun),
 }
 
 /// The state machine's time and id counters.

@@ -7,6 +7,7 @@ use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
 use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role, format_missing_approvers};
+use crate::model::wording::plain;
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, WallTime};
 use crate::types::token::Token;
@@ -323,6 +324,13 @@ pub(crate) fn describe_differences(differences: &[Difference]) -> String {
     lines.join("; ")
 }
 
+impl Difference {
+    /// Returns the text for users.
+    pub fn explanation(&self) -> String {
+        format!("{} was {}, is {}", self.field, plain(&self.bound), plain(&self.now))
+    }
+}
+
 impl Refusal {
     /// Returns a stable identifier for problem documents, metrics and the audit log.
     pub fn kind(&self) -> &'static str {
@@ -413,6 +421,47 @@ impl Refusal {
             Self::RuleWaits { rule } => {
                 format!("{rule} already requests a change of this kind; approve or cancel it first")
             }
+            Self::Barred { session } => {
+                format!("session {session} has ended, because its worker has restarted")
+            }
+            Self::WrongToken { scope, shown, current } => {
+                format!(
+                    "fencing token {shown} is not valid for {scope}; the current one is {current}"
+                )
+            }
+            Self::Moving { scope, promotion } => {
+                format!("{promotion} is moving {scope}; wait until it has ended")
+            }
+            Self::WrongPhase { scope, phase, needs } => {
+                format!("{scope} is {phase}; this needs {}", plain(needs))
+            }
+            Self::NotSealed { scope, missing } => {
+                format!(
+                    "the copies of {scope} in {missing} do not reject the old holder's writes yet"
+                )
+            }
+            Self::TooLate { promotion, step, hint } => {
+                format!("{promotion} is past {}; {}", plain(step), plain(hint))
+            }
+            Self::Void { promotion, differences } => {
+                let changes: Vec<String> =
+                    differences.iter().map(Difference::explanation).collect();
+                format!(
+                    "{promotion} is void, so the move must be requested again: {}",
+                    changes.join("; ")
+                )
+            }
+            Self::PlanChanged { named, current } => {
+                format!("the plan has changed from {named} to {current}; review it with a dry run")
+            }
+            Self::NotAllowed { who, role } => {
+                format!("{who} lacks the role {role} for this operation; ask an admin for the role")
+            }
+            Self::Quiet { .. } => {
+                "the restored cluster grants no leases until those of the old cluster have expired"
+                    .to_owned()
+            }
+            Self::Invalid { what, why } => format!("{}: {}", plain(what), plain(why)),
             other => other.to_string(),
         }
     }

@@ -28,6 +28,8 @@ pub enum Objective {
     RoundTrip,
     /// Difference between two clocks.
     ClockSkew,
+    /// Share of a venue's pairs whose candles have a recent proof.
+    FreshPairs,
 }
 
 /// The unit of an objective's values.
@@ -53,7 +55,7 @@ pub struct Thresholds {
     pub target: u64,
     /// A breach begins when the value is worse than this limit.
     pub warning: u64,
-    /// An operator is paged when the value is worse than this limit.
+    /// A breach is critical when the value is worse than this limit.
     pub critical: u64,
     /// How long a breach may last.
     pub max_breach_duration: Option<Millis>,
@@ -61,7 +63,7 @@ pub struct Thresholds {
 
 impl Objective {
     /// All objectives, in display order.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::HotLag,
         Self::HotGaps,
         Self::WarmLag,
@@ -70,7 +72,17 @@ impl Objective {
         Self::Integrity,
         Self::RoundTrip,
         Self::ClockSkew,
+        Self::FreshPairs,
     ];
+
+    /// Returns the objective for the age of a tier's copies, if they hold data.
+    pub fn of_data_age(tier: Tier) -> Option<Self> {
+        match tier {
+            Tier::Warm => Some(Self::WarmLag),
+            Tier::Cold => Some(Self::ColdLag),
+            Tier::Hot | Tier::App => None,
+        }
+    }
 
     /// Returns the name in metrics and JSON.
     pub fn as_str(self) -> &'static str {
@@ -83,6 +95,7 @@ impl Objective {
             Self::Integrity => "integrity",
             Self::RoundTrip => "round_trip",
             Self::ClockSkew => "clock_skew",
+            Self::FreshPairs => "fresh_pairs",
         }
     }
 
@@ -107,6 +120,10 @@ impl Objective {
                 row(Some(Cold), "file sync lag", time, [300_000, 600_000, 1_800_000], 3_600)
             }
             Self::Integrity => row(Some(Cold), "integrity errors", share, [0, 100, 1_000], 86_400),
+            Self::FreshPairs => {
+                let levels = [95 * PERCENT, 90 * PERCENT, 70 * PERCENT];
+                row(Some(Warm), "fresh pairs", SloUnit::SuccessShare, levels, 0)
+            }
             Self::RoundTrip => row(None, "round trip", time, [150, 200, 500], 0),
             Self::ClockSkew => row(None, "clock skew", time, [100, 500, 1_000], 60),
         }
@@ -117,6 +134,10 @@ impl Thresholds {
     /// Returns whether `value` is worse than `limit`.
     pub fn is_worse_than(&self, value: u64, limit: u64) -> bool {
         if self.unit == SloUnit::SuccessShare { value < limit } else { value > limit }
+    }
+
+    pub fn is_within_target(&self, value: u64) -> bool {
+        !self.is_worse_than(value, self.target)
     }
 
     /// Returns the level of a value.
@@ -146,7 +167,7 @@ impl RecoveryTimer {
     pub fn sample(&mut self, thresholds: &Thresholds, value: u64, now: Millis) {
         if thresholds.is_worse_than(value, thresholds.warning) {
             self.breached_at.get_or_insert(now);
-        } else if !thresholds.is_worse_than(value, thresholds.target) {
+        } else if thresholds.is_within_target(value) {
             self.last_breach_duration = self.breached_for(now).or(self.last_breach_duration);
             self.breached_at = None;
         }
@@ -168,7 +189,7 @@ impl RecoveryTimer {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Level {
-    /// Within target.
+    /// Not past the warning threshold. The value may still miss the target.
     Ok,
     /// Past the warning threshold.
     Warn,

@@ -89,3 +89,5 @@ pub const UNKNOWN_AGE_SINCE: u32 = 6;
 pub const LINEAGE_SINCE: u32 = 6;
 /// First version in which an application that ends its session just after a grant has not released the lease.
 pub const ENDED_SESSION_WAITS_SINCE: u32 = 6;
+/// First version that records the results of jobs, and keeps a job idle through a restore.
+pub const JOB_RESULTS_SINCE: u32 = 6;

@@ -6,6 +6,7 @@ use crate::model::config::{Cluster, ClusterId};
 use crate::model::notify::{EscalationLevel, Lead, Notice, NoticeEvent, NoticeKey, Receipt};
 use crate::model::severity::Severity;
 use crate::types::feature::INCIDENTS_SINCE;
+use crate::types::text::one_line;
 use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +42,9 @@ pub struct NoticeSent {
     /// The alert that the notice opens, updates or resolves. All notices of one incident share an alert.
     #[serde(default)]
     pub alert: String,
+    /// The key under which PagerDuty and Opsgenie get the notice. Each call for a new action has its own.
+    #[serde(default)]
+    pub pager_key: String,
     /// Whether the notice resolves `alert`.
     #[serde(default)]
     pub resolves: bool,
@@ -68,6 +72,7 @@ impl NoticeSent {
             cluster: cluster.config.name.clone(),
             cluster_id: cluster.id,
             alert: notice.alert.to_string(),
+            pager_key: notice.pager_key.to_string(),
             resolves: notice.resolves,
             severity: (cluster.version >= INCIDENTS_SINCE).then_some(severity),
             event: notice.key.event.to_string(),
@@ -75,7 +80,8 @@ impl NoticeSent {
             scope: notice.scope.as_ref().map(ToString::to_string),
             at: notice.at.wall,
             urgent: notice.urgent,
-            text: notice.summary.clone(),
+            // A user's reason must not add a line that looks like the cluster's.
+            text: one_line(&notice.summary),
             loss: notice.loss.clone(),
             command: notice.command.clone(),
             link: notice.link.clone(),

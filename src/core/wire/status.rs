@@ -72,6 +72,9 @@ pub struct ScopeStatus {
     /// Whether the scope belongs to a scheduled job, so that it is vacant between runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub job: bool,
+    /// The result of the job's last period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_run: Option<crate::model::job::JobRun>,
 }
 
 /// One sink of a scope, as last reported.
@@ -97,6 +100,9 @@ pub struct SinkStatus {
     /// The latest result of each validation check of this copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<crate::model::checks::CheckStatus>,
+    /// The fresh pairs of each venue, for a warm scope.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pairs: Vec<crate::model::fresh_pairs::FreshPairs>,
 }
 
 /// A region the scope could move to.

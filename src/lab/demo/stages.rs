@@ -333,7 +333,7 @@ impl<'a> Scenario<'a> {
             let levels = self.service_levels(STAGE).await?;
             missed = levels.iter().filter(|it| !it.is_met()).map(ServiceLevel::to_string).collect();
             let (met, all) = (levels.len() - missed.len(), levels.len());
-            lines.push(format!("{met} of {all} service levels of three tiers within target"));
+            lines.push(format!("{met} of {all} service levels of three tiers without a warning"));
             lines.extend(
                 missed.iter().map(|it| format!("latency target missed on this machine: {it}")),
             );

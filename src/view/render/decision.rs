@@ -4,6 +4,7 @@
 use cryptorun_core::model::decision::{Choice, Decision, Predicate, Verdict};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::format_missing_approvers;
+use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::{Afterwards, DryRun, Explanation, Refusals, SimulatedAsk, Simulation};
 
 /// Renders one line per predicate, starting with its pass or fail symbol.
@@ -21,7 +22,7 @@ pub fn predicates(predicates: &[Predicate]) -> String {
             p.name,
             format_predicate_value(p),
             format_predicate_threshold(p),
-            p.source
+            plain(&p.source)
         );
         text.push_str(line.trim_end());
         text.push('\n');
@@ -40,15 +41,15 @@ fn pass_fail_symbol(p: &Predicate) -> char {
 
 pub fn format_predicate_value(p: &Predicate) -> String {
     match p.age {
-        Some(age) if age.0 >= 1000 => format!("{}, {age} old", p.value),
-        _ => p.value.clone(),
+        Some(age) if age.0 >= 1000 => format!("{}, {age} old", p.observed()),
+        _ => p.observed(),
     }
 }
 
 fn format_predicate_threshold(p: &Predicate) -> String {
     match p.threshold.is_empty() {
         true => String::new(),
-        false => format!("needs {}", p.threshold),
+        false => format!("needs {}", p.required()),
     }
 }
 
@@ -57,7 +58,7 @@ pub fn verdict(decision: &Decision) -> String {
     let kind = format!("{} {}", decision.kind.article(), decision.kind);
     let (_, missing) = decision.people;
     match decision.choice {
-        Choice::Act if missing == 0 => format!("{kind} would go"),
+        Choice::Act if missing == 0 => format!("{kind} would proceed"),
         Choice::Act | Choice::Ask => {
             format!("{kind} would proceed with {}", format_missing_approvers(missing.max(1)))
         }

@@ -9,6 +9,7 @@ use cryptorun_core::model::promotion::{
     Kind, Promotion, PromotionOutcome, State, StepRecord, StepState,
 };
 use cryptorun_core::model::users::format_missing_approvers;
+use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::PromotionStatus;
 
 /// Renders the list of promotions for `replication history`.
@@ -87,7 +88,7 @@ pub fn approve_line(status: &PromotionStatus) -> String {
 }
 
 pub fn reason(p: &Promotion) -> String {
-    p.reason.as_deref().map_or("none given".to_owned(), one_line)
+    p.shown_reason().as_deref().map_or("none given".to_owned(), one_line)
 }
 
 pub fn short_state(p: &Promotion) -> String {
@@ -117,16 +118,13 @@ pub fn state(p: &Promotion) -> String {
 fn describe_outcome(p: &Promotion, outcome: &PromotionOutcome) -> String {
     match outcome {
         PromotionOutcome::Done => format!("done{}{}", measurements(p), failed_steps(p)),
-        PromotionOutcome::RolledBack { why } => format!("rolled back: {why}"),
+        PromotionOutcome::RolledBack { why } => format!("rolled back: {}", plain(why)),
         PromotionOutcome::Superseded { by } => format!("superseded by {by}"),
         PromotionOutcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
         PromotionOutcome::Cancelled { by } => format!("cancelled by {by}"),
         PromotionOutcome::Expired => "expired: not approved in time".to_owned(),
         PromotionOutcome::Void { differences } => {
-            let changed = differences
-                .iter()
-                .map(|d| format!("{} was {}, is {}", d.field, d.bound, d.now))
-                .collect::<Vec<_>>();
+            let changed = differences.iter().map(|d| d.explanation()).collect::<Vec<_>>();
             format!("void: {}", changed.join("; "))
         }
     }
@@ -135,7 +133,9 @@ fn describe_outcome(p: &Promotion, outcome: &PromotionOutcome) -> String {
 /// Lists the steps that failed after the grant, which does not undo a promotion.
 fn failed_steps(p: &Promotion) -> String {
     let describe = |record: &StepRecord| match &record.state {
-        StepState::Failed { why } => Some(format!(" · {} failed: {}", record.step, one_line(why))),
+        StepState::Failed { why } => {
+            Some(format!(" · {} failed: {}", record.step, one_line(&plain(why))))
+        }
         _ => None,
     };
     p.steps.iter().filter_map(describe).collect()
@@ -188,7 +188,7 @@ pub fn step(record: &StepRecord) -> String {
         StepState::Done { note } if note.is_empty() => format!("✓ {step}{took}{tries}"),
         StepState::Done { note } => format!("✓ {step}{took}{tries}: {note}"),
         StepState::Skipped { why } => format!("– {step}: {why}"),
-        StepState::Failed { why } => format!("✗ {step}{took}{tries}: {why}"),
+        StepState::Failed { why } => format!("✗ {step}{took}{tries}: {}", plain(why)),
     }
 }
 

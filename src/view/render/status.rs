@@ -7,13 +7,16 @@ use crate::terminal::TerminalInfo;
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::application::{NOT_TRACKED, PROGRAM_CHECK};
-use cryptorun_core::model::scope::{Phase, SinkRole};
+use cryptorun_core::model::scope::{Phase, SinkRole, Tier};
 use cryptorun_core::model::severity::Severity;
-use cryptorun_core::model::slo::Level;
+use cryptorun_core::model::slo::{Level, Objective};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Consistency, ForkStatus, ReadAt, ScopeStatus, SinkStatus, Status};
 use std::collections::BTreeSet;
+
+/// The label of a value that misses its target but has not reached the warning level.
+pub const OFF_TARGET: &str = "off target";
 
 /// Renders all scopes, or the columns of one region.
 pub fn status(status: &Status, only: Option<&RegionName>, terminal: &TerminalInfo) -> String {
@@ -79,16 +82,43 @@ fn health_summary(status: &Status, terminal: &TerminalInfo) -> String {
     if let Some(targets) = join_phrases(missed_targets(status)) {
         issues.push(colourize(&targets, Tone::Warn, terminal));
     }
+    if issues.is_empty() {
+        issues.extend(status.incidents.iter().map(|it| it.headline.clone()));
+    }
     let is_all_clear = issues.is_empty();
     let mut todo = status.todo.iter();
     // `status.todo` can be empty despite problems: it has no step for a missed service level target, and nodes of older
     // releases send fewer steps.
     let otherwise = if is_healthy(status) { "nothing to do" } else { "for details: cryptorun slo" };
     let first = todo.next().map_or(otherwise, String::as_str);
-    let mut lines = if is_all_clear { vec!["all within target".to_owned()] } else { issues };
+    let mut lines = if is_all_clear { vec![summary_without_warnings(status)] } else { issues };
     lines[0].push_str(&format!(" · YOU: {first}"));
     lines.extend(todo.map(|line| format!("YOU: {line}")));
     lines.join("\n") + "\n"
+}
+
+/// Says whether all copies are within their targets, given that none has a warning.
+pub fn summary_without_warnings(status: &Status) -> String {
+    let misses_target =
+        |scope: &&ScopeStatus| scope.regions.values().any(|it| !is_within_target(scope, it));
+    let scopes: Vec<_> = status.scopes.iter().filter(misses_target).map(|it| &it.scope).collect();
+    match scopes.is_empty() {
+        true => "all within target".to_owned(),
+        false => format!("no warning, but {OFF_TARGET}: {}", list(&scopes)),
+    }
+}
+
+fn is_within_target(scope: &ScopeStatus, sink: &SinkStatus) -> bool {
+    let age = sink.age.zip(Objective::of_data_age(scope.scope.tier));
+    age.is_none_or(|(age, objective)| objective.thresholds().is_within_target(age.0))
+        && sink.pairs.iter().all(|it| it.is_within_target())
+}
+
+fn level_label(scope: &ScopeStatus, sink: &SinkStatus) -> String {
+    match sink.level {
+        Level::Ok if !is_within_target(scope, sink) => OFF_TARGET.to_owned(),
+        level => level.to_string(),
+    }
 }
 
 /// Returns the diagnoses to display. Most are shown only once confirmed, but the loss of a region or holder is shown as
@@ -200,6 +230,9 @@ pub fn is_healthy(status: &Status) -> bool {
 pub fn problems(status: &Status) -> Vec<String> {
     let serious = visible_diagnoses(status).filter(|found| found.severity != Severity::Info);
     let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
+    let undiagnosed = status.incidents.iter().filter(|it| it.symptoms.is_empty());
+    let pages = undiagnosed.filter(|it| it.severity == Severity::Page && it.confirmed);
+    let lines = lines.chain(pages.map(|it| format!("{}: {}", it.headline, it.effect)));
     lines.chain(join_phrases(missed_targets(status))).collect()
 }
 
@@ -243,7 +276,7 @@ fn region_table(scopes: &[ScopeStatus], region: &RegionName) -> Table {
             &scope.scope,
             &region,
             &if is_application { describe_candidate(sink) } else { sink.role.to_string() },
-            &Cell::toned(sink.level, tone(sink.level)),
+            &Cell::toned(level_label(scope, sink), tone(sink.level)),
             &tracked(or_none(sink.age)),
             &tracked(or_none(sink.behind.as_ref())),
             &tracked(sink.end.to_string()),
@@ -267,12 +300,15 @@ pub fn tone(level: Level) -> Tone {
     }
 }
 
-/// Returns a suffix that names the symbols for which a copy receives no trades. The copy's age alone would hide them.
+/// Returns a suffix about the pairs for which a copy gets no trades or no proof. The copy's age alone would hide them.
 fn missing_feeds_note(sink: &SinkStatus) -> String {
-    match sink.uncovered.is_empty() {
-        true => String::new(),
-        false => format!(", no feed of {}", sink.uncovered.join(", ")),
-    }
+    let is_partly_fresh = sink.pairs.iter().any(|it| it.fresh > 0);
+    let stale = sink.pairs.iter().filter(|it| !it.is_within_target() && is_partly_fresh);
+    let stale =
+        stale.map(|it| format!(", {} of {} {} pairs are stale", it.stale(), it.all, it.venue));
+    let unfed =
+        (!sink.uncovered.is_empty()).then(|| format!(", no feed of {}", sink.uncovered.join(", ")));
+    stale.chain(unfed).collect()
 }
 
 /// Describes a region's copy of a scope.
@@ -282,9 +318,13 @@ pub fn copy_status_cell(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
         _ if sink.reported.is_none() => format!("no report {}", sink.level),
         SinkRole::Primary if sink.level == Level::Ok => "primary".to_owned(),
         SinkRole::Primary => format!("primary {}", sink.level),
-        SinkRole::Replica => format!("{} {}", or_none(sink.age), sink.level),
+        // A hot scope's records are heartbeats, whose age is not the lag of its trades.
+        SinkRole::Replica if scope.scope.tier == Tier::Hot && sink.level == Level::Ok => {
+            "standby".to_owned()
+        }
+        SinkRole::Replica => format!("{} {}", or_none(sink.age), level_label(scope, sink)),
         SinkRole::CatchingUp | SinkRole::Fenced | SinkRole::Rejoining => {
-            format!("{} {} {}", sink.role, or_none(sink.age), sink.level)
+            format!("{} {} {}", sink.role, or_none(sink.age), level_label(scope, sink))
         }
     };
     Cell::toned(text, tone(sink.level))
@@ -352,6 +392,14 @@ fn notes(status: &Status) -> String {
             let (owner, until, reason) =
                 (&pause.owner, format_time(pause.until_wall), &pause.reason);
             text.push_str(&format!("paused {name} by {owner} until {until}: {reason}\n"));
+        }
+        if let Some(run) = &scope.last_run {
+            let [start, success] =
+                [run.started_at, run.succeeded_at].map(|at| or_none(at.map(format_time)));
+            let outcome = run.outcome();
+            text.push_str(&format!(
+                "job {name}: the last run {outcome}; last start {start}, last success {success}\n"
+            ));
         }
         if !scope.unsealed.is_empty() {
             let sinks = list(&scope.unsealed);

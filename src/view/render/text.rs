@@ -1,38 +1,11 @@
 //! Formats text, times, durations and numbers for display.
 
+pub use cryptorun_core::types::text::{escape_hidden, is_hidden, one_line};
 use cryptorun_core::types::time::{Millis, WallTime};
-use std::borrow::Cow;
 
 /// Placeholder for a missing value.
 pub const NONE: &str = "–";
 const SIGNIFICANT_DIGITS: i32 = 6;
-
-/// Escapes control, bidirectional and invisible characters, e.g. as `\u{1b}`. Reasons and names are untrusted text.
-pub fn escape_hidden(text: &str) -> Cow<'_, str> {
-    if !text.chars().any(is_hidden) {
-        return Cow::Borrowed(text);
-    }
-    let show = |c: char| match is_hidden(c) {
-        true => c.escape_default().to_string(),
-        false => c.to_string(),
-    };
-    Cow::Owned(text.chars().map(show).collect())
-}
-
-/// Like [`escape_hidden`], but also escapes newlines and tabs, so that untrusted text cannot forge a line of output.
-pub fn one_line(text: &str) -> String {
-    escape_hidden(text).replace('\n', "\\n").replace('\t', "\\t")
-}
-
-/// Returns whether a terminal would interpret a character or display nothing for it. Newlines and tabs are allowed.
-pub fn is_hidden(c: char) -> bool {
-    let is_control = c.is_control() && !matches!(c, '\n' | '\t');
-    let is_bidi = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let is_line_break = matches!(c, '\u{2028}' | '\u{2029}');
-    // Zero-width joiners are allowed, because some scripts and emoji need them.
-    let is_invisible = matches!(c, '\u{ad}' | '\u{180e}' | '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}');
-    is_control || is_bidi || is_line_break || is_invisible
-}
 
 /// Formats a time to the second. `-o json` has the full precision.
 pub fn format_time(at: WallTime) -> String {
@@ -94,7 +67,7 @@ mod tests {
         assert_eq!(escape_hidden(forged), shown);
         assert_eq!(one_line("a\nP-3 done"), "a\\nP-3 done");
         for plain in ["für Ana → 数据\n\tok", "👩\u{200d}💻"] {
-            assert!(matches!(escape_hidden(plain), Cow::Borrowed(_)), "{plain}");
+            assert!(matches!(escape_hidden(plain), std::borrow::Cow::Borrowed(_)), "{plain}");
         }
     }
 }

@@ -1,15 +1,19 @@
 //! The status report that a worker sends with each session renewal.
 
 use crate::ingest::session::Feed;
+use crate::query::timelines::candles_overdue_after;
 use crate::replication::peers::Regions;
 use crate::storage::event_log::EventLog;
+use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::handle::ScopeHandle;
+use crate::tiers::quality::overdue_after;
 use cryptorun_client::session::client::Reporter;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::fresh_pairs::FreshPairs;
 use cryptorun_core::model::report::{DiskState, FeedState, ScopeReport, WorkerReport};
-use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::feature::{CHECKS_SINCE, EXCLUDED_COPIES_SINCE};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::feature::{CHECKS_SINCE, EXCLUDED_COPIES_SINCE, PROOFS_SINCE};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::SpaceWatch;
@@ -106,6 +110,17 @@ impl ReportSources {
         if self.session.has_cluster_version(CHECKS_SINCE) {
             handle.check_results.add_to_report(&mut report, &self.session);
         }
+        if handle.sink.scope().tier == Tier::Warm && self.session.has_cluster_version(PROOFS_SINCE)
+        {
+            let proofs = handle.sink.view().proofs;
+            for (venue, feed) in &self.feeds {
+                let allowed =
+                    candles_overdue_after(overdue_after(feed.report.borrow().symbols.len()));
+                let pairs =
+                    count_fresh_pairs(&proofs, venue, |to| self.session.age_of(to) <= allowed);
+                pairs.iter().for_each(|pairs| report.add_fresh_pairs(pairs));
+            }
+        }
         if handle.is_excluded() && self.session.has_cluster_version(EXCLUDED_COPIES_SINCE) {
             report.set_excluded();
         }
@@ -133,6 +148,28 @@ impl ReportSources {
         drop(self.spawn.spawn("proof", proof));
         let _ = tokio::time::timeout(DISK_PROBE_TIMEOUT, done_rx).await;
     }
+}
+
+/// Counts a venue's fresh pairs. Pairs that are halted, or that the venue has never listed, are left out.
+fn count_fresh_pairs(
+    proofs: &Proofs,
+    venue: &str,
+    is_fresh: impl Fn(WallTime) -> bool,
+) -> Option<FreshPairs> {
+    let of_venue = proofs.sources().filter(|(source, _)| source.venue.as_str() == venue);
+    let traded =
+        of_venue.filter(|(_, it)| !it.is_halted && (it.last_id.is_some() || it.watermark.0 > 0));
+    let (fresh, mut stale): (Vec<WallTime>, Vec<_>) =
+        traded.map(|(_, it)| it.proven_to).partition(|to| is_fresh(*to));
+    stale.sort_unstable();
+    let (all, stale_since) =
+        ((fresh.len() + stale.len()) as u64, stale.get(stale.len() / 2).copied());
+    (all > 0).then(|| FreshPairs {
+        venue: venue.to_owned(),
+        fresh: fresh.len() as u64,
+        all,
+        stale_since,
+    })
 }
 
 fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeReport {

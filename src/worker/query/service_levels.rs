@@ -49,7 +49,9 @@ impl ServiceLevels {
                 last_recovery: timer.last_recovery(),
             }
         };
-        Objective::ALL.into_iter().filter(|it| *it != Objective::RoundTrip).map(sample).collect()
+        // The nodes serve these two.
+        let is_own = |it: &Objective| !matches!(it, Objective::RoundTrip | Objective::FreshPairs);
+        Objective::ALL.into_iter().filter(is_own).map(sample).collect()
     }
 }
 

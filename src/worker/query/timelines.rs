@@ -28,6 +28,11 @@ pub struct QualitySummary {
     pub withheld: Vec<WithheldMinute>,
 }
 
+/// Returns the age from which the proof of a pair's candles is overdue, given that age for its trades.
+pub fn candles_overdue_after(of_trades: Millis) -> Millis {
+    Millis(of_trades.0 + Objective::WarmLag.thresholds().target)
+}
+
 /// Returns the data quality over time of a source's candles. `damaged_us` are the open times of the candles that fail
 /// their checksum.
 pub fn of_candles(
@@ -46,8 +51,7 @@ pub fn of_candles(
         }
         None => proof,
     });
-    let allowed =
-        Millis(hot.overdue_after(source.venue).0 + Objective::WarmLag.thresholds().target);
+    let allowed = candles_overdue_after(hot.overdue_after(source.venue));
     let is_overdue = proof.is_some_and(|it| now.since(it.proven_to) > allowed);
     let name = source.to_string();
     let in_tables = history.and_then(|it| it.ids.get(&name));

@@ -56,7 +56,7 @@ pub struct Run {
     health_interval: Duration,
     /// Run a scheduled job: at most one of the processes that start together runs the program, and all exit
     #[arg(long)]
-    once: bool,
+    pub(super) once: bool,
     /// How long a job waits for the lease, and how far apart its regions may start; at most half its period
     #[arg(long, value_name = "SPAN", default_value = "20s", value_parser = parse_positive_duration, requires = "once")]
     wait: Duration,
@@ -157,6 +157,7 @@ impl Wrapper {
                 return Ok(0);
             }
             Turn::Missed => {
+                self.candidate.report_skipped().await;
                 let message = format!("no region started {scope} within {}", Millis::from(wait));
                 let hint = "its last run may not have ended, or a failover waits for approval: cryptorun status";
                 return Err(Failure::check_hint(message, hint));
@@ -176,6 +177,7 @@ impl Wrapper {
         if code != 0 {
             tracing::error!(cause, "the job failed");
         }
+        self.candidate.report_exit_code(code).await;
         Ok(code)
     }
 

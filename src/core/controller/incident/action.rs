@@ -1,175 +1,304 @@
 //! The next action for an incident or a diagnosis.
+//!
+//! Advice follows the evidence. A move is advised only if the cluster would allow it now, a process is to be started
+//! only if no other process hears from it, and a copy is to be replaced only if it is damaged and has a sound twin.
 
-use super::{Cause, DiagnosisGroup, LocalView};
-use crate::machine::Machine;
-use crate::machine::diagnose::Class;
+use super::LocalView;
+use super::group::{Cause, Group, is_link};
+use crate::controller::effects::{EffectKind, reported_copies};
+use crate::controller::explain::explain;
+use crate::controller::region_failover;
+use crate::machine::diagnose::{self, Class};
 use crate::machine::notify::incidents::{Action, approval_action, failovers};
+use crate::machine::{Machine, drain_plan};
+use crate::model::config::market::VENUES;
 use crate::model::node_condition::NodeCondition;
+use crate::model::refusal::Refusal;
+use crate::model::report::ScopeReport;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
+use crate::model::users::OperatorId;
+use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-/// Returns the advice to operators for a class of diagnosis, or `None` if the advice depends on the state of the scope.
-pub fn remedy(class: &Class) -> Option<String> {
-    Some(match class {
+/// Returns the advice for a diagnosis, or `None` if the advice depends on the state of the scope.
+pub fn remedy(machine: &Machine, class: &Class) -> Option<String> {
+    let (text, command) = match class {
         Class::HolderLost { .. } | Class::Drained { .. } => return None,
-        Class::IsolatedSelf => "ask a node of another region: cryptorun cluster status".to_owned(),
+        Class::StalledWorker { scope, .. } | Class::HolderDegraded { scope, .. } => {
+            or_move(machine, repair(machine, class), &[machine.scopes().get(scope)?])
+        }
         Class::RegionLost { region } => {
-            format!(
-                "restart its node and worker, or move all its scopes: cryptorun region failover {region}"
-            )
+            let held = machine.scopes().values().filter(|it| it.assigned == *region);
+            or_move(machine, repair(machine, class), &held.collect::<Vec<_>>())
         }
-        Class::StalledWorker { scope, region } => format!(
-            "read the log of the worker in {region} and restart it; to move the scope: \
-             cryptorun replication explain --tier {scope} --target REGION"
-        ),
-        Class::HolderDegraded { scope, region } => format!(
-            "remove the cause in {region}, or move the scope now: \
-             cryptorun replication failover --tier {scope} --to REGION"
-        ),
-        Class::CheckFailed { region, .. } => format!(
-            "see the cause with: cryptorun data checks, cryptorun data coverage; if it persists, \
-             read the log of the worker in {region} and follow docs/runbooks/lost-copy.md"
-        ),
-        Class::SlowDisk { region } => {
-            format!(
-                "check the disks in {region}; to move its scopes: cryptorun region drain {region}"
-            )
-        }
-        Class::ClockBad { region } => {
-            format!("correct the clock in {region}; check with: cryptorun slo")
-        }
-        Class::ErrorsHigh { region } | Class::Overloaded { region } => {
-            format!(
-                "check the load and the logs in {region}: cryptorun replication status --region {region}"
-            )
-        }
-        Class::ProviderOutage { .. } | Class::ProviderDegradedLocal { .. } => {
-            "see each region's connection and its last error: cryptorun hot feeds".to_owned()
-        }
-        Class::Flapping { .. } | Class::LinkCut { .. } | Class::OneWayLink { .. } => {
-            "check the network between these regions; no scope moves because of it".to_owned()
-        }
-        Class::WorkerDown { region } => {
-            format!("start it in {region}: systemctl start cryptorun-worker")
-        }
-        Class::DuplicateWorker { .. } => {
-            "stop the second process, or give it its own certificate: cryptorun pki issue"
-                .to_owned()
-        }
-        Class::PromotionOverdue { promotion, .. } => {
-            format!(
-                "read the log of the target's worker, and: cryptorun replication history {promotion}"
-            )
-        }
-    })
+        _ => repair(machine, class),
+    };
+    Some(command.map_or(text.clone(), |command| format!("{text}: {command}")))
+}
+
+/// Returns what to do about a region's worker that does not serve its scopes.
+pub fn worker_advice(machine: &Machine, region: &RegionName) -> String {
+    if diagnose::has_renewing_worker(machine, region) {
+        format!("read the log of the worker in {region}, which is running")
+    } else if diagnose::is_worker_reachable(machine, region) {
+        format!("check the network from the worker in {region}, which is running, to the nodes")
+    } else {
+        // It may also be cut off, or fail at every start.
+        format!("check the worker in {region} with `systemctl status cryptorun-worker`")
+    }
 }
 
 pub(super) fn next_action(
     machine: &Machine,
-    group: &DiagnosisGroup<'_>,
-    scopes: &[&Scope],
+    group: &Group<'_>,
+    scopes: &[ScopeId],
     local: &LocalView,
 ) -> Action {
-    let with = |text: &str, command: &str| (text.to_owned(), Some(format!("cryptorun {command}")));
-    if matches!(group.cause, Cause::Diverged) {
-        let text =
-            "change no node's folder; save both histories as in docs/runbooks/diverged-nodes.md";
-        return with(text, "cluster nodes");
-    }
-    if group.root_class() == Some(&Class::IsolatedSelf) {
-        let restored = local.conditions.values().filter(|it| **it == NodeCondition::Restored);
-        return match restored.count() {
-            0 if group.is_election() => with("wait a few seconds, then check", "status"),
-            0 | 1 if !local.regions_with_slow_disks(machine).is_empty() => with(
-                "check these disks, start or reconnect any other node, then check",
-                "cluster nodes",
-            ),
-            0 | 1 => with("start or reconnect the other nodes, then check", "cluster nodes"),
-            _ => with(
-                "several nodes were restored at once; recover the cluster",
-                "cluster recover --help",
-            ),
-        };
-    }
-    let ids: Vec<ScopeId> = scopes.iter().map(|it| it.id.clone()).collect();
-    if let Some(action) = approval_action(machine, &ids) {
+    let repair = match group.cause {
+        Cause::Diverged => {
+            let text = "change no node's folder; save both histories as in docs/runbooks/diverged-nodes.md";
+            return run(text, "cluster nodes");
+        }
+        Cause::Diagnosed(found) if found.class == Class::IsolatedSelf => {
+            return quorum_action(machine, group, local);
+        }
+        Cause::SlowCommits => {
+            return run("check these disks; moving a scope does not help", "cluster nodes");
+        }
+        Cause::Restore => {
+            return match machine.may_grant() {
+                Err(Refusal::Restoring { rule, .. }) => {
+                    run("approve the restore", format!("replication approve {rule}"))
+                }
+                _ => run("wait until the old cluster's leases have expired", "cluster status"),
+            };
+        }
+        Cause::NodeDown(_) => (
+            "check its network, and the node with `systemctl status cryptorun-node`".to_owned(),
+            None,
+        ),
+        Cause::Node(_, NodeCondition::Restored) => {
+            run("keep the other nodes running until it has caught up", "cluster nodes")
+        }
+        Cause::Node(_, NodeCondition::Wiped) => {
+            run("replace it under a new number", "cluster replace --help")
+        }
+        Cause::Node(..) => run("check its disk and its log", "cluster nodes"),
+        Cause::RegionSilent(_) => (CHECK_HOST.to_owned(), None),
+        Cause::Diagnosed(found) if is_link(&found.class) && !group.effects.is_empty() => {
+            let region = &group.subject;
+            (
+                format!(
+                    "check the network and firewall at the data port of the worker in {region}; keep the copies, which catch up by themselves"
+                ),
+                None,
+            )
+        }
+        Cause::Diagnosed(found) => repair(machine, &found.class),
+        Cause::Unknown => investigate(machine, group),
+    };
+    if let Some(action) = approval_action(machine, &group.subject, scopes) {
         return action;
     }
-    if failovers(machine, &ids).any(|it| it.scope.tier != Tier::Hot && !it.is_past_grant()) {
-        return with("a failover is running; see whether another one needs approval", "status");
+    let mut moves = failovers(machine, &group.subject, scopes);
+    if moves
+        .any(|it| it.scope.tier != Tier::Hot && it.approvals_missing() == 0 && !it.is_past_grant())
+    {
+        return run("a failover is running; see whether another one needs approval", "status");
     }
-    match group.cause {
-        Cause::RegionSilent(lasting) => lost_region_action(machine, scopes, lasting),
-        Cause::NodeDown(_) => ("start it: systemctl start cryptorun-node".to_owned(), None),
-        Cause::Node(_, NodeCondition::Restored) => {
-            with("keep the other nodes running until it has caught up", "cluster nodes")
+    or_move(machine, repair, &stopped_scopes(machine, group))
+}
+
+const CHECK_HOST: &str = "check its host and network";
+
+fn run(text: impl ToString, arguments: impl std::fmt::Display) -> Action {
+    (text.to_string(), Some(format!("cryptorun {arguments}")))
+}
+
+/// Stands for the reader of the advice, to whom the controller's limits do not apply.
+fn any_user() -> OperatorId {
+    OperatorId::from("")
+}
+
+fn quorum_action(machine: &Machine, group: &Group<'_>, local: &LocalView) -> Action {
+    let restored = local.conditions.values().filter(|it| **it == NodeCondition::Restored);
+    match restored.count() {
+        0 if group.is_election() => run("wait a few seconds, then check", "status"),
+        0 | 1 if !local.regions_with_slow_disks(machine).is_empty() => {
+            run("check these disks, and any node that does not respond", "cluster nodes")
         }
-        Cause::SlowCommits { .. } => {
-            with("check these disks; moving a scope does not help", "cluster nodes")
-        }
-        Cause::Diverged
-        | Cause::Node(
-            _,
-            NodeCondition::Behind
-            | NodeCondition::Diverged
-            | NodeCondition::DiskHung
-            | NodeCondition::DiskSlow,
-        ) => with("check its disk and its log", "cluster nodes"),
-        Cause::Node(_, NodeCondition::Wiped) => {
-            with("replace it under a new number", "cluster replace --help")
-        }
-        Cause::Diagnosed(found) => match &found.class {
-            Class::RegionLost { .. } => lost_region_action(machine, scopes, found.lasting),
-            Class::HolderLost { scope, region } => {
-                let process = if scope.is_application() { "program" } else { "worker" };
-                let text = format!("start its {process} in {region}, or see the alternatives");
-                with(&text, &format!("status --tier {scope} --symptoms"))
-            }
-            Class::Drained { region } => {
-                with("when the work is done", &format!("region restore {region}"))
-            }
-            // A drain needs a holder that can write its last record.
-            Class::SlowDisk { region } if group.has_degraded_holder() => {
-                let text = format!("check the disks in {region}, or move its scopes");
-                with(&text, &format!("region failover {region}"))
-            }
-            other => split_command(&remedy(other).unwrap_or_default()),
-        },
+        0 | 1 => run("check the other nodes and the network to them", "cluster nodes"),
+        _ => run(
+            "several nodes were restored at once; recover the cluster",
+            "cluster recover --help",
+        ),
     }
 }
 
-/// Returns the action for a region that does not respond, while no failover is open.
-fn lost_region_action(machine: &Machine, scopes: &[&Scope], lasting: Millis) -> Action {
-    let can_move = |it: &&&Scope| {
-        it.id.tier != Tier::Hot
-            && it.policy.members.len() > 1
-            && !it.history.is_empty()
-            && !it.is_idle()
-    };
-    let Some(first) =
-        scopes.iter().filter(can_move).min_by_key(|it| machine.detection_time(&it.id))
-    else {
-        return ("restart its node and worker".to_owned(), None);
-    };
-    let left = Millis(machine.detection_time(&first.id).0.saturating_sub(lasting.0));
-    if left == Millis::ZERO {
-        let command = format!("cryptorun region failover {}", first.assigned);
-        return ("restart its node and worker, or move its scopes".to_owned(), Some(command));
+/// Returns the action that removes a diagnosed fault.
+fn repair(machine: &Machine, class: &Class) -> Action {
+    match class {
+        Class::IsolatedSelf => run("ask a node of another region", "cluster status"),
+        Class::RegionLost { .. } => (CHECK_HOST.to_owned(), None),
+        Class::Drained { region } => {
+            run("when the work is done", format!("region restore {region}"))
+        }
+        Class::HolderLost { scope, region } | Class::HolderDegraded { scope, region }
+            if scope.is_application() =>
+        {
+            program_action(scope, region)
+        }
+        Class::HolderLost { region, .. } | Class::StalledWorker { region, .. } => {
+            run(format!("{}; for details", worker_advice(machine, region)), "status --symptoms")
+        }
+        Class::WorkerDown { region } => (worker_advice(machine, region), None),
+        Class::HolderDegraded { region, .. } => {
+            run(format!("remove the cause of the write error in {region}"), "data checks")
+        }
+        Class::CheckFailed { scope, region } => copy_action(machine, scope, region),
+        Class::SlowDisk { region } => {
+            let (moves, text) = (
+                drain_plan::plan_moves(machine, region, &any_user()),
+                format!("check the disks in {region}"),
+            );
+            let can_drain = machine.may_drain(region, Millis::mins(1)).is_ok()
+                && moves.iter().any(|it| it.to.is_some())
+                && moves.iter().all(|it| it.to.is_some() || it.stays);
+            match can_drain {
+                true => {
+                    run(format!("{text}; to move its scopes"), format!("region drain {region}"))
+                }
+                false => (text, None),
+            }
+        }
+        Class::ClockBad { region } => {
+            run(format!("correct the clock in {region}; check with"), "slo")
+        }
+        Class::ErrorsHigh { region } | Class::Overloaded { region } => run(
+            format!("check the load and the logs in {region}"),
+            format!("replication status --region {region}"),
+        ),
+        Class::ProviderOutage { .. } | Class::ProviderDegradedLocal { .. } => feeds_action(),
+        Class::Flapping { .. } | Class::LinkCut { .. } | Class::OneWayLink { .. } => (
+            "check the network between these regions; no scope moves because of it".to_owned(),
+            None,
+        ),
+        Class::DuplicateWorker { .. } => {
+            run("stop the second process, or give it its own certificate", "pki issue --help")
+        }
+        Class::PromotionOverdue { promotion, .. } => run(
+            "read the log of the target's worker, and",
+            format!("replication history {promotion}"),
+        ),
     }
-    let then = match first.mode {
+}
+
+fn feeds_action() -> Action {
+    run("see each region's connection, request pause and last error", "hot feeds")
+}
+
+fn program_action(scope: &ScopeId, region: &RegionName) -> Action {
+    let text = format!("check its program and that program's log in {region}; for details");
+    run(text, format!("status --tier {scope} --symptoms"))
+}
+
+fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
+    if diagnose::is_only_late(machine, id, region) {
+        return run(
+            "keep the copy, which is not damaged; see which trades it still lacks",
+            "data coverage",
+        );
+    }
+    let own = machine.sink_of(region, id).map_or(0, |(_, report)| report.end.seq);
+    let is_sound = |it: &ScopeReport| it.end.seq >= own && it.failures().next().is_none();
+    let text = match machine.scopes().get(id).is_some_and(|it| reported_copies(machine, it).any(is_sound)) {
+        true => format!("if the worker in {region} cannot repair it, follow docs/runbooks/lost-copy.md; for the cause"),
+        false => "keep the copy, because no other region has a sound one with all its records; for the cause".to_owned(),
+    };
+    run(text, "data checks")
+}
+
+/// Returns where to look for the unknown cause of a group's effects.
+fn investigate(machine: &Machine, group: &Group<'_>) -> Action {
+    if VENUES.contains(&group.subject.as_str()) {
+        return feeds_action();
+    }
+    let Some(effect) = group.main_effect() else { return run("check the service levels", "slo") };
+    let Scope { id, assigned, .. } = effect.scope;
+    match &effect.kind {
+        EffectKind::MoveOverdue(promotion) => {
+            run("see its steps", format!("replication history {promotion}"))
+        }
+        EffectKind::CopyInDoubt(region) => copy_action(machine, id, region),
+        EffectKind::Withheld => repair(machine, &Class::ClockBad { region: assigned.clone() }),
+        _ if id.is_application() => program_action(id, assigned),
+        _ => {
+            let advice = worker_advice(machine, group.region.as_ref().unwrap_or(assigned));
+            run(
+                format!("unless the data is catching up, {advice}; to see each copy"),
+                "data checks",
+            )
+        }
+    }
+}
+
+/// Returns the scopes of an incident that another holder would serve better.
+fn stopped_scopes<'m>(machine: &'m Machine, group: &Group<'_>) -> Vec<&'m Scope> {
+    let has_stopped = |scope: &&Scope| {
+        let mut effects = group.effects.iter().filter(|it| it.scope.id == scope.id);
+        let is_here = group.region.as_ref() == Some(&scope.assigned) && !group.cause.is_of_node();
+        effects.any(|it| matches!(it.kind, EffectKind::NoWriter | EffectKind::Withheld))
+            || is_here
+                && (group.is_region_down() || diagnose::stalled_holder(machine, scope).is_some())
+    };
+    machine.scopes().values().filter(has_stopped).collect()
+}
+
+/// Adds to an action the moves of stopped scopes that are allowed now, or else the time until they will be.
+fn or_move(machine: &Machine, (text, command): Action, stopped: &[&Scope]) -> Action {
+    let matters = |it: &&Scope| it.id.tier != Tier::Hot && !it.history.is_empty() && !it.is_idle();
+    let stopped: Vec<&Scope> = stopped.iter().copied().filter(matters).collect();
+    // The clauses after the first introduce the command that is replaced here.
+    let repair = text.split("; ").next().unwrap_or_default();
+    if let Some(command) = move_command(machine, &stopped) {
+        return (format!("{repair}, or choose a new holder"), Some(command));
+    }
+    let waits = stopped.iter().filter(|it| it.policy.members.len() > 1).filter_map(|scope| {
+        let lost = diagnose::region_or_holder_lost(machine, scope).filter(|it| !it.confirmed)?;
+        Some((machine.detection_time(&scope.id).0.saturating_sub(lost.lasting.0), scope.mode))
+    });
+    let Some((left, mode)) = waits.min_by_key(|it| it.0) else { return (text, command) };
+    let then = match mode {
         Mode::Auto => "the controller fails over",
         Mode::Approve => "approvers are asked for a failover",
         Mode::Observe => "a failover is possible",
     };
-    (format!("check its host; otherwise {then} in {left}"), None)
+    (format!("{repair}; otherwise {then} in {}", Millis(left)), None)
 }
 
-/// Splits advice into its text and its final command, if it has exactly one command.
-fn split_command(advice: &str) -> Action {
-    match advice.split_once(": cryptorun ") {
-        Some((text, arguments)) if !arguments.contains([',', ';']) => {
-            (text.to_owned(), Some(format!("cryptorun {arguments}")))
-        }
-        _ => (advice.to_owned(), None),
+/// Returns a command line that moves each of these scopes of one region that can move now.
+fn move_command(machine: &Machine, scopes: &[&Scope]) -> Option<String> {
+    let region = &scopes.first()?.assigned;
+    let command = |scope: &&Scope| {
+        // A stalled holder would accept a switchover, but never write its last record.
+        let stall = diagnose::stalled_holder(machine, scope);
+        let cannot_drain = stall.is_some() && diagnose::degraded_holder(machine, scope).is_none();
+        let is_returning = machine.vacancy(scope).is_some_and(|(lasting, limit)| lasting <= limit);
+        let targets = scope.policy.members.iter().filter(|_| !cannot_drain && !is_returning);
+        let moves = targets.filter_map(|to| explain(machine, &scope.id, to, Some(any_user())).ok());
+        let allowed = moves.filter(|it| it.command.is_some());
+        allowed.min_by_key(|it| (it.decision.kind, it.decision.loss.records))?.command
+    };
+    let commands: Vec<String> = scopes.iter().filter_map(command).collect();
+    let can_all_fail_over = || {
+        let plan = region_failover::plan(machine, region, &any_user());
+        let mut targets =
+            plan.iter().filter(|it| it.target.is_some() && it.scope.tier != Tier::Hot);
+        targets.nth(commands.len() - 1).is_some() && plan.iter().all(|it| it.blockers.is_empty())
+    };
+    match commands.len() {
+        0 => None,
+        _ if can_all_fail_over() => Some(format!("cryptorun region failover {region}")),
+        _ => Some(commands.join("; ")),
     }
 }

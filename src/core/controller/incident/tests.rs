@@ -1,11 +1,13 @@
 use crate::machine::diagnose::diagnose;
 use crate::machine::notify::due::due_deliveries;
-use crate::machine::tests::world::{EAST, World, webhook_driver};
+use crate::machine::tests::world::{EAST, WEST, World, webhook_driver};
 use crate::model::checks::{Check, CheckResult};
 use crate::model::command::{Command, SetLink};
+use crate::model::fresh_pairs::FreshPairs;
 use crate::model::incident::CloseIncident;
-use crate::model::notify::{EscalationLevel, Notice, Notify};
+use crate::model::notify::{EscalationLevel, Notice, Notify, Way};
 use crate::model::report::DiskState;
+use crate::model::report::{FeedState, WorkerReport};
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::region::Link;
@@ -21,11 +23,14 @@ fn world() -> World {
     world
 }
 
+fn local_view(world: &World) -> LocalView {
+    let timers = world.effect_timers.clone();
+    LocalView { region: WEST.into(), wall: world.wall(), conditions: BTreeMap::new(), timers }
+}
+
 fn checked_incidents(world: &World) -> Vec<ActiveIncident> {
-    let local =
-        LocalView { region: "us-west-2".into(), wall: world.wall(), conditions: BTreeMap::new() };
     let diagnoses = diagnose(&world.machine);
-    let found = incidents(&world.machine, &diagnoses, &local);
+    let found = incidents(&world.machine, &diagnoses, &local_view(world));
     for diagnosis in diagnoses.iter().filter(|it| it.is_shown()) {
         let holders = found.iter().filter(|it| it.symptoms.contains(&diagnosis.class));
         assert_eq!(holders.count(), 1, "{diagnosis:?} in {found:?}");
@@ -33,11 +38,17 @@ fn checked_incidents(world: &World) -> Vec<ActiveIncident> {
     found
 }
 
+fn pass_second(world: &mut World) {
+    world.advance(Millis::secs(1));
+    world.effect_timers =
+        world.effect_timers.advanced(&world.machine, world.wall(), Millis::secs(1));
+}
+
 /// Acts as the leader for some seconds. Returns the incidents of each second, and the notices that were sent.
 fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, Vec<Notice>) {
     let (mut all, mut sent) = (Vec::new(), Vec::new());
     for _ in 0..seconds {
-        world.advance(Millis::secs(1));
+        pass_second(world);
         let found = checked_incidents(world);
         let mut commands = open_incident_commands(&world.machine, &found);
         let is_connected = world.machine.regions()[EAST].link == Link::Connected;
@@ -45,9 +56,10 @@ fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, 
             let link = Link::Isolated { since: world.now };
             commands.push(Command::SetLink(SetLink { region: EAST.into(), link }));
         }
-        if found.is_empty() && world.machine.open_incident(EAST).is_some() {
-            let close = CloseIncident { subject: EAST.into(), ago: Millis::ZERO };
-            commands.push(Command::CloseIncident(close));
+        for subject in
+            ended_incidents(&world.machine, &diagnose(&world.machine), &local_view(world))
+        {
+            commands.push(Command::CloseIncident(CloseIncident { subject, ago: Millis::ZERO }));
         }
         for command in commands {
             world.propose(Actor::Controller, command).answer.unwrap();
@@ -138,7 +150,7 @@ fn conditions_of_nodes_are_named_and_divergence_pages() {
     world.advance(Millis::secs(6));
     let found = |conditions: &[(u64, NodeCondition)]| {
         let conditions = conditions.iter().copied().collect();
-        let local = LocalView { region: EAST.into(), wall: world.wall(), conditions };
+        let local = LocalView { region: EAST.into(), conditions, ..local_view(&world) };
         let all = incidents(&world.machine, &diagnose(&world.machine), &local);
         all.into_iter().map(|it| format!("{} {:?}", it.cause, it.severity)).collect::<Vec<_>>()
     };
@@ -152,34 +164,149 @@ fn conditions_of_nodes_are_named_and_divergence_pages() {
 }
 
 #[test]
-fn slow_commits_page_once_a_holder_keeps_losing_its_lease() {
+fn slow_commits_page_once_candles_stop_even_if_log_time_stands_still() {
     let mut world = world();
-    world.advance(Millis::secs(6));
+    world.advance(Millis::secs(30));
     let conditions = [(2, NodeCondition::DiskSlow), (3, NodeCondition::DiskSlow)].into();
-    let local = LocalView { region: EAST.into(), wall: world.wall(), conditions };
-    for expected in [Severity::Ticket, Severity::Ticket, Severity::Page] {
+    let mut local = LocalView { conditions, ..local_view(&world) };
+    for second in 1..=100 {
+        local.wall = local.wall + Millis::secs(1);
+        local.timers = local.timers.advanced(&world.machine, local.wall, Millis::secs(1));
         let found = incidents(&world.machine, &diagnose(&world.machine), &local);
         let [only] = &found[..] else { panic!("{found:?}") };
-        assert_eq!((only.cause.as_str(), only.severity), ("commits_slow", expected));
-        world.end_session(world.scope().lease.as_ref().unwrap().holder.clone());
-        world.advance(Millis::secs(8));
-        assert_eq!(world.holder(), Some(EAST.into()));
+        let pages = only.severity == Severity::Page && only.confirmed;
+        assert_eq!(only.cause, "commits_slow");
+        assert!(pages == (second > 90) || (85..95).contains(&second), "{second}: {only:?}");
+    }
+}
+
+fn in_all_regions(world: &mut World, change: fn(&mut WorkerReport)) {
+    world.worker_report_overrides = world.workers.keys().map(|it| (it.clone(), change)).collect();
+}
+
+fn old_data(report: &mut WorkerReport) {
+    for it in report.scopes.values_mut() {
+        it.watermark = it.watermark - Millis::secs(100);
+        it.input = it.watermark;
+        it.set_check(Check::Coverage, &CheckResult::Fail("9 trades are missing".to_owned()));
+    }
+}
+
+fn venue_down(report: &mut WorkerReport) {
+    report.feeds.insert("kraken".to_owned(), FeedState::default());
+}
+
+fn stale_pairs(report: &mut WorkerReport) {
+    let pairs = FreshPairs { venue: "kraken".to_owned(), fresh: 130, all: 200, stale_since: None };
+    report.scopes.values_mut().for_each(|it| it.add_fresh_pairs(&pairs));
+}
+
+#[test]
+fn every_outage_pages_without_any_diagnosis() {
+    type Fault = fn(&mut World);
+    let faults: [(Fault, &str); 5] = [
+        (|it| it.lost_regions = [(EAST.into(), it.now)].into(), "no new candles in warm/global"),
+        (
+            |it| it.lost_regions = [(WEST.into(), it.now)].into(),
+            "readers of warm/global in us-west-2",
+        ),
+        (|it| in_all_regions(it, old_data), "readers of warm/global in eu-west-1, us-east-1 and"),
+        (|it| in_all_regions(it, venue_down), "from kraken in warm/global"),
+        (|it| in_all_regions(it, stale_pairs), "70 of 200 kraken pairs in warm/global"),
+    ];
+    for (fault, effect) in faults {
+        let mut world = world();
+        world.advance(Millis::secs(30));
+        fault(&mut world);
+        (0..90).for_each(|_| pass_second(&mut world));
+        let found = incidents(&world.machine, &[], &local_view(&world));
+        assert_eq!(open_incident_commands(&world.machine, &found).len(), 1, "{found:#?}");
+        assert!(found[0].effect.contains(effect), "{found:#?}");
     }
 }
 
 #[test]
-fn slow_commits_page_once_candles_stop_even_if_log_time_stands_still() {
+fn late_replicas_are_one_page_about_the_holder_and_are_kept() {
     let mut world = world();
-    world.advance(Millis::secs(6));
-    let severity_after = |world: &World, seconds| {
-        let conditions = [(2, NodeCondition::DiskSlow), (3, NodeCondition::DiskSlow)].into();
-        let wall = world.wall() + Millis::secs(seconds);
-        let local = LocalView { region: EAST.into(), wall, conditions };
-        let found = incidents(&world.machine, &diagnose(&world.machine), &local);
-        found.iter().find(|it| it.cause == "commits_slow").unwrap().severity
+    world.advance(Millis::secs(30));
+    in_all_regions(&mut world, old_data);
+    world.worker_report_overrides.remove(EAST);
+    for other in [WEST, "eu-west-1"] {
+        world.cut_links.insert((EAST.into(), other.into()), world.now);
+    }
+    let (all, sent) = run_as_leader(&mut world, 40);
+    assert!(all.iter().flatten().all(|it| !it.action.contains("lost-copy")), "{all:#?}");
+    let ([incident], [page]) = (&all[39][..], &sent[..]) else {
+        panic!("{:#?} {sent:#?}", all[39])
     };
-    assert_eq!(severity_after(&world, 30), Severity::Ticket);
-    assert_eq!(severity_after(&world, 90), Severity::Page);
-    world.lose_holder_region();
-    assert_eq!(severity_after(&world, 90), Severity::Ticket, "the lost region has its own page");
+    assert_eq!(incident.headline, "us-east-1 cannot replicate");
+    assert!(
+        page.urgent && page.summary.contains("warm/global in eu-west-1 and us-west-2"),
+        "{page:?}"
+    );
+}
+
+#[test]
+fn venue_outage_ends_only_when_a_worker_receives_the_venue() {
+    let mut world = world();
+    in_all_regions(&mut world, venue_down);
+    let mut sent = run_as_leader(&mut world, 40).1;
+    for region in [WEST, "eu-west-1", EAST] {
+        world.workers.get_mut(region).unwrap().up = false;
+        sent.extend(run_as_leader(&mut world, 100).1);
+    }
+    let events = |sent: &[Notice]| -> Vec<bool> {
+        sent.iter().filter(|it| it.alert == "kraken").map(|it| it.resolves).collect()
+    };
+    assert_eq!(events(&sent), [false]);
+    world.workers.values_mut().for_each(|it| it.up = true);
+    in_all_regions(&mut world, |it| {
+        it.feeds.insert("kraken".to_owned(), FeedState { live: true, ..FeedState::default() });
+    });
+    assert_eq!(events(&run_as_leader(&mut world, 60).1), [true]);
+}
+
+#[test]
+fn venues_that_fail_together_are_one_page() {
+    let mut world = world();
+    in_all_regions(&mut world, |it| {
+        it.feeds = ["kraken", "okx"].map(|it| (it.to_owned(), FeedState::default())).into()
+    });
+    let sent = run_as_leader(&mut world, 90).1;
+    assert!(
+        matches!(&sent[..], [page] if page.summary.contains("from kraken and okx")),
+        "{sent:#?}"
+    );
+}
+
+#[test]
+fn diagnosis_without_an_effect_is_a_ticket() {
+    let mut world = world();
+    world.report_overrides.insert(WEST.into(), |report| report.disk = DiskState::Full);
+    let (all, sent) = run_as_leader(&mut world, 120);
+    assert_eq!((all[119][0].severity, sent), (Severity::Ticket, Vec::new()));
+}
+
+#[test]
+fn each_page_of_a_long_outage_has_a_new_key_and_all_are_resolved() {
+    let mut world = world();
+    world.lost_regions.insert(EAST.into(), world.now);
+    let drivers = &mut world.machine.cluster.as_mut().unwrap().config.notify.drivers;
+    drivers.get_mut("pager").unwrap().way = Way::Pagerduty { url: "http://p".to_owned() };
+    world.is_random = true; // The audit entries of half an hour are not pinned.
+    let mut sent = run_as_leader(&mut world, 33 * 60).1;
+    world.lost_regions.clear();
+    sent.extend(run_as_leader(&mut world, 60).1);
+    let (mut open, mut paged) = (std::collections::BTreeSet::new(), Vec::new());
+    for notice in &sent {
+        if notice.resolves {
+            open.remove(&notice.pager_key);
+        } else if notice.urgent {
+            assert!(open.insert(&notice.pager_key), "{notice:?} notifies no one");
+            paged.push(notice.pager_key.as_str());
+        }
+    }
+    paged.sort_unstable();
+    assert_eq!(paged, ["P-1/expiring", "P-2", EAST, "us-east-1/still_isolated"]);
+    assert!(open.is_empty(), "{open:?}");
 }

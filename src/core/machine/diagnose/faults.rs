@@ -128,15 +128,15 @@ fn classify_fault(
             let (severity, what) = match worst_disk(machine, &region) {
                 DiskState::Ok => return None,
                 DiskState::Slow => (Severity::Ticket, "its syncs take longer than a second"),
-                DiskState::Full => (Severity::Page, "it is full: it keeps what it has"),
-                DiskState::Failed => (Severity::Page, "it failed: its process stops"),
+                DiskState::Full => (Severity::Page, "it is full; stored data is kept"),
+                DiskState::Failed => (Severity::Page, "it has failed, so its process stops"),
             };
             (Class::SlowDisk { region }, severity, vec![what.to_owned()])
         }
         RegionFault::Errors => {
             let answers = report.answers;
             let what = format!(
-                "{} of {} answers of the last minute were errors, {} in a thousand",
+                "{} of {} responses in the last minute were errors ({} per thousand)",
                 answers.errors,
                 answers.all,
                 answers.errors_permille()
@@ -151,7 +151,7 @@ fn classify_fault(
                 _ => Severity::Page,
             };
             let what = format!(
-                "{process} is {} ms off, to within {} ms; wanted within {CLOCK_TARGET_MS} ms",
+                "{process} is {} ms off, to within {} ms; the target is {CLOCK_TARGET_MS} ms",
                 offset.ms, offset.within_ms
             );
             let quarantine = record.clock_wrong_at.map(|at| {
@@ -167,7 +167,9 @@ fn classify_fault(
             let mut evidence = slow_response_evidence(machine, &region).unwrap_or_default();
             if was_suspended(report) {
                 let (longest, all) = (report.stood_still, report.held_up);
-                evidence.push(format!("it stood still for {longest} at once, {all} of a minute"));
+                evidence.push(format!(
+                    "it was suspended for {longest} at once, and for {all} of the last minute"
+                ));
             }
             (Class::Overloaded { region }, Severity::Ticket, evidence)
         }
@@ -197,12 +199,12 @@ fn diagnose_venue(
     regions.sort_by_key(|(_, lasting)| std::cmp::Reverse(*lasting));
     let mut evidence: Vec<String> = regions
         .iter()
-        .map(|(record, lasting)| format!("nothing that counts in {} for {lasting}", record.name))
+        .map(|(record, lasting)| format!("no valid data in {} for {lasting}", record.name))
         .collect();
     let receives_venue =
         |record: &&RegionRecord| record.report.feeds.get(venue).is_some_and(|feed| feed.live);
     evidence.extend(
-        fresh_regions(machine).filter(receives_venue).map(|r| format!("{} hears it", r.name)),
+        fresh_regions(machine).filter(receives_venue).map(|r| format!("{} receives it", r.name)),
     );
     let venue = venue.to_owned();
     let (class, severity, lasting) = match regions.as_slice() {
@@ -222,7 +224,7 @@ fn diagnose_venue(
 
 /// Diagnoses holders that renew their leases but do not process their input.
 pub(super) fn stalled_workers(machine: &Machine) -> Vec<Diagnosis> {
-    // Skip workers with a full or failed disk: it explains the lack of progress, and pages by itself.
+    // Skip workers with a full or failed disk: it explains the lack of progress.
     let with_working_disk =
         machine.live_sessions().filter(|session| session.report.disk <= DiskState::Slow);
     with_working_disk

@@ -161,11 +161,14 @@ fn diagnose_link_to_silent(
     let mut evidence = vec![
         describe_reachability(a, &b.name),
         describe_reachability(third, &b.name),
-        format!("no report of {} comes through", b.name),
+        format!("no report from {} is committed", b.name),
     ];
     let b_hears_a = third.report.hears.get(&b.name).is_some_and(|hears| hears.contains(&a.name));
     if b_hears_a && !receives_probes(a, &b.name) {
-        evidence.push(format!("{} told {} that it hears {}", b.name, third.name, a.name));
+        evidence.push(format!(
+            "{} told {} that it receives probes from {}",
+            b.name, third.name, a.name
+        ));
         return Some(link_diagnosis(one_way(b, a), lasting, evidence));
     }
     Some(link_diagnosis(link_cut(records, a, b), lasting, evidence))

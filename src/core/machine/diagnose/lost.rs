@@ -3,7 +3,7 @@
 use super::{Class, Diagnosis, clocks, fresh_regions, other_regions, region_report_age};
 use crate::machine::Machine;
 use crate::model::report::RegionRecord;
-use crate::model::scope::{Mode, Phase, Scope};
+use crate::model::scope::{Mode, Scope};
 use crate::model::severity::Severity;
 use crate::types::feature::LIVENESS_SINCE;
 use crate::types::region::RegionName;
@@ -12,9 +12,6 @@ use crate::types::time::Millis;
 /// A region whose node was suspended for longer than this has missed events, so its observations of other regions are
 /// unreliable.
 const MAX_OBSERVER_SUSPENSION: Millis = Millis::secs(2);
-/// The longest time that a due job waits for its own region to start it. The limit is short because the job's processes
-/// do not wait long for the lease.
-const JOB_DETECTION_MAX: Millis = Millis::secs(10);
 
 /// Returns the time since any worker of the region last renewed, through any node.
 fn last_renewal_age(machine: &Machine, region: &RegionName) -> Option<Millis> {
@@ -104,18 +101,9 @@ pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnos
 /// does not count as lost, which happens if the region's node reports, another region reaches it, or too few regions
 /// observe it.
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
-    let now = machine.now().log;
-    let is_vacated = scope.phase == Phase::Vacant && !scope.history.is_empty();
-    let detection = machine.detection_time(&scope.id);
-    let (since, detection) = match scope.kept_until {
-        _ if !is_vacated => return None,
-        _ if scope.is_idle() => (machine.awaited_since(scope)?, detection.min(JOB_DETECTION_MAX)),
-        Some(until) if now < until => return None,
-        _ => (scope.phase_since, detection),
-    };
+    let (lasting, detection) = machine.vacancy(scope)?;
     let reports = fresh_regions(machine).any(|record| record.name == scope.assigned);
     let node = if reports { "reports" } else { "does not report, and not all have lost it" };
-    let lasting = now.since(since);
     let is_planned = lasting <= detection && fails_over_immediately(machine, scope);
     Some(Diagnosis {
         class: Class::HolderLost { scope: scope.id.clone(), region: scope.assigned.clone() },

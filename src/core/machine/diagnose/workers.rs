@@ -7,6 +7,7 @@ use crate::model::report::RegionRecord;
 use crate::model::session::Session;
 use crate::model::severity::Severity;
 use crate::types::feature::WORKER_DOWN_SINCE;
+use crate::types::link_stats::Reach;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
@@ -25,6 +26,12 @@ pub fn has_renewing_worker(machine: &Machine, region: &RegionName) -> bool {
     let every = machine.timing().map(|timing| timing.renew_every).unwrap_or_default();
     let renews = |session: &Session| machine.now().log.since(session.renewed_at).0 < 2 * every.0;
     machine.live_workers().any(|session| session.region == *region && renews(session))
+}
+
+/// Returns whether a worker of another region gets responses from a worker of this one.
+pub fn is_worker_reachable(machine: &Machine, region: &RegionName) -> bool {
+    let mut paths = machine.live_workers().filter_map(|other| other.report.reach.get(region));
+    paths.any(|path| matches!(path.reach, Reach::Up { .. }))
 }
 
 fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {

@@ -1,20 +1,23 @@
 //! Derives the current notifications, the drivers that each one goes to, and the deliveries that are still due.
 
-use super::incidents::{as_follow_up, current_page, incident_notice};
+use super::incidents::{as_follow_up, incident_notices};
+use super::isolation::isolation_notices;
 use super::rule_changes::rule_change_notices;
 use crate::machine::{Machine, needs_own_page, shares_lost_region_page, traffic};
 use crate::model::break_glass::BrokenGlass;
+use crate::model::incident::is_automatic_failover;
 use crate::model::notify::{
-    Audience, CallKey, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey,
-    Notify, PendingDelivery, Receipt,
+    Audience, CallKey, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey, Notify, PendingDelivery,
+    Receipt,
 };
 use crate::model::promotion::{Promotion, PromotionOutcome, State};
 use crate::model::schedule::Scheduled;
+use crate::model::scope::Tier;
 use crate::model::statement::ProposalId;
 use crate::model::users::format_missing_approvers;
+use crate::model::wording::plain;
 use crate::types::feature::{OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
 use crate::types::name::Name;
-use crate::types::region::{Link, RegionName};
 use crate::types::time::{Millis, Stamp};
 
 /// All escalation levels are notified when a request has this much time left, or a third of its lifetime if that is
@@ -50,38 +53,11 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     if machine.has_cluster_version(OVERDUE_REPORTS_SINCE) {
         found.extend(machine.open_promotions().filter_map(|it| overdue_notice(machine, it)));
     }
-    found
-        .extend(machine.incidents().values().filter_map(|record| incident_notice(machine, record)));
+    found.extend(machine.incidents().values().flat_map(|record| incident_notices(machine, record)));
     found.extend(rule_change_notices(machine));
     found.extend(machine.schedule().values().filter_map(missed_switchover_notice));
     found.extend(machine.unreviewed_break_glass().values().map(break_glass_notice));
-    for (name, region) in machine.regions() {
-        let Link::Isolated { since } = region.link else { continue };
-        if machine.silencing_drain(name).is_some() {
-            continue; // The user who drained the region expects it to be cut off.
-        }
-        let key = |event| NoticeKey { subject: name.0.clone(), event, at: since };
-        let at = now.earlier(now.log.since(since));
-        let last_report =
-            now.earlier(now.log.since(region.reported_at.unwrap_or(since).min(since)));
-        let text = format!("{name} is cut off from the others since {}", last_report.wall);
-        let notice = Notice::new(key(NoticeEvent::Isolated), at, text);
-        let message = match machine.open_incident(name.as_str()) {
-            Some(record) => {
-                let Notice { summary, command, link, .. } = current_page(machine, record);
-                Notice { summary, command, link, ..notice }
-            }
-            None => notice,
-        };
-        let message = add_waiting_failovers(machine, name, message);
-        found.push(message.urgent(Audience::Escalating));
-        if now.log.since(since) >= ISOLATION_CRITICAL_AFTER {
-            let text = format!("{name} has been cut off for {}", now.log.since(since));
-            let at = now.earlier(Millis(now.log.since(since).0 - ISOLATION_CRITICAL_AFTER.0));
-            let message = Notice::new(key(NoticeEvent::StillIsolated), at, text);
-            found.push(message.urgent(Audience::AllLevels));
-        }
-    }
+    found.extend(machine.regions().values().flat_map(|it| isolation_notices(machine, it)));
     for (id, scope) in machine.scopes() {
         let Some(pause) = &scope.pause else { continue };
         let lasting = now.log.since(pause.at.log);
@@ -98,29 +74,6 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     found
 }
 
-/// Adds the waiting failovers of a lost region to the notice about it.
-fn add_waiting_failovers(machine: &Machine, region: &RegionName, notice: Notice) -> Notice {
-    let open = machine.open_promotions().filter(|it| it.from == *region);
-    let waiting: Vec<&Promotion> = open.filter(|it| shares_lost_region_page(machine, it)).collect();
-    if waiting.is_empty() {
-        return notice;
-    }
-    let list = |item: fn(&Promotion) -> String| {
-        waiting.iter().map(|it| item(it)).collect::<Vec<_>>().join("; ")
-    };
-    let moves = list(|it| format!("{} {} → {}", it.id, it.scope, it.to));
-    Notice {
-        summary: match machine.open_incident(region.as_str()) {
-            Some(_) => format!("{}: {moves}", notice.summary),
-            None => format!("{}; its failover needs approval: {moves}", notice.summary),
-        },
-        loss: Some(list(|it| format!("{}: {}", it.scope, it.loss.describe(it.scope.tier)))),
-        command: Some(format!("cryptorun region failover {region}")),
-        link: waiting.iter().find_map(|it| machine.approval_link(ProposalId::Promotion(it.id))),
-        ..notice
-    }
-}
-
 fn overdue_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     let (now, Promotion { id, scope, to, .. }) = (machine.now(), promotion);
     let (step, due) = promotion.overdue(now.log, machine.session_expiry())?;
@@ -129,7 +82,7 @@ fn overdue_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     let message =
         Notice::new(key, now.earlier(now.log.since(due)), text).urgent(Audience::Escalating);
     let command = Some(format!("cryptorun replication history {id}"));
-    Some(Notice { scope: Some(scope.clone()), command, ..message })
+    Some(Notice { scope: Some(scope.clone()), command, ..message.with_own_pager_key() })
 }
 
 /// Returns the notice about a scheduled switchover that was missed.
@@ -139,7 +92,7 @@ fn missed_switchover_notice(it: &Scheduled) -> Option<Notice> {
     let text = format!("{}: {} did not go to {} at {}", it.rule, it.scope, it.to, it.at);
     let command =
         format!("cryptorun replication switchover --tier {} --to {}", it.scope.tier, it.to);
-    let message = Notice::new(key, missed, text).urgent(Audience::FirstLevel);
+    let message = Notice::new(key, missed, text).with_own_pager_key().urgent(Audience::FirstLevel);
     Some(Notice { scope: Some(it.scope.clone()), command: Some(command), ..message })
 }
 
@@ -150,8 +103,8 @@ fn break_glass_notice(glass: &BrokenGlass) -> Notice {
     let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
     let command = Some(format!("cryptorun replication review {id}"));
     // Use a separate alert, so that the end of the promotion does not resolve the break-glass alert.
-    let alert = Name::new(format!("{id}/alone"));
-    Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Audience::AllLevels) }
+    let notice = Notice::new(key, glass.at, text).with_alert(format!("{id}/alone"));
+    Notice { command, ..notice.urgent(Audience::AllLevels) }
 }
 
 fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
@@ -169,10 +122,12 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     for (who, approval) in p.approvals.iter().filter(|(_, a)| a.at.log > p.opened.log) {
         found.push(make(NoticeEvent::Approved, approval.at, format!("{what}: {who} approved it")));
     }
+    let soon = Millis(EXPIRES_SOON.0.min(p.expires_log.since(p.opened.log).0 / 3));
+    let mut resolutions = Vec::new();
     match &p.state {
         State::Waiting => {
             let missing = p.approvals_missing();
-            let reason = p.reason.as_deref().unwrap_or("no reason given");
+            let reason = p.shown_reason().unwrap_or_else(|| "no reason given".to_owned());
             let people = format_missing_approvers(missing);
             let waits = Notice {
                 loss: Some(p.loss.describe(p.scope.tier)),
@@ -186,14 +141,15 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 Notice { summary: request_text, ..waits.clone() }.urgent(Audience::Escalating),
             );
             let left = p.expires_log.since(now.log);
-            let soon = Millis(EXPIRES_SOON.0.min(p.expires_log.since(p.opened.log).0 / 3));
             if left <= soon {
                 let expiring =
                     format!("{what} expires at {}, and waits for {people}", p.expires_wall);
                 let at = now.earlier(Millis(soon.0 - left.0));
                 let key = NoticeKey { event: NoticeEvent::Expiring, ..waits.key.clone() };
                 let message = Notice { key, at, summary: expiring, ..waits };
-                found.push(message.urgent(Audience::AllLevels));
+                found.push(message.with_own_pager_key().urgent(Audience::AllLevels));
+                let text = format!("a reminder of {} replaces this alert", p.id);
+                resolutions.push(Notice::pager_resolution(p.id, at, text));
             }
         }
         State::Running => {}
@@ -204,13 +160,30 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 p.ended.unwrap_or(p.opened),
                 format!("{what}: {outcome_name}"),
             );
+            let resolve = |key| Notice::pager_resolution(key, message.at, message.summary.clone());
+            if p.expires_log.since(message.at.log) <= soon {
+                resolutions.push(resolve(NoticeEvent::Expiring.pager_key(p.id)));
+            }
+            if p.was_rolled_back()
+                || *outcome == PromotionOutcome::Expired
+                || matches!(outcome, PromotionOutcome::Void { .. }) && !is_automatic_failover(p)
+            {
+                resolutions.push(resolve(message.pager_key.clone()));
+            }
             found.push(match outcome {
+                // The controller tries again, and no reader waits for a hot scope.
+                PromotionOutcome::RolledBack { .. }
+                    if p.scope.tier == Tier::Hot && p.approvals.is_empty() =>
+                {
+                    message
+                }
                 PromotionOutcome::RolledBack { why } => Notice {
-                    summary: format!("{what}: {outcome_name}: {why}"),
-                    ..message.urgent(Audience::FirstLevel)
+                    summary: format!("{what}: rolled back: {}", plain(why)),
+                    command: Some(format!("cryptorun replication history {}", p.id)),
+                    ..message.with_own_pager_key().urgent(Audience::FirstLevel)
                 },
                 PromotionOutcome::Void { .. } | PromotionOutcome::Expired => {
-                    message.urgent(Audience::FirstLevel)
+                    message.with_own_pager_key().urgent(Audience::FirstLevel)
                 }
                 PromotionOutcome::Done
                 | PromotionOutcome::Superseded { .. }
@@ -219,7 +192,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
             });
         }
     }
-    found.into_iter().map(|notice| as_follow_up(machine, p, notice)).collect()
+    found.into_iter().map(|notice| as_follow_up(machine, p, notice)).chain(resolutions).collect()
 }
 
 /// Returns the deliveries of notices to drivers that are still due, in the order of their events.

@@ -18,13 +18,15 @@ const RECOVERY_REMINDER_INTERVAL: Millis = Millis::days(1);
 /// Returns the current notices of all rule changes.
 pub(super) fn rule_change_notices(machine: &Machine) -> Vec<Notice> {
     let now = machine.now();
-    let mut found: Vec<Notice> =
-        machine.pending_recoveries().map(|(rule, due)| recovery_page(now, rule, due)).collect();
+    let mut found: Vec<Notice> = machine
+        .pending_recoveries()
+        .flat_map(|(rule, due)| recovery_notices(now, rule, due))
+        .collect();
     for rule in machine.rules().values() {
         if rule.is_open() {
             found.extend(approval_page(machine, rule));
         } else if let Some(ended) = rule.ended.filter(|at| now.log.since(at.log) < NOTICE_AGE_MAX) {
-            found.push(resolution(rule, ended));
+            found.extend(resolutions(rule, ended));
             found.extend(roster_notice(machine, rule, ended));
         }
     }
@@ -58,9 +60,11 @@ fn approval_page(machine: &Machine, rule: &RuleChange) -> Option<Notice> {
     })
 }
 
-/// Returns the latest page for a waiting recovery. Each reminder is a new notice, so that it is neither too old to be
-/// sent nor already delivered. It has no approval link, because it asks users to check for an impostor.
-fn recovery_page(now: Stamp, rule: &RuleChange, due: Stamp) -> Notice {
+/// Returns the latest page for a waiting recovery, and the resolution of the one before. Each reminder is a new notice,
+/// so that it is neither too old to be sent nor already delivered.
+///
+/// It has no approval link, because it asks users to check for an impostor.
+fn recovery_notices(now: Stamp, rule: &RuleChange, due: Stamp) -> Vec<Notice> {
     let RuleChange { id, change, requester, opened, .. } = rule;
     let waited = now.log.since(opened.log).0;
     let offset = Millis(waited - waited % RECOVERY_REMINDER_INTERVAL.0);
@@ -71,18 +75,42 @@ fn recovery_page(now: Stamp, rule: &RuleChange, due: Stamp) -> Notice {
         reason(rule)
     );
     let notice = Notice::new(NoticeKey::new(id, NoticeEvent::Recovery, at.log), at, text);
-    Notice {
+    let reminders = reminders_until(rule, now);
+    let page = Notice {
         command: Some(format!("cryptorun replication deny {id}")),
         until: Some(due.wall),
+        pager_key: pager_key(rule, reminders),
         ..notice.urgent(Audience::AllLevels)
+    };
+    let replaced = reminders.checked_sub(1).map(|before| {
+        Notice::pager_resolution(
+            pager_key(rule, before),
+            at,
+            format!("a reminder of {id} replaces this alert"),
+        )
+    });
+    [page].into_iter().chain(replaced).collect()
+}
+
+fn reminders_until(rule: &RuleChange, at: Stamp) -> u64 {
+    let days = at.log.since(rule.opened.log).0 / RECOVERY_REMINDER_INTERVAL.0;
+    if rule.change.is_recovery() { days } else { 0 }
+}
+
+fn pager_key(rule: &RuleChange, reminders: u64) -> Name {
+    match reminders {
+        0 => Name::new(rule.id.to_string()),
+        number => Name::new(format!("{}/reminder-{number}", rule.id)),
     }
 }
 
-/// Returns the notice that only resolves a rule change's alert, and pages no one.
-fn resolution(rule: &RuleChange, ended: Stamp) -> Notice {
-    let key = NoticeKey::new(rule.id, NoticeEvent::Resolved, ended.log);
-    let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
-    Notice { resolves: true, audience: Audience::NoLevel, ..notice }
+/// Returns the notices that only resolve a rule change's alert. A recovery may end just before its next reminder is sent.
+fn resolutions(rule: &RuleChange, ended: Stamp) -> impl Iterator<Item = Notice> {
+    let last = reminders_until(rule, ended);
+    (last.saturating_sub(1)..=last).map(move |number| {
+        let text = format!("{} no longer waits for approval", rule.id);
+        Notice::pager_resolution(pager_key(rule, number), ended, text)
+    })
 }
 
 /// Returns the notice that a rule change has added an entry to the roster, if it has.
@@ -97,8 +125,8 @@ fn roster_notice(machine: &Machine, rule: &RuleChange, ended: Stamp) -> Option<N
     let notice = Notice {
         command: Some("cryptorun roster show".to_owned()),
         // Use a separate alert, so that the end of the rule change does not resolve it.
-        alert: Name::new(format!("{id}/roster")),
         ..Notice::new(NoticeKey::new(id, NoticeEvent::RosterChanged, ended.log), ended, text)
+            .with_alert(format!("{id}/roster"))
     };
     let is_needed_approver = |user| {
         roster.is_suspended(user)

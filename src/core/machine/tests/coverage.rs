@@ -28,7 +28,7 @@ fn switchover_is_refused_if_the_target_lacks_a_symbol() {
     assert_eq!(refused.choice, Choice::Refuse);
     assert!(checks_value(&refused).ends_with("no feed of ETH/USD"), "{}", checks_value(&refused));
     let suggested = refused.changes.iter().find(|it| matches!(it, Change::ChecksPass { .. }));
-    assert_eq!(suggested.unwrap().to_string(), "a feed of ETH/USD in us-west-2");
+    assert_eq!(suggested.unwrap().to_string(), "us-west-2 must receive a feed of ETH/USD");
 
     // A symbol that the holder lacks too does not block the move.
     world.worker_report_overrides.insert(EAST.into(), lacks_eth_feed);

@@ -52,7 +52,7 @@ fn venue_failure_is_local_in_one_region_and_outage_in_two() {
     assert_eq!(confirmed_classes(&world), NONE, "a brief feed failure is not an outage");
     world.advance(Millis::secs(20));
     assert_eq!(confirmed_classes(&world), ["provider_degraded_local kraken in us-east-1"]);
-    assert!(only_diagnosis(&world).evidence.contains(&"us-west-2 hears it".to_owned()));
+    assert!(only_diagnosis(&world).evidence.contains(&"us-west-2 receives it".to_owned()));
     override_report(&mut world, WEST, feed_down);
     world.advance(Millis::secs(40));
     let outage = only_diagnosis(&world);
@@ -122,7 +122,7 @@ fn disk_faults_and_errors_degrade_a_region_without_failover() {
         "the slow disk explains the errors"
     );
     let evidence = diagnose(&world.machine)[0].evidence.concat();
-    assert!(evidence.contains("300 of 1000 answers"), "{evidence}");
+    assert!(evidence.contains("300 of 1000 responses"), "{evidence}");
     assert_eq!(world.holder(), Some(EAST.into()));
 }
 
@@ -253,7 +253,7 @@ fn unreliable_observer_blocks_the_controller_but_not_users() {
     // The observations of a region whose node was suspended are unreliable too.
     override_reports(&mut world, [|_| {}, |report| report.stood_still = Millis::secs(3), |_| {}]);
     world.advance(Millis::secs(10));
-    let stood = "us-west-2 stood still for 3.0 s within the last minute";
+    let stood = "the node in us-west-2 was suspended for 3.0 s within the last minute";
     assert_eq!(doubt(&world).as_deref(), Some(stood));
     assert_eq!(world.machine.promotions().len(), 0);
 
@@ -301,11 +301,9 @@ fn region_is_overloaded_only_if_slow_to_all_others() {
     override_reports(&mut world, [|_| {}, |r| r.stood_still = Millis(1500), |_| {}]);
     world.advance(Millis::secs(20));
     assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
-    assert!(
-        only_diagnosis(&world)
-            .evidence
-            .contains(&"it stood still for 1.5 s at once, 0 ms of a minute".to_owned())
-    );
+    assert!(only_diagnosis(&world).evidence.contains(
+        &"it was suspended for 1.5 s at once, and for 0 ms of the last minute".to_owned()
+    ));
 }
 
 #[test]

@@ -133,6 +133,7 @@ pub(crate) struct World {
     pub merge_outcome: End,
     /// Set by property tests, whose audit entries are too varied to compare with `sentences.txt`.
     pub is_random: bool,
+    pub effect_timers: crate::controller::effects::EffectTimers,
 }
 
 pub(crate) fn config(mode: Mode) -> ClusterConfig {
@@ -217,6 +218,7 @@ impl World {
             report_overrides: BTreeMap::new(),
             worker_report_overrides: BTreeMap::new(),
             is_random: false,
+            effect_timers: Default::default(),
             merge_outcome: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
         };
         let found = Found { id: ClusterId(1), config };
@@ -853,6 +855,7 @@ impl Machine {
             RecordKey::Proof(id) => drop(self.signing.proofs.remove(id)),
             RecordKey::Enrollment => self.signing.enrollment = Default::default(),
             RecordKey::Revocations => self.signing.revoked.clear(),
+            RecordKey::Job(id) => drop(self.job_runs.remove(id)),
             RecordKey::Universe(id, venue) => {
                 drop(self.universes.remove(&(id.clone(), venue.clone())))
             }

@@ -1,0 +1,248 @@
+//! Measures effects: failures of something that users rely on.
+//!
+//! Effects alone decide whether an incident pages and when it ends. This module uses no diagnosis, so an outage pages
+//! even if its cause is unknown.
+//!
+//! An effect exists as soon as its measure is outside the target or unknown, and pages once it is past its limit.
+
+use crate::machine::Machine;
+use crate::model::checks::Check;
+use crate::model::config::market::VENUES;
+use crate::model::fresh_pairs::FreshPairs;
+use crate::model::promotion::{Kind, PromotionId, State};
+use crate::model::report::ScopeReport;
+use crate::model::scope::{Scope, ScopeId, Tier};
+use crate::model::slo::{Level, Objective};
+use crate::types::region::{Link, RegionName};
+use crate::types::time::{Millis, WallTime};
+use std::collections::BTreeMap;
+
+/// How long data may take to catch up, for example after a start or after the quorum has returned.
+const CATCH_UP_TIME: Millis = Millis::secs(30);
+/// How long a copy may be unreported. With a batch every 20 s, its candles are then past their warning level.
+const UNREPORTED_LIMIT: Millis = Millis::secs(70);
+const NO_TRADES_LIMIT: Millis = Millis::secs(30);
+const WITHHELD_LIMIT: Millis = Millis::secs(60);
+/// How long a worker may take to repair a copy that contradicts another.
+const REPAIR_TIME: Millis = Millis::mins(5);
+/// How long the controller may take to start a move that is due.
+const REACTION_TIME: Millis = Millis::secs(3);
+
+/// The way in which a scope fails its users. Earlier kinds can cause later ones.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EffectKind {
+    /// The scope is vacant, or its holder cannot write.
+    NoWriter,
+    /// New candles are withheld from readers, because their writer's clock is in quarantine.
+    Withheld,
+    /// No region is known to receive a venue's trades.
+    NoTrades(String),
+    /// The proven data of a region's copy is old, or its age is unknown.
+    OldCopy(RegionName),
+    /// Too many of a venue's pairs have no recent proof.
+    StalePairs(String),
+    /// A region's copy contradicts the others, or keeps failing a check after a split brain.
+    CopyInDoubt(RegionName),
+    /// The last run of a job failed or was skipped.
+    JobFailed,
+    /// A move is stuck after its grant, and cannot be rolled back.
+    MoveOverdue(PromotionId),
+}
+
+impl EffectKind {
+    /// Returns the region or the venue at which the effect is measured.
+    pub fn place(&self) -> Option<&str> {
+        match self {
+            Self::OldCopy(region) | Self::CopyInDoubt(region) => Some(region.as_str()),
+            Self::NoTrades(venue) | Self::StalePairs(venue) => Some(venue),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Effect<'m> {
+    pub scope: &'m Scope,
+    pub kind: EffectKind,
+    /// The time since users were last served well, as far as it is known.
+    pub lasting: Millis,
+    pub is_past_limit: bool,
+}
+
+/// The time for which a node has observed each current effect while it had a quorum.
+///
+/// Every node keeps these timers, so a change of leader does not restart them.
+#[derive(Clone, Debug, Default)]
+pub struct EffectTimers(BTreeMap<(ScopeId, EffectKind), Millis>);
+
+impl EffectTimers {
+    /// Returns the timers after a further observation.
+    #[must_use]
+    pub fn advanced(&self, machine: &Machine, now: WallTime, elapsed: Millis) -> Self {
+        let keys = measure(machine, now, self).into_iter().map(|it| (it.scope.id.clone(), it.kind));
+        let advance = |key| {
+            let observed = self.0.get(&key).map_or(0, |before| before.0 + elapsed.0);
+            (key, Millis(observed))
+        };
+        Self(keys.map(advance).collect())
+    }
+}
+
+/// Returns all current effects. A drained region has none, because its users have asked for the outage.
+pub fn measure<'m>(machine: &'m Machine, now: WallTime, timers: &EffectTimers) -> Vec<Effect<'m>> {
+    let mut found = Vec::new();
+    for scope in machine.scopes().values().filter(|it| !it.history.is_empty()) {
+        let meter = Meter { machine, scope, now, timers };
+        found.extend(meter.overdue_move());
+        if machine.silencing_drain(&scope.assigned).is_none() {
+            found.extend(
+                [meter.no_writer(), meter.withheld(), meter.failed_job()].into_iter().flatten(),
+            );
+        }
+        if Objective::of_data_age(scope.id.tier).is_none() || meter.members().next().is_none() {
+            continue;
+        }
+        found.extend(meter.members().filter_map(|region| meter.old_copy(region)));
+        found.extend(meter.members().filter_map(|region| meter.copy_in_doubt(region)));
+        for venue in VENUES {
+            found.extend(meter.no_trades(venue).into_iter().chain(meter.stale_pairs(venue)));
+        }
+    }
+    found
+}
+
+/// Returns the reports of a scope's copies whose workers renew their sessions.
+pub fn reported_copies<'m>(
+    machine: &'m Machine,
+    scope: &'m Scope,
+) -> impl Iterator<Item = &'m ScopeReport> {
+    scope.policy.members.iter().filter_map(|region| Some(machine.sink_of(region, &scope.id)?.1))
+}
+
+/// Returns a venue's pairs in the best copy of a scope. A copy that is merely behind is an effect of its own.
+pub fn best_pairs(machine: &Machine, scope: &Scope, venue: &str) -> Option<FreshPairs> {
+    let all = reported_copies(machine, scope).flat_map(ScopeReport::fresh_pairs);
+    all.filter(|it| it.venue == venue).max_by_key(FreshPairs::share)
+}
+
+/// Measures the effects on one scope.
+struct Meter<'m, 't> {
+    machine: &'m Machine,
+    scope: &'m Scope,
+    now: WallTime,
+    timers: &'t EffectTimers,
+}
+
+impl<'m> Meter<'m, '_> {
+    /// Builds an effect that is past its limit once it has been observed for `limit`, or never if that is `None`.
+    fn effect(&self, kind: EffectKind, lasting: Millis, limit: Option<Millis>) -> Effect<'m> {
+        let key = (self.scope.id.clone(), kind);
+        let observed = self.timers.0.get(&key).copied().unwrap_or_default();
+        let is_past_limit = limit.is_some_and(|limit| observed >= limit);
+        Effect { scope: self.scope, kind: key.1, lasting: lasting.max(observed), is_past_limit }
+    }
+
+    fn members(&self) -> impl Iterator<Item = &'m RegionName> {
+        self.scope.policy.members.iter().filter(|it| self.machine.silencing_drain(it).is_none())
+    }
+
+    fn no_writer(&self) -> Option<Effect<'m>> {
+        let Self { machine, scope, .. } = *self;
+        let (lasting, limit) = machine.vacancy(scope).or_else(|| {
+            let holder = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
+            holder.report.scopes.get(&scope.id)?.read_only_cause()?;
+            let observed = self.effect(EffectKind::NoWriter, Millis::ZERO, None).lasting;
+            (scope.id.tier != Tier::Hot).then_some((observed, machine.detection_time(&scope.id)))
+        })?;
+        // The controller acts first. Users are paged once it asks them, or if it does nothing.
+        let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
+        let is_past_limit = match open.find(|it| it.kind != Kind::Switchover) {
+            Some(failover) => {
+                failover.state == State::Waiting || lasting.0 > limit.0 + CATCH_UP_TIME.0
+            }
+            None => lasting.0 > limit.0 + REACTION_TIME.0,
+        };
+        Some(Effect { scope, kind: EffectKind::NoWriter, lasting, is_past_limit })
+    }
+
+    fn withheld(&self) -> Option<Effect<'m>> {
+        (self.scope.id.tier == Tier::Warm && self.machine.is_quarantined(&self.scope.assigned))
+            .then(|| self.effect(EffectKind::Withheld, Millis::ZERO, Some(WITHHELD_LIMIT)))
+    }
+
+    fn failed_job(&self) -> Option<Effect<'m>> {
+        let run = self.machine.last_job_run(self.scope).filter(|it| !it.has_succeeded())?;
+        Some(self.effect(EffectKind::JobFailed, self.now.since(run.ended_at), Some(Millis::ZERO)))
+    }
+
+    fn overdue_move(&self) -> Option<Effect<'m>> {
+        let (machine, now) = (self.machine, self.machine.now().log);
+        machine.open_promotions().filter(|it| it.scope == self.scope.id).find_map(|it| {
+            let (_, due) = it.overdue(now, machine.session_expiry())?;
+            Some(self.effect(EffectKind::MoveOverdue(it.id), now.since(due), Some(Millis::ZERO)))
+        })
+    }
+
+    fn old_copy(&self, region: &RegionName) -> Option<Effect<'m>> {
+        let Self { machine, scope, .. } = *self;
+        let kind = || EffectKind::OldCopy(region.clone());
+        let Some((_, report)) = machine.sink_of(region, &scope.id) else {
+            let record = machine.regions().get(region)?;
+            if matches!(record.link, Link::Isolated { .. }) {
+                return Some(self.effect(kind(), Millis::ZERO, Some(Millis::ZERO)));
+            }
+            // A region that is still being installed has no readers.
+            let hot = machine.scopes().get(&ScopeId::new(Tier::Hot, region.as_str()));
+            let is_installed = hot.is_none_or(|it| !it.history.is_empty());
+            return is_installed.then(|| self.effect(kind(), Millis::ZERO, Some(UNREPORTED_LIMIT)));
+        };
+        let limits = Objective::of_data_age(scope.id.tier)?.thresholds();
+        let Some(age) = machine.proven_age(scope, report, self.now) else {
+            return Some(self.effect(kind(), Millis::ZERO, Some(Millis(limits.warning))));
+        };
+        let limit = (limits.level(age.0) > Level::Ok).then_some(CATCH_UP_TIME);
+        (!limits.is_within_target(age.0)).then(|| self.effect(kind(), age, limit))
+    }
+
+    fn copy_in_doubt(&self, region: &RegionName) -> Option<Effect<'m>> {
+        let (_, report) = self.machine.sink_of(region, &self.scope.id)?;
+        let is_late = || self.no_writer().is_some() || self.old_copy(region).is_some();
+        let limit = |(check, _): (Check, String)| match check {
+            _ if !check.is_about_integrity() || check.needs_writer() && is_late() => None,
+            _ if report.is_escalated() => Some(CATCH_UP_TIME),
+            Check::Chain | Check::Digest => Some(REPAIR_TIME),
+            _ => None,
+        };
+        let limit = report.failures().filter_map(limit).min()?;
+        Some(self.effect(EffectKind::CopyInDoubt(region.clone()), Millis::ZERO, Some(limit)))
+    }
+
+    fn no_trades(&self, venue: &str) -> Option<Effect<'m>> {
+        let Self { machine, scope, .. } = *self;
+        let listing = machine.cluster()?.config.market.scopes.get(&scope.id);
+        let feeds = || machine.live_workers().filter_map(|it| it.report.feeds.get(venue));
+        if listing.is_some_and(|it| !it.venues.contains(venue)) || feeds().any(|it| it.live) {
+            return None;
+        }
+        // Losing the last witness of an outage does not end it.
+        let is_unobserved = machine.open_incident(venue).is_some()
+            && reported_copies(machine, scope).next().is_none();
+        let silent = feeds().map(|it| it.silent).min().or(is_unobserved.then_some(Millis::ZERO))?;
+        // The feed's own silence counts only in part: after a suspension it is long, and the feed is about to reconnect.
+        let limit = Millis(NO_TRADES_LIMIT.0 / if silent > NO_TRADES_LIMIT { 2 } else { 1 });
+        Some(self.effect(EffectKind::NoTrades(venue.to_owned()), silent, Some(limit)))
+    }
+
+    fn stale_pairs(&self, venue: &str) -> Option<Effect<'m>> {
+        let pairs = best_pairs(self.machine, self.scope, venue)?;
+        // A few pairs may be stale for days, so the target applies only to the end of an incident.
+        let is_stale = match self.machine.open_incident(venue) {
+            Some(_) => !pairs.is_within_target(),
+            None => pairs.level() > Level::Ok,
+        };
+        let lasting = self.now.since(pairs.stale_since.unwrap_or(self.now));
+        is_stale.then(|| {
+            self.effect(EffectKind::StalePairs(venue.to_owned()), lasting, Some(CATCH_UP_TIME))
+        })
+    }
+}

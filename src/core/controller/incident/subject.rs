@@ -1,0 +1,180 @@
+//! Assigns each effect to the subject of an incident, so that the effects of one fault give one page.
+//!
+//! An effect belongs to the first stage on the data's way that has failed: a venue, the holder, or one copy.
+
+use super::group::{Cause, Group};
+use super::{LocalView, RESTORE_SUBJECT, SLOW_COMMITS_SUBJECT};
+use crate::controller::effects::{Effect, EffectKind, reported_copies};
+use crate::machine::Machine;
+use crate::machine::decide::newest_data_age;
+use crate::machine::diagnose::{Class, Diagnosis};
+use crate::model::config::market::VENUES;
+use crate::model::incident::IncidentRecord;
+use crate::model::scope::Scope;
+use crate::model::slo::Objective;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+
+/// An effect that begins later than this after a page is not the aftermath of that page's incident.
+const AFTERMATH_BEGINS_WITHIN: Millis = Millis::mins(2);
+/// Venues that fall silent within this time have a common cause, such as a proxy.
+const COMMON_CAUSE_WITHIN: Millis = Millis::secs(15);
+
+pub(super) struct Evidence<'a> {
+    pub machine: &'a Machine,
+    pub local: &'a LocalView,
+    pub effects: &'a [Effect<'a>],
+    /// The faults of hosts and processes.
+    pub groups: &'a [Group<'a>],
+    /// The diagnoses that those faults do not explain.
+    pub ungrouped: &'a [&'a Diagnosis],
+}
+
+impl Evidence<'_> {
+    pub fn subject_of(&self, effect: &Effect<'_>) -> String {
+        let own = self.failed_stage(effect);
+        if self.machine.open_incident(&own).is_some() {
+            return own;
+        }
+        let is_of_region = self.machine.regions().contains_key(own.as_str());
+        if (is_of_region || effect.kind == EffectKind::NoWriter)
+            && self.local.are_commits_slow(self.machine)
+            && self.worker_fault(&own).is_none()
+        {
+            return SLOW_COMMITS_SUBJECT.to_owned();
+        }
+        let mut records = self.machine.incidents().values();
+        let earlier =
+            records.find(|it| self.is_aftermath(effect, it) && !self.has_own_cause(&own, it));
+        earlier.map_or(own, |it| it.opening.subject.to_string())
+    }
+
+    fn failed_stage(&self, effect: &Effect<'_>) -> String {
+        let scope = effect.scope;
+        match &effect.kind {
+            EffectKind::NoWriter | EffectKind::Withheld => self.writer(scope),
+            EffectKind::JobFailed if self.is_region_down(&scope.assigned) => self.writer(scope),
+            EffectKind::JobFailed => scope.id.to_string(),
+            EffectKind::MoveOverdue(promotion) => promotion.to_string(),
+            EffectKind::CopyInDoubt(region) => region.to_string(),
+            EffectKind::NoTrades(venue) => self.venue(venue),
+            EffectKind::StalePairs(venue) if self.is_written(scope) => self.venue(venue),
+            EffectKind::StalePairs(_) => self.writer(scope),
+            EffectKind::OldCopy(region) => self.stage_before_copy(scope, region),
+        }
+    }
+
+    fn stage_before_copy(&self, scope: &Scope, region: &RegionName) -> String {
+        let end = |of| self.machine.sink_of(of, &scope.id).map(|(_, report)| report.end.seq);
+        let is_old = |of: &RegionName| {
+            self.effects_on(scope).any(|it| matches!(it, EffectKind::OldCopy(old) if old == of))
+        };
+        if end(region).is_none() {
+            return region.to_string();
+        }
+        if !self.is_written(scope) {
+            return self.writer(scope);
+        }
+        if is_old(&scope.assigned) {
+            // Records are written, but they prove nothing new, so the input has failed.
+            let failed = self.effects_on(scope).find_map(|it| match it {
+                EffectKind::NoTrades(venue) | EffectKind::StalePairs(venue) => Some(venue.clone()),
+                _ => None,
+            });
+            let followed =
+                || reported_copies(self.machine, scope).find_map(|it| it.fresh_pairs().next());
+            let venue = failed.or_else(|| Some(followed()?.venue));
+            return venue.map_or_else(|| self.writer(scope), |venue| self.venue(&venue));
+        }
+        let replicas = scope.policy.members.iter().filter(|it| **it != scope.assigned);
+        let replicas: Vec<&RegionName> = replicas.filter(|it| end(it).is_some()).collect();
+        match replicas.len() > 1 && replicas.into_iter().all(is_old) {
+            true => scope.assigned.to_string(),
+            false => region.to_string(),
+        }
+    }
+
+    fn effects_on(&self, scope: &Scope) -> impl Iterator<Item = &EffectKind> {
+        self.effects.iter().filter(|it| it.scope.id == scope.id).map(|it| &it.kind)
+    }
+
+    /// Returns whether a scope's holder keeps writing records, whatever they contain.
+    fn is_written(&self, scope: &Scope) -> bool {
+        let holder = self.machine.sink_of(&scope.assigned, &scope.id);
+        let age =
+            holder.and_then(|(_, it)| newest_data_age(self.machine, scope, it, self.local.wall));
+        let objective = Objective::of_data_age(scope.id.tier);
+        age.zip(objective).is_some_and(|(age, it)| it.thresholds().is_within_target(age.0))
+            && self.effects_on(scope).all(|it| *it != EffectKind::NoWriter)
+    }
+
+    fn writer(&self, scope: &Scope) -> String {
+        if self.machine.may_grant().is_err() {
+            return RESTORE_SUBJECT.to_owned();
+        }
+        match scope.id.is_application() && !self.is_region_down(&scope.assigned) {
+            true => scope.id.to_string(),
+            false => scope.assigned.to_string(),
+        }
+    }
+
+    /// Returns the venue that stands for all that fell silent together with this one.
+    fn venue(&self, venue: &str) -> String {
+        let silence = |venue: &str| {
+            let mut all = self.effects.iter();
+            all.find(|it| matches!(&it.kind, EffectKind::NoTrades(of) if of == venue))
+                .map(|it| it.lasting)
+        };
+        let paged = |venue: &str| {
+            self.machine.open_incident(venue).map(|it| self.local.wall.since(it.began.wall))
+        };
+        let own = silence(venue).filter(|_| paged(venue).is_none());
+        let is_together = |other: Option<Millis>| {
+            own.zip(other).is_some_and(|(a, b)| a.0.abs_diff(b.0) <= COMMON_CAUSE_WITHIN.0)
+        };
+        let first = VENUES.into_iter().find(|it| is_together(paged(it)));
+        let first = first.or_else(|| VENUES.into_iter().find(|it| is_together(silence(it))));
+        first.unwrap_or(venue).to_owned()
+    }
+
+    fn worker_fault(&self, subject: &str) -> Option<&Group<'_>> {
+        self.groups.iter().find(|it| it.subject == subject && !it.cause.is_of_node())
+    }
+
+    fn is_region_down(&self, region: &RegionName) -> bool {
+        self.worker_fault(region.as_str()).is_some_and(Group::is_region_down)
+    }
+
+    /// Returns whether an effect can be what an open incident has left behind, such as a backlog.
+    fn is_aftermath(&self, effect: &Effect<'_>, record: &IncidentRecord) -> bool {
+        let subject = record.opening.subject.as_str();
+        let can_follow = match &effect.kind {
+            EffectKind::NoTrades(_) | EffectKind::MoveOverdue(_) => false,
+            _ if [SLOW_COMMITS_SUBJECT, RESTORE_SUBJECT].contains(&subject) => true,
+            EffectKind::OldCopy(region) => self.machine.sink_of(region, &effect.scope.id).is_some(),
+            EffectKind::StalePairs(_) | EffectKind::CopyInDoubt(_) | EffectKind::JobFailed => true,
+            EffectKind::NoWriter => {
+                effect.scope.id.is_application() && effect.scope.assigned.as_str() == subject
+            }
+            EffectKind::Withheld => false,
+        };
+        can_follow
+            && record.ended.is_none()
+            && record.opening.scopes.iter().any(|it| it.group == effect.scope.id.group)
+            && self.local.wall - effect.lasting <= record.opened.wall + AFTERMATH_BEGINS_WITHIN
+    }
+
+    /// Returns whether a subject has a confirmed fault that is no part of an earlier incident.
+    fn has_own_cause(&self, subject: &str, earlier: &IncidentRecord) -> bool {
+        let [region, other] = [subject, earlier.opening.subject.as_str()].map(RegionName::from);
+        let is_cut = |it: &&Diagnosis| {
+            matches!(it.class, Class::LinkCut { .. } | Class::OneWayLink { .. })
+                && it.confirmed
+                && it.class.concerns(&region)
+                && !it.class.concerns(&other)
+        };
+        let is_confirmed =
+            |it: &Group<'_>| matches!(it.cause, Cause::Diagnosed(found) if found.confirmed);
+        self.worker_fault(subject).is_some_and(is_confirmed) || self.ungrouped.iter().any(is_cut)
+    }
+}

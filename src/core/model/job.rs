@@ -1,0 +1,69 @@
+//! The result of a scheduled job's last period.
+
+use crate::model::decision::Verdict;
+use crate::model::report::ScopeReport;
+use crate::model::scope::ScopeId;
+use crate::types::region::RegionName;
+use crate::types::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+/// The prefix of the key in a report's `checks` that carries a [`JobResult`].
+const KEY_PREFIX: &str = "job result ";
+const SKIPPED: &str = "skipped";
+
+/// The end of a period, as one of the job's processes saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobResult {
+    /// This process ran the job, which ended with this exit code.
+    Exited(u8),
+    /// No process started the job in time.
+    Skipped,
+}
+
+/// The last period of a scheduled job that has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct JobRun {
+    pub scope: ScopeId,
+    /// The region that ran the job, or that reported the period as skipped.
+    pub region: RegionName,
+    /// The job's last start.
+    pub started_at: Option<WallTime>,
+    pub ended_at: WallTime,
+    /// Absent if the period was skipped.
+    pub exit_code: Option<u8>,
+    /// The end of the last run that exited with 0.
+    pub succeeded_at: Option<WallTime>,
+}
+
+impl JobRun {
+    pub fn has_succeeded(&self) -> bool {
+        self.exit_code == Some(0)
+    }
+
+    /// Completes a sentence whose subject is the run.
+    pub fn outcome(&self) -> String {
+        match self.exit_code {
+            Some(0) => format!("succeeded in {}", self.region),
+            Some(code) => format!("failed in {} with exit code {code}", self.region),
+            None => "was skipped".to_owned(),
+        }
+    }
+}
+
+impl ScopeReport {
+    pub fn set_job_result(&mut self, result: JobResult) {
+        let key = match result {
+            JobResult::Exited(code) => format!("{KEY_PREFIX}{code}"),
+            JobResult::Skipped => format!("{KEY_PREFIX}{SKIPPED}"),
+        };
+        self.checks.insert(key, Verdict::Yes);
+    }
+
+    pub fn job_result(&self) -> Option<JobResult> {
+        match self.checks.keys().find_map(|key| key.strip_prefix(KEY_PREFIX))? {
+            SKIPPED => Some(JobResult::Skipped),
+            code => code.parse().ok().map(JobResult::Exited),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Renders stored sentences in plain words.
+//!
+//! Some fields of conditions, refusals, reviews and promotion steps are sentences that released versions have stored or
+//! hashed, so their bytes are a format. This module parses the values out of such a sentence and words it anew. Text
+//! that is not stored needs no entry here: reword it where it is made.
+
+use crate::model::decision::PredicateName;
+
+/// A stored sentence with `{}` for each value, and its plain form with `{0}`, `{1}` and so on.
+type Rewording = (&'static str, &'static str);
+
+#[rustfmt::skip]
+const SENTENCES: &[Rewording] = &[
+    // Evidence of diagnoses, and sources of conditions.
+    ("no report of {} for {}", "no report from {0} for {1}"),
+    ("{} reaches nothing of it for {}", "unreachable from {0} for {1}"),
+    ("last data of it in {} {} ago", "{0} last received its data {1} ago"),
+    ("{} stood still for {} within the last minute", "the node in {0} was suspended for {1} within the last minute"),
+    ("the node of {} does not report, and not all have lost it", "the node in {0} does not report, but not every region confirms its loss"),
+    ("their own reports and each other's", "the observing regions' reports"),
+    ("primary is does not answer, needs answers", "its holder does not respond"),
+    ("primary is cannot write, needs answers", "its holder cannot write"),
+    // Refusals.
+    ("its people", "its approval"),
+    ("it runs already", "it is already running"),
+    ("let it end, then ask for a promotion back", "wait until it has ended, then request a move back"),
+    ("ask for a promotion back", "request a move back"),
+    ("breaking the glass for {}", "break-glass approval of {0}"),
+    ("a switchover can wait: its holder answers", "it is not allowed for a switchover, because the holder still works"),
+    ("nobody has looked at {} yet, which {} moved alone at {}: cryptorun {}", "first review {0}, the break-glass promotion by {1} at {2}: cryptorun {3}"),
+    ("nobody moved it alone, or it was reviewed", "it is no break-glass promotion, or has already been reviewed"),
+    ("whoever moved it alone does not review it", "a break-glass promotion must be reviewed by another user"),
+    ("{} is, until {} ({}), and two at once would leave no quorum: {}", "{0} is already drained until {1} ({2}), and two drained regions would leave no quorum: {3}"),
+    ("{} is lost, and two would leave no quorum", "{0} is lost, so stopping a second region would leave no quorum"),
+    ("{} has nowhere to go: {}", "no region can take {0}: {1}"),
+    ("a live lease of the one who hands over", "a live lease of the calling session"),
+    ("a lease of the one who releases", "a lease of the calling session"),
+    ("one is named twice", "a region is listed twice"),
+    ("nothing was cut off", "the scope has no forks"),
+    ("the forks are {} now, and {} was looked at: look again", "the forks have changed from {1} to {0} since the dry run; repeat the dry run"),
+    ("{} asked for it at {}: its holder is at it", "the holder is still running the merge that {0} requested at {1}"),
+    ("{} is at it since {}", "{0} claimed it at {1}"),
+    ("was decided before", "has already been decided"),
+    ("is raised by people: {}", "must be raised by an approved request: {0}"),
+    ("this cluster does not wait for it", "no restore from this backup is waiting for approval"),
+    ("{} may not keep it", "{0} is not allowed to store this scope"),
+    ("that is over: it is {}", "that time is in the past; it is now {0}"),
+    ("it goes to {} at {}: cryptorun {}", "a move to {0} is already scheduled for {1}; to cancel it: cryptorun {2}"),
+    ("may agree to it", "allowed to approve it"),
+    ("may not any more", "no longer allowed"),
+    // Outcomes, steps and reviews.
+    ("nobody agreed in time", "it was not approved in time"),
+    ("the scope is where it should be", "the scope is in the target region"),
+    ("{} did not say whether it may go", "the traffic driver {0} did not confirm the move in time"),
+    ("the holder's lease ran out", "the holder's lease expired"),
+    ("the barrier did not reach the target within {}", "the holder's last record did not reach the target within {0}"),
+    ("the candidate is gone", "the target's worker has no session any more"),
+    ("the holder fell silent before its sink was sealed", "the holder stopped responding before it was fenced"),
+    ("sinks did not seal within {}", "too few copies were fenced within {0}"),
+    ("the tail was not fetched within {}", "the target did not receive the last records within {0}"),
+    ("{} rows in {} records are no part of it and kept", "{0} rows in {1} records did not reach the new holder, and are kept as forks"),
+    ("{} went on without a lease", "{0} kept writing without a lease"),
+    ("what it wrote is kept as {}", "its writes are kept as the fork {0}"),
+    ("{} rows of forks contradict what leads", "{0} rows of forks contradict the holder's data"),
+];
+
+/// Returns a stored sentence, or a list of them, in plain words. Any other text is returned unchanged.
+pub fn plain(text: &str) -> String {
+    let clause = |text: &str| {
+        let parts =
+            text.split(": ").map(|part| reword(SENTENCES, part).unwrap_or_else(|| part.to_owned()));
+        reword(SENTENCES, text).unwrap_or_else(|| parts.collect::<Vec<_>>().join(": "))
+    };
+    text.split("; ").map(clause).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns the observed value of a condition in plain words.
+pub(crate) fn plain_condition(name: PredicateName, value: &str) -> String {
+    let rewordings: &[Rewording] = match name {
+        PredicateName::Primary => &[
+            ("answers", "responds"),
+            ("does not answer", "does not respond"),
+            ("gone {}", "lost for {0}"),
+            ("idle {}", "no progress for {0}"),
+            ("read-only {}", "read-only for {0}"),
+        ],
+        PredicateName::Witnesses => &[("all count", "all reliable")],
+        PredicateName::Lease => &[("over", "expired")],
+        PredicateName::Restore => &[("agreed to", "approved")],
+        PredicateName::Cooldown => &[(
+            "{} acts in 24 h, {} of rest left",
+            "{0} automatic moves in 24 h, {1} of cooldown left",
+        )],
+        // The value quotes a user's reason.
+        PredicateName::Pause => return value.to_owned(),
+        _ => &[],
+    };
+    reword(rewordings, value).unwrap_or_else(|| plain(value))
+}
+
+/// Returns the required value of a condition in plain words that can follow "needs".
+pub(crate) fn plain_requirement(name: PredicateName, threshold: &str) -> String {
+    let rewordings: &[Rewording] = match name {
+        PredicateName::Primary => &[
+            ("answers", "a working holder"),
+            ("gone > {}", "a holder lost for over {0}"),
+            ("gone or idle > {}", "a holder lost or stalled for over {0}"),
+            ("released, or gone > {}", "a release, or a holder lost for over {0}"),
+        ],
+        PredicateName::Holder => &[("not {}", "a region other than {0}")],
+        PredicateName::Witnesses => {
+            &[("clocks right, nobody stood still", "correct clocks and no suspended node")]
+        }
+        PredicateName::Lease => &[("over", "an expired lease"), ("live", "a live lease")],
+        PredicateName::Restore => {
+            &[("agreed to, and old leases over", "approval, and expired old leases")]
+        }
+        PredicateName::Drain => &[("in use", "a target that is not drained")],
+        PredicateName::Behind | PredicateName::Age => {
+            &[("nothing: shown only", "nothing (for information)")]
+        }
+        PredicateName::Checks => &[("none fails", "no blocking failure")],
+        PredicateName::Mode => &[("any: a person asks", "any mode, for a user's request")],
+        PredicateName::Cooldown => {
+            &[("fewer than {} acts, rested {}", "fewer than {0} moves, and {1} since the last")]
+        }
+        _ => &[],
+    };
+    reword(rewordings, threshold).unwrap_or_else(|| threshold.to_owned())
+}
+
+fn reword(rewordings: &[Rewording], text: &str) -> Option<String> {
+    let (values, wording) =
+        rewordings.iter().find_map(|(stored, plain)| Some((parse(stored, text)?, plain)))?;
+    let fill = |(place, piece): (usize, &str)| match piece
+        .parse::<usize>()
+        .ok()
+        .filter(|_| place % 2 == 1)
+    {
+        Some(number) => values.get(number).map_or_else(String::new, |value| reword_fixed(value)),
+        None => piece.to_owned(),
+    };
+    Some(wording.split(['{', '}']).enumerate().map(fill).collect())
+}
+
+/// Rewords the parts of a value that are whole sentences without values.
+fn reword_fixed(value: &str) -> String {
+    let fixed = |part| SENTENCES.iter().find(|it| it.0 == part).map_or(part, |it| it.1);
+    value.split(": ").map(fixed).collect::<Vec<_>>().join(": ")
+}
+
+/// Returns the values in `text` if it has the form of `stored`.
+fn parse<'t>(stored: &str, text: &'t str) -> Option<Vec<&'t str>> {
+    let mut literals = stored.split("{}");
+    let (mut rest, mut values) = (text.strip_prefix(literals.next()?)?, Vec::new());
+    for literal in literals {
+        let (value, after) =
+            if literal.is_empty() { (rest, "") } else { rest.split_once(literal)? };
+        values.push(value);
+        rest = after;
+    }
+    // A leading value is a name or a number, never an earlier clause.
+    let has_prefix = stored.starts_with("{}") && values.first().is_some_and(|it| it.contains(": "));
+    (rest.is_empty() && !has_prefix).then_some(values)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_rewording_keeps_all_values() {
+        for (stored, _) in SENTENCES {
+            let values: Vec<String> =
+                (0..stored.matches("{}").count()).map(|n| format!("<{n}>")).collect();
+            let text =
+                values.iter().fold((*stored).to_owned(), |text, it| text.replacen("{}", it, 1));
+            let shown = plain(&text);
+            assert!(
+                shown != text && values.iter().all(|it| shown.contains(it)),
+                "{text} → {shown}"
+            );
+        }
+    }
+
+    #[test]
+    fn sentences_are_found_inside_lists_and_other_text_is_kept() {
+        assert_eq!(
+            plain("P-1: 3 rows in 2 records are no part of it and kept: f (3 rows); {0} x"),
+            "P-1: 3 rows in 2 records did not reach the new holder, and are kept as forks: f (3 rows); {0} x"
+        );
+        assert_eq!(
+            plain("hot/a has nowhere to go: b: primary is does not answer, needs answers"),
+            "no region can take hot/a: b: its holder does not respond"
+        );
+    }
+}
