@@ -9,7 +9,7 @@ use crate::network::{USER, WORKER};
 use crate::signing::{self, ADMIN, Signing};
 use crate::stories::{self, Story};
 use crate::world::{Theme, World};
-use crate::{api_client, application, boundaries, node, pager, worker, workload};
+use crate::{api_client, application, boundaries, node, pager, signals, worker, workload};
 use cryptorun_control::service::{ReadQuery, Service};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
@@ -42,6 +42,10 @@ pub(crate) fn timing() -> Timing {
     Timing::of(Profile::Near)
 }
 
+pub(crate) fn profile(theme: Theme) -> Profile {
+    if theme.has_shipped_timers() { Profile::Wan } else { Profile::Near }
+}
+
 pub(crate) fn region(region_id: u64) -> &'static str {
     REGIONS[usize::try_from(region_id.saturating_sub(1)).unwrap_or(0) % 3]
 }
@@ -59,6 +63,10 @@ pub(crate) fn cold_scope() -> ScopeId {
 /// scope. Workers exchange trades in every run, whatever its scopes.
 pub(crate) fn scopes(theme: Theme, seed: u64) -> Vec<ScopeId> {
     match theme.is_directed() {
+        _ if theme.has_shipped_timers() => [warm_scope(), cold_scope()]
+            .into_iter()
+            .chain(REGIONS.map(|it| ScopeId::new(Tier::Hot, it)))
+            .collect(),
         true => vec![warm_scope()],
         false => vec![warm_scope(), cold_scope(), ScopeId::new(Tier::Hot, region(1 + seed % 3))],
     }
@@ -103,7 +111,9 @@ fn config(world: &World) -> ClusterConfig {
     };
     // Scripted runs require approval, because an automatic promotion would end the fault that is being diagnosed, or
     // would start too early.
-    let needs_approval = world.theme.is_directed() || world.random_below(2) > 0;
+    let is_shipped = world.theme.has_shipped_timers();
+    let needs_approval = world.theme.is_directed() && !is_shipped
+        || world.random_below(if is_shipped { 3 } else { 2 }) > 0;
     let mode = if needs_approval { Mode::Approve } else { Mode::Auto };
     let quiet = world.theme.is_quiet();
     let people_needed = if world.random_below(4) == 0 && !directed { 1 } else { 2 };
@@ -121,7 +131,7 @@ fn config(world: &World) -> ClusterConfig {
             ScopePolicy { primary: primary.into(), partition_writes, on_silence, ..shared },
         );
     }
-    for (group, home) in REGISTERS.iter().zip(REGIONS) {
+    for (group, home) in REGISTERS.iter().zip(REGIONS).filter(|_| !is_shipped) {
         let id = nemesis::register_scope(group);
         scopes.insert(id, policy(&[home], Mode::Observe, 2));
     }
@@ -152,24 +162,25 @@ fn config(world: &World) -> ClusterConfig {
         false if directed && world.random_below(3) == 0 && may_wait => Limits::default().detection,
         false => Millis::secs(5 + world.random_below(4)),
     };
+    // Short limits, so that a one-minute run covers whole failovers.
+    let short_limits = Limits {
+        detection,
+        cooldown: Millis::secs(2),
+        daily_budget: 1000,
+        regrant_max: 1000,
+        emergency_age: Millis::secs(15),
+        behind_max: Millis::secs(if world.random_below(2) == 0 || small_gap { 90 } else { 3 }),
+        approval,
+        ..Limits::default()
+    };
     ClusterConfig {
         version: 1,
         name: CLUSTER_NAME.to_owned(),
-        timing: timing(),
+        timing: Timing::of(profile(world.theme)),
         regions: regions.collect(),
         people,
         scopes,
-        // Short limits, so that a one-minute run covers whole failovers.
-        limits: Limits {
-            detection,
-            cooldown: Millis::secs(2),
-            daily_budget: 1000,
-            regrant_max: 1000,
-            emergency_age: Millis::secs(15),
-            behind_max: Millis::secs(if world.random_below(2) == 0 || small_gap { 90 } else { 3 }),
-            approval,
-            ..Limits::default()
-        },
+        limits: if is_shipped { Limits::default() } else { short_limits },
         notify: pager::notification_settings(world),
         traffic: BTreeMap::new(),
         market: Default::default(),
@@ -586,6 +597,8 @@ async fn run_with_workers(world: &Arc<World>, cluster: &mut Cluster) {
     }
     let mut clients = Vec::new();
     match world.theme {
+        Theme::Signals => signals::run(world, cluster).await,
+        Theme::Healthy => signals::run_healthy(world, cluster).await,
         Theme::Label(label) => diagnosis::run(world, cluster, label).await,
         Theme::Boundary(boundary) => boundaries::run(world, cluster, boundary).await,
         Theme::Story(story) => stories::run(world, cluster, story).await,

@@ -38,6 +38,7 @@ mod node;
 mod pager;
 mod reader;
 mod session;
+mod signals;
 mod signing;
 mod spawn;
 mod state_coverage;

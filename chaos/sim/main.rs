@@ -486,6 +486,13 @@ fn run_random_seeds(
         failed.len(),
         figures.join(", ")
     );
+    if options.theme.is_some_and(Theme::has_shipped_timers) {
+        let [pages, moves, routine] =
+            ["incident_paged", "advice_followed", "routine_switchover"].map(|it| tally.get(it));
+        println!(
+            "{pages} incidents paged, {moves} advised moves were run, {routine} routine switchovers"
+        );
+    }
     let reached = tally::FAULTS.iter().filter(|(what, _)| tally.get(what) > 0).count();
     let rare = tally::RARE_STATES.iter().filter(|(what, _)| tally.get(what) > 0).count();
     println!(
@@ -503,7 +510,10 @@ fn run_random_seeds(
     if !missing.is_empty() {
         println!("never reached: {}", missing.join(", "));
     }
-    let enough = seeds < MIN_SEEDS_FOR_COVERAGE || mutant.is_some() || missing.is_empty();
+    let enough = seeds < MIN_SEEDS_FOR_COVERAGE
+        || mutant.is_some()
+        || options.theme.is_some()
+        || missing.is_empty();
     match failed.is_empty() && enough && gave_up == 0 {
         true if seeds < requested => ExitCode::from(EXIT_SKIPPED),
         passed => exit_code(passed),

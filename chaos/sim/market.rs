@@ -27,6 +27,8 @@ pub(crate) struct VenueState {
     /// Whether the venue's streams carry no trades, although its history still lists them.
     pub are_streams_silent: bool,
     pub is_history_down: bool,
+    /// A pair for which the streams carry no trades, and requests fail.
+    pub stuck_source: Option<Source>,
     /// Whether requests for missing trades by id are blocked, both to the venue and to other regions.
     pub are_repairs_blocked: bool,
     /// For each source, the trade id up to which the venue has dropped trades from its history.

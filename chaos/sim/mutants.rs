@@ -50,6 +50,9 @@ const fn slow(name: &'static str, bug: &'static str) -> Mutant {
     Mutant { name, bug, seeded: true, theme: None, is_slow_to_find: true }
 }
 
+/// Unlike the others, this mutant must pass: outages page even if their cause is unknown.
+pub(crate) const NO_DIAGNOSIS: Mutant = seeded("no_diagnosis", "nothing is ever diagnosed");
+
 pub const ALL: &[Mutant] = &[
     // Bugs that are injected by wrapping an I/O trait.
     wrapped("append_before_sync", "appended entries are acknowledged before their sync"),
@@ -172,7 +175,7 @@ pub const ALL: &[Mutant] = &[
 ];
 
 pub fn find_by_name(name: &str) -> Option<&'static Mutant> {
-    ALL.iter().find(|mutant| mutant.name == name)
+    ALL.iter().chain([&NO_DIAGNOSIS]).find(|mutant| mutant.name == name)
 }
 
 /// Returns whether this build contains the mutant.

@@ -231,7 +231,12 @@ impl Nemesis {
                 7 => self.transfer_leadership(cluster),
                 _ => {}
             },
-            Theme::LateRestore | Theme::Label(_) | Theme::Boundary(_) | Theme::Story(_) => {}
+            Theme::Signals
+            | Theme::Healthy
+            | Theme::LateRestore
+            | Theme::Label(_)
+            | Theme::Boundary(_)
+            | Theme::Story(_) => {}
             Theme::All | Theme::Wild => match self.world.random_below(114) {
                 0..16 => self.crash_node(cluster).await,
                 16..26 => self.crash_worker(cluster).await,

@@ -141,11 +141,12 @@ impl World {
 
 impl SimPeers {
     fn address_of(&self, number: u64, kind: u8) -> Option<u64> {
-        match &self.peer_addresses {
+        let address = match &self.peer_addresses {
             None => Some(number),
             Some(_) if carries_trades(kind) && self.world.state().venue.are_repairs_blocked => None,
             Some(ends) => lock(ends).get(&number).copied(),
-        }
+        };
+        address.filter(|to| !self.world.state().network.dropped_kinds.contains(&(*to, kind)))
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) fn addresses_of(region_id: u64) -> [u64; 4] {
 pub(crate) struct Network {
     /// The directed links that drop all messages, each with the label of the fault that cut it.
     pub cut: BTreeMap<(u64, u64), &'static str>,
+    /// The addresses that get no new calls or streams of one kind.
+    pub dropped_kinds: Vec<(u64, u8)>,
     pub loss_percent: u64,
     /// An additional loss rate that applies only to responses.
     pub response_loss_percent: u64,
@@ -67,6 +69,7 @@ impl Network {
     /// Removes all network faults.
     pub fn heal(&mut self) {
         self.cut.clear();
+        self.dropped_kinds.clear();
         self.extra_delay_ms.clear();
         (self.loss_percent, self.response_loss_percent) = (0, 0);
         (self.duplicate_percent, self.reorder_ms) = (0, 0);

@@ -2,7 +2,7 @@
 //! the detector and the controller.
 
 use crate::clock::SimClock;
-use crate::cluster::{CLUSTER_NAME, NODES, region, timing};
+use crate::cluster::{CLUSTER_NAME, NODES, profile, region, timing};
 use crate::faults::after_power_cut;
 use crate::invariants::{Event, Violation};
 use crate::log::SimLog;
@@ -19,7 +19,7 @@ use cryptorun_control::service::{PeerAddress, Service, ServiceDeps, access_denia
 use cryptorun_control::watch::LeaseWatch;
 use cryptorun_control::{controller, detector, notifier, upkeep};
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::types::time::Profile;
+use cryptorun_core::types::time::Timing;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::metrics::Metrics;
@@ -78,8 +78,12 @@ pub(crate) fn member(id: u64) -> Member {
 }
 
 pub(crate) fn settings(id: u64) -> RaftSettings {
+    settings_with(id, timing())
+}
+
+fn settings_with(id: u64, timing: Timing) -> RaftSettings {
     let known = NODES.iter().map(|id| (*id, member(*id))).collect();
-    RaftSettings::new(id, CLUSTER_NAME, PathBuf::from("n"), timing(), known)
+    RaftSettings::new(id, CLUSTER_NAME, PathBuf::from("n"), timing, known)
 }
 
 /// Returns how many batches of a peer's log this node would still know of after a power cut.
@@ -129,11 +133,12 @@ pub(crate) async fn start(
     let lifetime_id = world.next_lifetime_id();
     host.disk = host.disk.restarted();
     host.history_disk = host.history_disk.restarted();
-    let mut settings = settings(id);
+    let mut settings = settings_with(id, Timing::of(profile(world.theme)));
     let sync = world.clone();
     settings.io = IoMode::Tasks(Arc::new(move || sync.sync_latency(id)));
     settings.segment_bytes = Some(256 << 10);
-    (settings.snapshot_every, settings.keep_entries) = (120, 40);
+    (settings.snapshot_every, settings.keep_entries) =
+        if world.theme.has_shipped_timers() { (2000, 500) } else { (120, 40) };
     settings.probe = Some(Arc::new(InvariantProbe { world: world.clone(), node: id, lifetime_id }));
     let tasks = Arc::new(TaskGroup::default());
     let disk = mutants::wrap_disk(Arc::new(host.disk.clone()), DiskOwner::Node);
@@ -196,7 +201,7 @@ fn api(
         name: format!("node-{id}"),
         peer_directory: Arc::new(()),
         tls: None,
-        profile: Profile::Near,
+        profile: profile(pager.world.theme),
         peers: others
             .map(|n| (n, PeerAddress { region: region(n).into(), api: format!("{n}:7400") }))
             .collect::<BTreeMap<_, _>>(),

@@ -35,6 +35,15 @@ pub(crate) struct DeliveredNotice {
 /// Returns the notification settings: two escalation levels in every story and in a quarter of the seeds, and otherwise
 /// none.
 pub(crate) fn notification_settings(world: &World) -> Notify {
+    if world.theme.has_shipped_timers() {
+        let driver = Driver {
+            way: Way::Pagerduty { url: PAGER.to_owned() },
+            bearer_file: None,
+            may_refuse: false,
+        };
+        let ladder = vec![EscalationLevel { after: Millis::ZERO, ring: vec![Name::new(PAGER)] }];
+        return Notify { drivers: [(Name::new(PAGER), driver)].into(), ladder };
+    }
     let later = match world.theme {
         Theme::Story(_) => Millis::mins(1),
         Theme::All if world.seed() % 4 == 2 => Millis::secs(4),
@@ -74,10 +83,10 @@ pub(crate) struct Pager {
 impl NotificationSender for Pager {
     async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
         let world = &self.world;
-        let Way::Command { argv } = &driver.way else {
-            return Err("no such way".to_owned().into());
+        let name = match &driver.way {
+            Way::Command { argv } => argv.concat().trim_start_matches('/').to_owned(),
+            _ => PAGER.to_owned(),
         };
-        let name = argv.concat().trim_start_matches('/').to_owned();
         tokio::time::sleep(world.random_ms(5, 400)).await;
         if !world.is_alive(self.node, self.lifetime_id) {
             std::future::pending::<()>().await; // The node has crashed, so it never sees a result.
@@ -91,6 +100,9 @@ impl NotificationSender for Pager {
         let (at, id) = (world.now(), notice.id.clone());
         world.trace(format_args!("n{} notifies {name}: {id}", self.node));
         world.tally("notified");
+        if driver.way.keeps_alerts() {
+            world.state().pager_events.push((at, notice.clone()));
+        }
         let (text, command) = (notice.text.clone(), notice.command.clone());
         world.state().delivered_notices.push(DeliveredNotice {
             at,

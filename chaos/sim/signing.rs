@@ -40,7 +40,8 @@ impl Signing {
         match (theme, Hash::of(&seed.to_le_bytes()).0[0] % 8) {
             (Theme::Story(Story::ForgedGrant | Story::OlderBackup), _) => Self::On,
             // A diagnosis involves no approval.
-            (Theme::Label(_) | Theme::LateRestore, _) | (_, 0..4) => Self::Off,
+            (Theme::Label(_) | Theme::LateRestore | Theme::Signals | Theme::Healthy, _)
+            | (_, 0..4) => Self::Off,
             (_, 4) if !theme.is_directed() => Self::Later,
             _ => Self::On,
         }

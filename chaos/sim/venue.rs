@@ -113,7 +113,7 @@ impl SimVenue {
     fn listed_ids(&self, source: &Source) -> Result<IdSet, HistoryError> {
         let now_us = market::now_us(&self.world);
         let mut state = self.world.state();
-        if state.venue.is_history_down {
+        if state.venue.is_history_down || state.venue.stuck_source.as_ref() == Some(source) {
             state.outcome.tally.add("history_down", 1);
             return Err(HistoryError::Unavailable("the venue's history is down"));
         }
@@ -206,7 +206,8 @@ impl Connection {
         let receives_trades =
             !is_silent && world.state().venue.streams_only_to.is_none_or(|only| only == region_id);
         for stream in self.streams.values_mut() {
-            if receives_trades && stream.is_listing_known() {
+            let is_stuck = world.state().venue.stuck_source.as_ref() == Some(&stream.source);
+            if receives_trades && !is_stuck && stream.is_listing_known() {
                 let ids = market::ids_within(&stream.source, from_us + 1..now_us + 1);
                 for trade in market::trades(&stream.source, &ids) {
                     stream.on_trade(now, trade, out);

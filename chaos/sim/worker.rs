@@ -44,12 +44,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The worker's settings. The intervals are short, so that a one-minute run has many batches, table versions, scans and
-/// comparisons between regions.
 const SETTINGS: &str = "
 data: unused
 tls: {cert: unused, key: unused, ca: unused}
 control: ['node:7400']
+";
+/// With these, a one-minute run has many batches, table versions, scans and comparisons between regions.
+const SHORT_INTERVALS: &str = "
 seal_every: 1500ms
 scrub_every: 20s
 cold: {commit_every: 4s, look_every: 10s}
@@ -183,7 +184,8 @@ fn settings(world: &World, region_id: u64, host: &WorkerHost) -> Result<WorkerSe
         }
     };
     let scopes = world.scopes.iter().map(scope).collect::<Vec<_>>().join(", ");
-    let text = format!("region: {}\nscopes: {{{scopes}}}{SETTINGS}", region(region_id));
+    let intervals = if world.theme.has_shipped_timers() { "" } else { SHORT_INTERVALS };
+    let text = format!("region: {}\nscopes: {{{scopes}}}{SETTINGS}{intervals}", region(region_id));
     read_worker_text("worker.yaml", &text).map_err(|problems| problems.to_string())
 }
 

@@ -18,6 +18,7 @@ use crate::stories::{Story, StoryResult};
 use crate::tally::Tally;
 use crate::worker::WorkerHandle;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::net::PeerHandler;
 use cryptorun_platform::random::SeededRandom;
@@ -89,6 +90,10 @@ pub enum Theme {
     LateRestore,
     /// Repeated partial partitions, in which only some processes can reach the holder.
     PartialPartition,
+    /// Combinations of long faults, with the shipped limits and intervals. Pages must agree with what readers get.
+    Signals,
+    /// Routine restarts and switchovers, with the shipped limits and intervals. No incident may page.
+    Healthy,
     /// One fault with a known diagnosis.
     Label(Label),
     /// The leader crashes at one boundary of a promotion.
@@ -112,6 +117,11 @@ impl Theme {
     /// Returns whether the run follows a script instead of injecting random faults.
     pub fn is_directed(self) -> bool {
         matches!(self, Self::Label(_) | Self::Boundary(_) | Self::Story(_))
+            || self.has_shipped_timers()
+    }
+
+    pub fn has_shipped_timers(self) -> bool {
+        matches!(self, Self::Signals | Self::Healthy)
     }
 
     /// Returns whether the workers and their links are healthy, and no user moves a scope.
@@ -121,7 +131,10 @@ impl Theme {
 
     /// Returns the theme of random faults that prints as `name`.
     pub fn random_named(name: &str) -> Option<Self> {
-        (0..64).map(Self::of).find(|theme| theme.to_string().eq_ignore_ascii_case(name))
+        (0..64)
+            .map(Self::of)
+            .chain([Self::Signals, Self::Healthy])
+            .find(|theme| theme.to_string().eq_ignore_ascii_case(name))
     }
 
     fn of(seed: u64) -> Self {
@@ -173,6 +186,8 @@ pub(crate) struct State {
     pub damaged_files: BTreeSet<(u64, PathBuf)>,
     /// The notifications that were delivered.
     pub delivered_notices: Vec<DeliveredNotice>,
+    /// The events that the pager has received and the signals oracle has not read yet.
+    pub pager_events: Vec<(Duration, NoticeSent)>,
     /// The notification drivers that currently fail every delivery.
     pub failing_drivers: BTreeSet<String>,
     /// The grant that the workers are told of while the leader is dishonest.
@@ -214,8 +229,8 @@ fn is_shutdown_panic(panic: &str) -> bool {
 }
 
 /// The limit on a run's trace events, which no correct run reaches. Reaching it means that a task spins without time
-/// advancing.
-const EVENTS_MAX: u64 = 400_000;
+/// advancing. It grows by one for each simulated millisecond.
+const EVENTS_MAX: u128 = 400_000;
 
 /// Runs one seed from cluster initialization to convergence.
 pub fn run(seed: u64, options: Options) -> Outcome {
@@ -439,7 +454,11 @@ impl State {
                 (self.outcome.trace_hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3);
         }
         self.outcome.events += 1;
-        assert!(self.outcome.events < EVENTS_MAX, "more than {EVENTS_MAX} events: something spins");
+        let limit = EVENTS_MAX + micros / 1000;
+        assert!(
+            u128::from(self.outcome.events) < limit,
+            "more than {limit} events: something spins"
+        );
         if self.keep_trace {
             self.outcome.trace.push_str(&line);
         }

@@ -139,7 +139,7 @@ def incident(world: Demo, ana: Console, ben: Console, uses_keyboard: bool) -> No
             console.type(console.reason(promotion), f"{region} is down")
             console.press(f"Approve {promotion}")
         else:
-            words = console.page.locator(".incident").inner_text().split()
+            words = " ".join(console.page.locator(".incident > :not(.request)").all_inner_texts()).split()
             check("one incident says cause, effect and action in 60 words", len(words) <= 60, " ".join(words))
             console.type(console.page.locator(".incident [name=reason]"), f"{region} is down")
             console.press(console.page.locator("[value=approve_all]").inner_text())

@@ -128,15 +128,24 @@ def job(world: Demo) -> None:
     check("a job runs once per period, and every region exits with 0", runs == [(1, [0, 0, 0])] * 2, runs)
     incidents = json.loads(world.run("status", "-o", "json")).get("incidents", [])
     check("an idle job is no incident", not [it for it in incidents if SCOPE in it["scopes"]], incidents)
+    run_period(world, 2, exit_code=7)
+    shown = world.run("status")
+    check("status shows a failed job", "with exit code 7" in shown, shown)
+    run_period(world, 3)
+    check("its next success is recorded", world.scope()["last_run"]["exit_code"] == 0, world.scope())
 
 
-def run_period(world: Demo, period: int) -> tuple[int, list[int]]:
+def run_period(world: Demo, period: int, exit_code: int = 0) -> tuple[int, list[int]]:
     """Starts a job in every region, twice `--wait` after the last period. Returns its runs and the exit codes."""
     time.sleep(2 * JOB_WAIT_S)
     log = world.folder / f"period-{period}"
     log.write_text("")
-    command = ["run", SCOPE, "--once", "--wait", f"{JOB_WAIT_S}s", "--", "sh", "-c", f"echo ran >>{log.name}"]
-    codes = [it.wait(60) for it in [world.lease(region, *command) for region in REGIONS]]
+    script = f"echo ran >>{log.name}; exit {exit_code}"
+    command = ["run", SCOPE, "--once", "--wait", f"{JOB_WAIT_S}s", "--", "sh", "-c", script]
+    wrappers = [world.lease(region, *command) for region in REGIONS]
+    codes = [it.wait(60) for it in wrappers]
+    printed = "".join(it.output() for it in wrappers if it.returncode == 0)
+    check("a job's process that exits with 0 prints nothing", not printed, printed)
     return log.read_text().count("ran"), codes
 
 

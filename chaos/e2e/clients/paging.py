@@ -4,16 +4,15 @@ Pages go to a local receiver of PagerDuty's Events API and to a real Alertmanage
 """
 
 import json
-import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 from oracle.stage import Stage
+from signals import Pager, start_pager
 from world import REGIONS, Demo, check, demo, free_ports, wait_for
 
 EAST, WEST, EUROPE = REGIONS
@@ -23,19 +22,6 @@ WORDS_MAX = 60
 SETTLE_S = 20
 
 Fault = Callable[[Stage], AbstractContextManager[None]]
-
-
-class Pager(BaseHTTPRequestHandler):
-    events: list[dict[str, Any]] = []  # noqa: RUF012
-
-    def do_POST(self) -> None:
-        self.events.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
-        self.send_response(202)
-        self.send_header("content-length", "0")
-        self.end_headers()
-
-    def log_message(self, *_: Any) -> None:
-        pass
 
 
 @contextmanager
@@ -129,20 +115,12 @@ def trial(stage: Stage, fault: Fault, subject: str, causes: set[str]) -> None:
 
 
 def run(program: Path) -> None:
-    pager = ThreadingHTTPServer(("127.0.0.1", 0), Pager)
-    threading.Thread(target=pager.serve_forever, daemon=True).start()
     with demo(program, "--pairs=2", "--no-history") as world:
         (world.folder / "alertmanager.yaml").write_text("route: {receiver: none}\nreceivers: [{name: none}]\n")
         options = ["--config.file=alertmanager.yaml", "--storage.path=alertmanager", "--cluster.listen-address="]
         world.start(["prometheus-alertmanager", f"--web.listen-address={ALERTMANAGER}", *options])
         wait_for("Alertmanager", lambda: firing() == [])
-        key = world.folder / "pager.key"
-        key.write_text("0" * 32)
-        drivers = {
-            "pager": {"pagerduty": f"http://127.0.0.1:{pager.server_port}/v2/enqueue", "key_file": str(key)},
-            "alerts": {"alertmanager": f"http://{ALERTMANAGER}"},
-        }
-        world.set_notify_drivers(drivers)
+        world.set_notify_drivers({"pager": start_pager(world), "alerts": {"alertmanager": f"http://{ALERTMANAGER}"}})
         stage = Stage(world, time.time())
         stage.mount_small_disk(EAST)
         try:

@@ -48,11 +48,11 @@ def run_oracle(options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=[*PARTS, "oracle"])
+    parser.add_argument("part", choices=[*PARTS, "oracle", "signals"])
     parser.add_argument("--program", type=Path, default=Path("target/release/cryptorun"))
     parser.add_argument("--size", type=int, help="the number of faults, hand-overs, rows or symbols")
     oracle = parser.add_argument_group("oracle")
-    oracle.add_argument("--seed", type=seeds, default="1", help="a seed, or a range such as 1-20")
+    oracle.add_argument("--seed", type=seeds, default="1", help="a seed, or a range such as 1-20; also for signals")
     oracle.add_argument("--short", action="store_true", help="inject faults for 85 s instead of 175 s")
     oracle.add_argument("--faults", metavar="NAME,...", help="inject these faults instead of drawn ones, or `none`")
     oracle.add_argument("--stop-early", action="store_true", help="end a seed at its first failure")
@@ -61,6 +61,10 @@ def main() -> None:
     try:
         if options.part == "oracle":
             return run_oracle(options)
+        if options.part == "signals":
+            import signals
+
+            return signals.run(options.program, options.seed)
         module, function, sizes = PARTS[options.part]
         getattr(importlib.import_module(module), function)(options.program, *[options.size or it for it in sizes])
     except Failure as failure:

@@ -74,7 +74,7 @@ async fn check_clean_restarts(world: &World) -> Result {
 async fn check_stopped_worker(world: &World) -> Result {
     world.kill_and_keep_down("worker-us-west-2", KillSignal::Kill)?;
     let shown = wait_for_status_text(world, "worker_down us-west-2").await?;
-    let is_right = !shown.contains("link") && shown.contains("systemctl start cryptorun-worker");
+    let is_right = !shown.contains("link") && shown.contains("systemctl status cryptorun-worker");
     let summary = shown.lines().nth(1).unwrap_or_default();
     check("status reports a stopped worker as worker_down", is_right, summary);
     world.heal()

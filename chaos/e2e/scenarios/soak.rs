@@ -14,7 +14,7 @@ use crate::{Arguments, stored};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::DemoOptions;
-use cryptorun_lab::probe::Result;
+use cryptorun_lab::probe::{Result, ensure};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use prometheus::Prometheus;
 use timeliness::Timeliness;
@@ -31,6 +31,9 @@ pub async fn run_without_faults(arguments: &Arguments) -> Result {
         let ((), timeliness) =
             tokio::join!(watch.sample_for(span), Timeliness::measure(world, span));
         watch.check_no_alarms();
+        let pages =
+            std::fs::read_to_string(world.lab.folder.join("pages.jsonl")).unwrap_or_default();
+        ensure(!pages.contains(r#""event":"incident""#), format!("an incident paged: {pages}"))?;
         timeliness?.check();
         stored::check_event_logs(world, &(world.ready_at..SystemClock.wall())).await
     })
