@@ -128,7 +128,7 @@ impl Monitor<'_> {
                 self.progress
                     .print(&format!("warning: {problem}\n  see: cryptorun status{option}"));
             }
-            None if was_reported => self.progress.print("all is within target again"),
+            None if was_reported => self.progress.print("the warning has ended"),
             _ => {}
         }
     }

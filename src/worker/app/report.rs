@@ -1,5 +1,6 @@
 //! The status report that a worker sends with each session renewal.
 
+use crate::ingest::feed::FeedReport;
 use crate::ingest::session::Feed;
 use crate::query::timelines::candles_overdue_after;
 use crate::replication::peers::Regions;
@@ -114,10 +115,9 @@ impl ReportSources {
         {
             let proofs = handle.sink.view().proofs;
             for (venue, feed) in &self.feeds {
-                let allowed =
-                    candles_overdue_after(overdue_after(feed.report.borrow().symbols.len()));
-                let pairs =
-                    count_fresh_pairs(&proofs, venue, |to| self.session.age_of(to) <= allowed);
+                let pairs = count_fresh_pairs(&proofs, venue, &feed.report.borrow(), |to| {
+                    self.session.age_of(to)
+                });
                 pairs.iter().for_each(|pairs| report.add_fresh_pairs(pairs));
             }
         }
@@ -150,17 +150,24 @@ impl ReportSources {
     }
 }
 
-/// Counts a venue's fresh pairs. Pairs that are halted, or that the venue has never listed, are left out.
+/// Counts a venue's fresh pairs. Pairs that the venue does not trade are left out, but not those that it has never
+/// confirmed.
 fn count_fresh_pairs(
     proofs: &Proofs,
     venue: &str,
-    is_fresh: impl Fn(WallTime) -> bool,
+    feed: &FeedReport,
+    age_of: impl Fn(WallTime) -> Millis,
 ) -> Option<FreshPairs> {
-    let of_venue = proofs.sources().filter(|(source, _)| source.venue.as_str() == venue);
-    let traded =
-        of_venue.filter(|(_, it)| !it.is_halted && (it.last_id.is_some() || it.watermark.0 > 0));
+    let traded = proofs.sources().filter(|(source, proof)| {
+        let is_listed = match feed.symbols.get(&source.symbol).filter(|it| it.is_listing_known) {
+            Some(pair) => pair.set_aside.as_ref().is_none_or(|it| !it.cause.is_venue_wide()),
+            None => proof.last_id.is_some(),
+        };
+        source.venue.as_str() == venue && is_listed && !proof.is_halted
+    });
+    let allowed = candles_overdue_after(overdue_after(feed.symbols.len()));
     let (fresh, mut stale): (Vec<WallTime>, Vec<_>) =
-        traded.map(|(_, it)| it.proven_to).partition(|to| is_fresh(*to));
+        traded.map(|(_, it)| it.proven_to).partition(|to| age_of(*to) <= allowed);
     stale.sort_unstable();
     let (all, stale_since) =
         ((fresh.len() + stale.len()) as u64, stale.get(stale.len() / 2).copied());
@@ -202,5 +209,39 @@ fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTi
         // newer token.
         last_visible: sink.last_visible(),
         carried: status.last_merge,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingest::feed::SymbolReport;
+    use crate::ingest::model::{Source, VenueId};
+    use crate::storage::fenced_log::proofs::SourceProof;
+
+    #[test]
+    fn unconfirmed_pair_is_stale_and_halted_pair_does_not_count() {
+        let (mut proofs, mut feed) = (BTreeMap::new(), FeedReport::default());
+        for (symbol, last_id, second, is_halted) in [
+            ("BTC/USD", Some(1), 990, false),
+            ("ETH/USD", None, 800, false),
+            ("XMR/USD", Some(1), 1, true),
+        ] {
+            let source = Source { venue: VenueId::Kraken, symbol: symbol.parse().unwrap() };
+            feed.symbols.insert(
+                source.symbol.clone(),
+                SymbolReport { is_listing_known: true, ..Default::default() },
+            );
+            let proven_to = WallTime(second * 1000);
+            proofs.insert(
+                source,
+                SourceProof { last_id, proven_to, is_halted, ..Default::default() },
+            );
+        }
+        let pairs = count_fresh_pairs(&Proofs::new(proofs), "kraken", &feed, |to| {
+            WallTime(1_000_000).since(to)
+        })
+        .unwrap();
+        assert_eq!((pairs.fresh, pairs.all, pairs.stale_since), (1, 2, Some(WallTime(800_000))));
     }
 }
