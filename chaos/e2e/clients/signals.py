@@ -205,7 +205,9 @@ def lost_trades(world: Demo, since: float) -> list[str]:
     for region in REGIONS:
         rows = get(world, region, "/v1/data/candles?venues=kraken&symbols=BTC/USD&limit=30")["rows"]
         held = {datetime.fromisoformat(it["time"]).timestamp(): it["trades"] for it in rows}
-        wrong += [f"{region} at {at}: {held.get(at)} of {count}" for at, count in counts.items() if held.get(at) != count]
+        wrong += [
+            f"{region} at {at}: {held.get(at)} of {count}" for at, count in counts.items() if held.get(at) != count
+        ]
     return wrong
 
 

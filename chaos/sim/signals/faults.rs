@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, NODES};
 use crate::directed::other_regions;
+use crate::invariants::Event;
 use crate::market::VenueState;
 use crate::network::WORKER;
 use crate::world::World;
@@ -97,7 +98,10 @@ impl Fault {
             Self::DiskHangs(id) => {
                 world.state().slow_disks.insert(WORKER + id, (Duration::MAX, until));
             }
-            Self::DiskFull(id) => cluster.disk(WORKER + id).set_capacity(Some(0)),
+            Self::DiskFull(id) => {
+                cluster.disk(WORKER + id).set_capacity(Some(0));
+                world.emit(&Event::DiskFails { address: WORKER + id });
+            }
             Self::WriterHangs(id) => {
                 world.worker(id).iter().for_each(|it| it.tasks.freeze_one("scope"))
             }
@@ -132,6 +136,7 @@ pub(super) async fn set(
     for id in NODES {
         [id, WORKER + id].iter().for_each(|it| cluster.clock(*it).set_wall(0));
         cluster.disk(WORKER + id).set_capacity(None);
+        world.emit(&Event::DiskWorks { address: WORKER + id });
         if let Some(worker) = world.worker(id) {
             worker.tasks.thaw();
         }

@@ -102,7 +102,7 @@ impl Advice<'_> {
             .live_lease(id)
             .filter(|_| id.tier == Tier::Warm && machine.is_quarantined(assigned))?;
         let next = match policy.members.len() {
-            1 => "they resume once it has been right for a minute".to_owned(),
+            1 => "candles resume once the clock has been accurate for a minute".to_owned(),
             _ => format!("to move the scope, {}", self.move_elsewhere_advice()),
         };
         Some(format!(
@@ -123,8 +123,7 @@ impl Advice<'_> {
         }
         if let Some(seen) = machine.foreign_token(scope) {
             let cause = format!("its copies have token {seen}, which this cluster never granted");
-            let next =
-                "they are from an earlier cluster; to take them over, run: cryptorun cluster adopt";
+            let next = "the copies are from an earlier cluster; to take them over, run: cryptorun cluster adopt";
             return (cause, next.to_owned());
         }
         let Some((session, report)) = machine.sink_of(region, &scope.id) else {
@@ -220,9 +219,9 @@ impl Advice<'_> {
         let listings = self.machine.cluster().map(|cluster| &cluster.config.market.scopes);
         let is_listed = listings.is_some_and(|all| all.contains_key(&self.scope.id));
         match is_listed || self.scope.id.tier == Tier::Hot {
-            true => "if that worker's file has `scopes`, add it there, run `cryptorun config check` on it and restart the worker",
+            true => "if that region's worker.yaml has `scopes`, add the scope there, run `cryptorun config check` and restart the worker",
             false => {
-                "give it `symbols` in cluster.yaml, or add it to `scopes` in that worker's file"
+                "give the scope `symbols` in cluster.yaml, or add the scope to `scopes` in that region's worker.yaml"
             }
         }
         .to_owned()

@@ -433,7 +433,10 @@ impl Refusal {
                 format!("{promotion} is moving {scope}; wait until it has ended")
             }
             Self::WrongPhase { scope, phase, needs } => {
-                format!("{scope} is {phase}; this needs {}", plain(needs))
+                format!(
+                    "{scope} is in the phase {phase}, but the operation requires {}",
+                    plain(needs)
+                )
             }
             Self::NotSealed { scope, missing } => {
                 format!(

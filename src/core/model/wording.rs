@@ -48,7 +48,9 @@ const SENTENCES: &[Rewording] = &[
     ("it goes to {} at {}: cryptorun {}", "a move to {0} is already scheduled for {1}; to cancel it: cryptorun {2}"),
     ("may agree to it", "allowed to approve it"),
     ("may not any more", "no longer allowed"),
-    // Outcomes, steps and reviews.
+    // Reasons, outcomes, steps and reviews.
+    ("stand in: {} has heard no venue for {}", "{0} has received no venue's feed for {1}"),
+    ("hand back: {} hears its venues", "{0} receives its venues again"),
     ("nobody agreed in time", "it was not approved in time"),
     ("the scope is where it should be", "the scope is in the target region"),
     ("{} did not say whether it may go", "the traffic driver {0} did not confirm the move in time"),
@@ -105,7 +107,7 @@ pub(crate) fn plain_requirement(name: PredicateName, threshold: &str) -> String 
             ("answers", "a working holder"),
             ("gone > {}", "a holder lost for over {0}"),
             ("gone or idle > {}", "a holder lost or stalled for over {0}"),
-            ("released, or gone > {}", "a release, or a holder lost for over {0}"),
+            ("released, or gone > {}", "a released lease, or a holder lost for over {0}"),
         ],
         PredicateName::Holder => &[("not {}", "a region other than {0}")],
         PredicateName::Witnesses => {

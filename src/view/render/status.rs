@@ -89,7 +89,11 @@ fn health_summary(status: &Status, terminal: &TerminalInfo) -> String {
     let mut todo = status.todo.iter();
     // `status.todo` can be empty despite problems: it has no step for a missed service level target, and nodes of older
     // releases send fewer steps.
-    let otherwise = if is_healthy(status) { "nothing to do" } else { "for details: cryptorun slo" };
+    let otherwise = match status.incidents.first() {
+        Some(incident) => incident.action.split("; ").next().unwrap_or_default(),
+        None if is_healthy(status) => "nothing to do",
+        None => "for details: cryptorun slo",
+    };
     let first = todo.next().map_or(otherwise, String::as_str);
     let mut lines = if is_all_clear { vec![summary_without_warnings(status)] } else { issues };
     lines[0].push_str(&format!(" · YOU: {first}"));

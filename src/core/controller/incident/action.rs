@@ -78,12 +78,12 @@ pub(super) fn next_action(
             None,
         ),
         Cause::Node(_, NodeCondition::Restored) => {
-            run("keep the other nodes running until it has caught up", "cluster nodes")
+            run("keep the other nodes running until this node has caught up", "cluster nodes")
         }
         Cause::Node(_, NodeCondition::Wiped) => {
-            run("replace it under a new number", "cluster replace --help")
+            run("replace the node, with a new node id", "cluster replace --help")
         }
-        Cause::Node(..) => run("check its disk and its log", "cluster nodes"),
+        Cause::Node(..) => run("check the node's disk and log", "cluster nodes"),
         Cause::RegionSilent(_) => (CHECK_HOST.to_owned(), None),
         Cause::Diagnosed(found) if is_link(&found.class) && !group.effects.is_empty() => {
             let region = &group.subject;
@@ -123,7 +123,7 @@ fn any_user() -> OperatorId {
 fn quorum_action(machine: &Machine, group: &Group<'_>, local: &LocalView) -> Action {
     let restored = local.conditions.values().filter(|it| **it == NodeCondition::Restored);
     match restored.count() {
-        0 if group.is_election() => run("wait a few seconds, then check", "status"),
+        0 if group.is_election() => run("wait a few seconds, then check again", "status"),
         0 | 1 if !local.regions_with_slow_disks(machine).is_empty() => {
             run("check these disks, and any node that does not respond", "cluster nodes")
         }
@@ -141,7 +141,7 @@ fn repair(machine: &Machine, class: &Class) -> Action {
         Class::IsolatedSelf => run("ask a node of another region", "cluster status"),
         Class::RegionLost { .. } => (CHECK_HOST.to_owned(), None),
         Class::Drained { region } => {
-            run("when the work is done", format!("region restore {region}"))
+            run("after the maintenance, end the drain", format!("region restore {region}"))
         }
         Class::HolderLost { scope, region } | Class::HolderDegraded { scope, region }
             if scope.is_application() =>
@@ -172,7 +172,7 @@ fn repair(machine: &Machine, class: &Class) -> Action {
             }
         }
         Class::ClockBad { region } => {
-            run(format!("correct the clock in {region}; check with"), "slo")
+            run(format!("correct the clock in {region}, then check the skew"), "slo")
         }
         Class::ErrorsHigh { region } | Class::Overloaded { region } => run(
             format!("check the load and the logs in {region}"),
@@ -187,7 +187,7 @@ fn repair(machine: &Machine, class: &Class) -> Action {
             run("stop the second process, or give it its own certificate", "pki issue --help")
         }
         Class::PromotionOverdue { promotion, .. } => run(
-            "read the log of the target's worker, and",
+            "read the log of the target's worker, and see the steps",
             format!("replication history {promotion}"),
         ),
     }
@@ -198,7 +198,7 @@ fn feeds_action() -> Action {
 }
 
 fn program_action(scope: &ScopeId, region: &RegionName) -> Action {
-    let text = format!("check its program and that program's log in {region}; for details");
+    let text = format!("check the application and its log in {region}; for details");
     run(text, format!("status --tier {scope} --symptoms"))
 }
 
@@ -212,8 +212,8 @@ fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
     let own = machine.sink_of(region, id).map_or(0, |(_, report)| report.end.seq);
     let is_sound = |it: &ScopeReport| it.end.seq >= own && it.failures().next().is_none();
     let text = match machine.scopes().get(id).is_some_and(|it| reported_copies(machine, it).any(is_sound)) {
-        true => format!("if the worker in {region} cannot repair it, follow docs/runbooks/lost-copy.md; for the cause"),
-        false => "keep the copy, because no other region has a sound one with all its records; for the cause".to_owned(),
+        true => format!("if the worker in {region} cannot repair it, follow docs/runbooks/lost-copy.md; to see the cause"),
+        false => "keep the copy, because no other region has a sound one with all its records; to see the cause".to_owned(),
     };
     run(text, "data checks")
 }

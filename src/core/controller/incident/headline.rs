@@ -65,7 +65,7 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
             false => format!("the worker in {region} does not renew its leases"),
         },
         Class::HolderDegraded { scope, region } if scope.is_application() => {
-            format!("the program of {scope} in {region} keeps failing")
+            format!("the application that holds {scope} in {region} keeps failing")
         }
         Class::HolderDegraded { region, .. } => format!("the worker in {region} cannot write"),
         Class::StalledWorker { scope, region } => {
@@ -130,7 +130,7 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
         EffectKind::NoWriter => format!("{id} has no working holder in {holder}"),
         EffectKind::Withheld => format!("the clock in {holder} is not trusted yet"),
         EffectKind::NoTrades(venue) => format!("no region receives {venue}"),
-        EffectKind::StalePairs(venue) => format!("part of {venue} is missing"),
+        EffectKind::StalePairs(venue) => format!("many pairs of {venue} have no fresh data"),
         EffectKind::CopyInDoubt(region) => format!("the copy of {id} in {region} fails a check"),
         EffectKind::MoveOverdue(promotion) => format!("{promotion} of {id} is overdue"),
         EffectKind::JobFailed => {

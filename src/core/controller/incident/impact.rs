@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// A list names at most this many scopes, and counts the others.
 const NAMED_SCOPES_MAX: usize = 6;
-const NO_EFFECT: &str = "no effect on readers is traced to it";
+const NO_EFFECT: &str = "no effect on readers is traced to this fault";
 
 pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> String {
     let impact = Impact { machine, effects: &group.effects, now };
@@ -33,7 +33,9 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
         (_, Some(Class::CheckFailed { .. })) => {
             return "readers of that copy may miss rows until it is repaired".to_owned();
         }
-        (_, Some(Class::Drained { .. })) => return "its outages do not page".to_owned(),
+        (_, Some(Class::Drained { .. })) => {
+            return "outages in a drained region do not page".to_owned();
+        }
         (Cause::SlowCommits, _) => "renewals are late, so holders may lose their leases",
         (Cause::Node(_, NodeCondition::DiskSlow), _) => {
             "commits would wait for this disk if another node were lost"
@@ -58,7 +60,7 @@ fn at_risk(machine: &Machine, group: &Group<'_>) -> Vec<String> {
             && group.effects.iter().all(|effect| effect.scope.id != it.id)
     };
     let names = name_scopes(machine.scopes().values().filter(is_at_risk));
-    (!names.is_empty()).then(|| format!("at risk there: {names}")).into_iter().collect()
+    (!names.is_empty()).then(|| format!("also stored on that disk: {names}")).into_iter().collect()
 }
 
 fn name_scopes<'a>(scopes: impl IntoIterator<Item = &'a Scope>) -> String {
@@ -91,7 +93,7 @@ impl<'a> Impact<'a> {
                     Some(format!("no new candles in {names}{}", span.unwrap_or_default()))
                 }
                 Tier::Cold => Some(format!("no new history in {names}")),
-                Tier::App => Some(format!("no program runs for {names}")),
+                Tier::App => Some(format!("the application of {names} is not running")),
                 Tier::Hot => (scopes().count() == self.effects.len())
                     .then(|| format!("no region holds {names}; other regions record its trades")),
             }
