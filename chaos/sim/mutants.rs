@@ -167,6 +167,22 @@ pub const ALL: &[Mutant] = &[
     seeded("trade_written_twice", "a cold holder writes trades that the table already has"),
     seeded("file_judged_by_length", "a table file of the right length passes as intact"),
     seeded("table_file_not_synced", "a table file gets its name before it is synced"),
+    // Bugs in paging.
+    under(Theme::Signals, slow("hung_disk_unnoticed", "neither a hung disk nor old data pages")),
+    under(Theme::Signals, slow("old_replicas_unnoticed", "only the holder's old data pages")),
+    under(
+        Theme::Signals,
+        slow("resolved_without_evidence", "a page ends when no diagnosis explains it"),
+    ),
+    under(Theme::Signals, slow("stale_pairs_unnoticed", "one fresh pair makes a scope fresh")),
+    under(
+        Theme::Signals,
+        slow("lone_node_pages", "a node without a leader pages although the others commit"),
+    ),
+    under(
+        Theme::Signals,
+        slow("pager_key_reused", "a rollback pages under the key of its request"),
+    ),
     // Bugs in the audit log, the state machine and the API.
     seeded("audit_entry_skipped", "approvals leave no audit entry"),
     seeded("audit_entry_edited", "an audit entry is changed after it was hashed"),

@@ -101,7 +101,7 @@ impl Failure {
                     text.push_str(&crate::render::decision::predicates(&problem.predicates));
                 }
                 for d in &problem.differences {
-                    text.push_str(&format!("  {} was {}, is {}\n", d.field, d.bound, d.now));
+                    text.push_str(&format!("  {}\n", d.explanation()));
                 }
                 hint = problem.hint.clone();
             }

@@ -84,7 +84,9 @@ impl Judge {
 
     pub async fn observe(&mut self, cluster: &Cluster) {
         let events = std::mem::take(&mut self.world.state().pager_events);
-        self.readers.read(!events.is_empty()).await;
+        // A verdict on history must not rest on an earlier read.
+        let is_judged = !events.is_empty() || self.readers.oldest_history().0 > HISTORY.warning;
+        self.readers.read(is_judged).await;
         if self.is_page_justified(cluster) {
             self.justified_at = self.world.now();
         }

@@ -162,9 +162,6 @@ fn ensure_unchanged(
         return Ok(());
     };
     let differences = shown.ok_or(RelayError::Malformed)?.differences(decision, &snapshot.status);
-    let lines: Vec<String> = differences
-        .iter()
-        .map(|it| format!("{} was {}, is {}", it.field, it.bound, it.now))
-        .collect();
+    let lines: Vec<String> = differences.iter().map(|it| it.explanation()).collect();
     if lines.is_empty() { Ok(()) } else { Err(RelayError::FactsChanged(lines.join("; "))) }
 }

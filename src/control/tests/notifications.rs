@@ -261,3 +261,23 @@ async fn second_team_and_rollback_are_notified_and_earlier_alerts_are_resolved()
         [vec!["test", "asked", "asked", "ended"], vec!["ended"]]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_pages_only_if_no_peer_has_a_quorum_and_resolves_after_a_restart() {
+    let world = World::initialized().await;
+    world.raise_version().await;
+    let run_notifier = async || {
+        let running = notifier::run(world.service.clone());
+        tokio::time::timeout(Millis::secs(20).to_duration(), running).await.unwrap_err();
+        let sent = world.sent_notices().into_iter().filter(|(_, it)| it.pager_key == EAST);
+        sent.map(|(_, it)| it.event).collect::<Vec<_>>()
+    };
+    world.log.lose_quorum(Some(Millis::mins(10)));
+    world.log.set_quorum_of_peers(true);
+    assert!(run_notifier().await.is_empty());
+    world.log.set_quorum_of_peers(false);
+    assert_eq!(run_notifier().await, ["incident"]);
+    world.log.lose_quorum(None);
+    assert_eq!(run_notifier().await, ["incident", "resolved"]);
+    assert_eq!(run_notifier().await.len(), 2);
+}

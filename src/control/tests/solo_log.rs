@@ -46,6 +46,7 @@ struct State {
     index: u64,
     started: bool,
     quorum_lost: Option<Millis>,
+    does_a_peer_have_a_quorum: bool,
     commit_delay: Duration,
     in_flight: InFlight,
     handler: Option<Arc<dyn ForwardHandler>>,
@@ -84,6 +85,10 @@ impl SoloLog {
         let leading = self.leadership.send_replace(Leadership::default());
         tokio::time::sleep(Duration::from_millis(100)).await;
         self.leadership.send_replace(Leadership { term: leading.term + 1, ..leading });
+    }
+
+    pub fn set_quorum_of_peers(&self, exists: bool) {
+        self.state().does_a_peer_have_a_quorum = exists;
     }
 
     /// Sets how long the quorum has been lost. `None` restores it.
@@ -268,7 +273,7 @@ impl ReplicatedLog for SoloLog {
     }
 
     fn does_a_peer_have_a_quorum(&self) -> bool {
-        false
+        self.state().does_a_peer_have_a_quorum
     }
 
     fn node_conditions(&self) -> BTreeMap<u64, NodeCondition> {

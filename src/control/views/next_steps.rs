@@ -122,7 +122,9 @@ impl Advice<'_> {
             return (refusal.explanation(), "check with: cryptorun cluster status".to_owned());
         }
         if let Some(seen) = machine.foreign_token(scope) {
-            let cause = format!("its copies have token {seen}, which this cluster never granted");
+            let cause = format!(
+                "its data was written under fencing token {seen}, which this cluster never granted"
+            );
             let next = "the copies are from an earlier cluster; to take them over, run: cryptorun cluster adopt";
             return (cause, next.to_owned());
         }

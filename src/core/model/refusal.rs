@@ -7,7 +7,7 @@ use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
 use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role, format_missing_approvers};
-use crate::model::wording::plain;
+use crate::model::wording::{plain, plain_invalid};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, WallTime};
 use crate::types::token::Token;
@@ -464,7 +464,20 @@ impl Refusal {
                 "the restored cluster grants no leases until those of the old cluster have expired"
                     .to_owned()
             }
-            Self::Invalid { what, why } => format!("{}: {}", plain(what), plain(why)),
+            Self::Invalid { what, why } => plain_invalid(what, why),
+            Self::Ended { promotion, outcome } => {
+                format!("{promotion} has already ended: {}", plain(outcome))
+            }
+            Self::RuleEnded { rule, outcome } => {
+                format!("{rule} has already ended: {}", plain(outcome))
+            }
+            Self::ReasonMissing { what } => Self::ReasonMissing { what: plain(what) }.to_string(),
+            Self::WrongSequence { got, want } => {
+                format!("the session's renewal has sequence number {got}, but {want} was expected")
+            }
+            Self::Version { needs, has } => format!(
+                "this operation needs cluster version {needs}, but the cluster is at version {has}; finish the upgrade"
+            ),
             other => other.to_string(),
         }
     }

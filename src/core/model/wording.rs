@@ -46,8 +46,18 @@ const SENTENCES: &[Rewording] = &[
     ("{} may not keep it", "{0} is not allowed to store this scope"),
     ("that is over: it is {}", "that time is in the past; it is now {0}"),
     ("it goes to {} at {}: cryptorun {}", "a move to {0} is already scheduled for {1}; to cancel it: cryptorun {2}"),
+    ("{} is not what it was", "{0} has changed since this request was prepared, so start again from `cryptorun config show`"),
+    ("scopes.{} is there, and a scope is not taken away", "the scope {0} already exists, and this change cannot replace or remove it"),
+    ("scopes.{}.members names {}, which is no region", "scopes.{0}.members names {1}, which is not a configured region"),
+    ("scopes.{} is at home in {}, which is not among its members", "scopes.{0}.members must include the scope's primary region, {1}"),
+    ("{} may approve for {}, which needs {} people: it could never be moved", "{1} could never be moved, because a move needs {2} approvers and the scope would have {0}"),
+    ("nobody would be admin everywhere: nothing could be changed again", "no user would be an admin for all scopes, so nothing could be changed again"),
+    ("{} would be approvers everywhere, and changing this again takes {}", "later changes need {1} users who may approve for all scopes, but this one would leave {0}"),
+    ("candidate is no live worker, needs a worker renewed within {}", "no worker there has renewed its session in the last {0}"),
     ("may agree to it", "allowed to approve it"),
     ("may not any more", "no longer allowed"),
+    ("people.{} may not any more", "{0} has lost the role that this request needs"),
+    ("deciding {}", "the decision on review {0}"),
     // Reasons, outcomes, steps and reviews.
     ("stand in: {} has heard no venue for {}", "{0} has received no venue's feed for {1}"),
     ("hand back: {} hears its venues", "{0} receives its venues again"),
@@ -66,13 +76,48 @@ const SENTENCES: &[Rewording] = &[
     ("{} rows of forks contradict what leads", "{0} rows of forks contradict the holder's data"),
 ];
 
+/// Whole refusals of invalid values.
+#[rustfmt::skip]
+const INVALID_VALUES: &[Rewording] = &[
+    ("invitation: it has expired or was replaced; ask for a new one", "the invitation has expired or was replaced; ask an admin for a new one"),
+    ("invitation: it has been used with another key; {}", "the invitation was already accepted with another key; {0}"),
+    ("invitation: names have at most {} bytes, and a guest's begins with {}", "invitation: a name may have at most {0} bytes, and the name of the invitation's temporary identity must begin with {1}"),
+    ("invitation: {} is a service", "{0} is a service, and only users can be invited"),
+    ("invitation: {} are already open", "the limit of {0} open invitations is reached; wait until one is accepted or has expired"),
+    ("invitation: only a recovery can do without signatures", "an invitation needs signed approvals, unless it recovers a user's lost keys"),
+    ("invitation: {} has not used it yet", "{0} has not accepted the invitation yet"),
+    ("roster: the drain or scheduled switchover {} has no signatures; end it first", "signed approvals cannot be turned on while {0}, which was approved without signatures, is in effect; first end that drain or cancel that scheduled switchover"),
+    ("roster: a recovery is taken from a worker only while a restore waits", "a worker's copy of the roster contains a key recovery, which the cluster accepts only while a restore waits for approval"),
+    ("roster: an offered entry is from a request that was not applied", "a worker's copy of the roster is rejected, because it contains a change that this cluster did not apply"),
+    ("roster: it needs the keys of {} approvers, an admin among them, and has {}; each runs: {}", "signed approvals need the keys of {0} approvers, one of them an admin; approvers with a key so far: {1}. Each approver must run: {2}"),
+    ("roster: only a new cluster begins with one key; run: {}", "one user's key can turn signed approvals on only in a new cluster; in this one, run: {0}"),
+    ("roster: {} of the {} approvers that a request needs would have a key; {}", "a request needs {1} approvers with a key, but this change would leave {0}; {2}"),
+    ("roster: another admin must suspend you", "users cannot suspend themselves; ask another admin"),
+    ("roster: the settings have changed", "the roster's settings have changed since this request was made; request the change again"),
+    ("members: without signed approvals, an admin changes them directly", "signed approvals are off, so a change of the cluster's nodes needs no request; an admin makes it directly"),
+    ("node {}: is {}'s", "node id {0} is already used in {1}; choose an unused id"),
+    ("region {}: is not configured", "the region {0} is not in the cluster's configuration"),
+    ("driver {}: is not configured", "the driver {0} is not in the cluster's configuration"),
+    ("draining {}: it is not configured", "cannot drain {0}: no such region is configured"),
+    ("draining {}: it is drained until {}", "{0} is already drained, until {1}"),
+    ("draining {}: {} is not between 1 ms and {}", "cannot drain {0} for {1}: a drain lasts from 1 ms to {2}"),
+    ("part: {} is not the next one, {}", "the restore received part {0} of the backup, but expected part {1}; start it again"),
+    ("parts: {} came, not {}", "the restore received {0} of the backup's {1} parts; start it again"),
+    ("audit: ends at {}, not at {}", "the backup's audit log is incomplete: it ends at {0} instead of {1}"),
+    ("audit: entry {} does not follow", "the backup's audit log is damaged: its hash chain breaks at entry {0}"),
+    ("backup: {} was not begun by {}", "{1} has no restore of the backup {0} in progress; start it again"),
+    ("record: stands at the backup's beginning", "the backup is malformed: a record of its header appears in a later part"),
+];
+
+/// Returns the refusal of an invalid value in plain words.
+pub(crate) fn plain_invalid(what: &str, why: &str) -> String {
+    reword(INVALID_VALUES, &format!("{what}: {why}"))
+        .unwrap_or_else(|| format!("{}: {}", plain(what), plain(why)))
+}
+
 /// Returns a stored sentence, or a list of them, in plain words. Any other text is returned unchanged.
 pub fn plain(text: &str) -> String {
-    let clause = |text: &str| {
-        let parts =
-            text.split(": ").map(|part| reword(SENTENCES, part).unwrap_or_else(|| part.to_owned()));
-        reword(SENTENCES, text).unwrap_or_else(|| parts.collect::<Vec<_>>().join(": "))
-    };
+    let clause = |text: &str| reword(SENTENCES, text).unwrap_or_else(|| reword_parts(text));
     text.split("; ").map(clause).collect::<Vec<_>>().join("; ")
 }
 
@@ -139,16 +184,20 @@ fn reword(rewordings: &[Rewording], text: &str) -> Option<String> {
         .ok()
         .filter(|_| place % 2 == 1)
     {
-        Some(number) => values.get(number).map_or_else(String::new, |value| reword_fixed(value)),
+        // Parts have no colon, so the recursion ends with them.
+        Some(number) => match values.get(number).copied().unwrap_or_default() {
+            value if value.contains(": ") => reword_parts(value),
+            value => value.to_owned(),
+        },
         None => piece.to_owned(),
     };
     Some(wording.split(['{', '}']).enumerate().map(fill).collect())
 }
 
-/// Rewords the parts of a value that are whole sentences without values.
-fn reword_fixed(value: &str) -> String {
-    let fixed = |part| SENTENCES.iter().find(|it| it.0 == part).map_or(part, |it| it.1);
-    value.split(": ").map(fixed).collect::<Vec<_>>().join(": ")
+/// Rewords each part of `text` between colons that is a stored sentence.
+fn reword_parts(text: &str) -> String {
+    let part = |part: &str| reword(SENTENCES, part).unwrap_or_else(|| part.to_owned());
+    text.split(": ").map(part).collect::<Vec<_>>().join(": ")
 }
 
 /// Returns the values in `text` if it has the form of `stored`.
@@ -172,12 +221,15 @@ mod tests {
 
     #[test]
     fn every_rewording_keeps_all_values() {
-        for (stored, _) in SENTENCES {
+        for entry @ (stored, _) in SENTENCES.iter().chain(INVALID_VALUES) {
             let values: Vec<String> =
                 (0..stored.matches("{}").count()).map(|n| format!("<{n}>")).collect();
             let text =
                 values.iter().fold((*stored).to_owned(), |text, it| text.replacen("{}", it, 1));
-            let shown = plain(&text);
+            let shown = match text.split_once(": ").filter(|_| INVALID_VALUES.contains(entry)) {
+                Some((what, why)) => plain_invalid(what, why),
+                None => plain(&text),
+            };
             assert!(
                 shown != text && values.iter().all(|it| shown.contains(it)),
                 "{text} → {shown}"

@@ -211,7 +211,7 @@ pub fn format_approval_terms(status: &PromotionStatus) -> String {
         text.push_str(&super::decision::predicates(&decision.predicates));
     }
     for d in &status.differences {
-        text.push_str(&format!("  changed   {} was {}, is {}\n", d.field, d.bound, d.now));
+        text.push_str(&format!("  changed   {}\n", d.explanation()));
     }
     text
 }

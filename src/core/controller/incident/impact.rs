@@ -1,6 +1,6 @@
 //! Describes what users notice of an incident, from its measured effects.
 
-use super::group::{Cause, Group};
+use super::group::{Cause, Group, is_link};
 use crate::controller::effects::{Effect, EffectKind, best_pairs};
 use crate::machine::Machine;
 use crate::machine::decide::missing_data;
@@ -9,7 +9,7 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::scope::{Scope, Tier};
 use crate::types::text::and_list;
 use crate::types::time::WallTime;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A list names at most this many scopes, and counts the others.
 const NAMED_SCOPES_MAX: usize = 6;
@@ -48,11 +48,15 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
     format!("{NO_EFFECT}; {risk}")
 }
 
-/// Names the other copies on a faulty disk. They will grow old too, and a pager keeps an alert's first text.
+/// Names the other copies behind a faulty disk or link. They will grow old too, and a pager keeps an alert's first text.
 fn at_risk(machine: &Machine, group: &Group<'_>) -> Vec<String> {
-    let (Some(Class::SlowDisk { region }), [_, ..]) = (group.root_class(), &group.effects[..])
-    else {
+    let Some(region) = group.region.as_ref().filter(|_| !group.effects.is_empty()) else {
         return Vec::new();
+    };
+    let label = match group.root_class() {
+        Some(Class::SlowDisk { .. }) => "also stored on that disk",
+        Some(class) if is_link(class) => "also replicated over that connection",
+        _ => return Vec::new(),
     };
     let is_at_risk = |it: &&Scope| {
         matches!(it.id.tier, Tier::Warm | Tier::Cold)
@@ -60,7 +64,7 @@ fn at_risk(machine: &Machine, group: &Group<'_>) -> Vec<String> {
             && group.effects.iter().all(|effect| effect.scope.id != it.id)
     };
     let names = name_scopes(machine.scopes().values().filter(is_at_risk));
-    (!names.is_empty()).then(|| format!("also stored on that disk: {names}")).into_iter().collect()
+    (!names.is_empty()).then(|| format!("{label}: {names}")).into_iter().collect()
 }
 
 fn name_scopes<'a>(scopes: impl IntoIterator<Item = &'a Scope>) -> String {
@@ -133,27 +137,36 @@ impl<'a> Impact<'a> {
             let mut all = self.effects.iter().filter(|it| it.scope.id == scope.id);
             all.any(|it| matches!(it.kind, EffectKind::NoWriter | EffectKind::NoTrades(_)))
         };
-        let describe = |is_reported: bool| {
-            let copies = self.effects.iter().filter_map(|it| {
-                let EffectKind::OldCopy(region) = &it.kind else { return None };
-                let report = self.machine.sink_of(region, &it.scope.id).map(|it| it.1);
-                let age =
-                    report.and_then(|report| self.machine.proven_age(it.scope, report, self.now));
-                (report.is_some() == is_reported && !is_told(it.scope))
-                    .then_some((region, it.scope, age))
-            });
-            let (regions, scopes, ages): (BTreeSet<_>, Vec<_>, Vec<_>) = copies.collect();
-            let (age, regions, scopes) =
-                (ages.into_iter().max()?, and_list(regions), name_scopes(scopes));
-            Some(match age {
-                Some(age) => format!("readers of {scopes} in {regions} get data that is {age} old"),
-                None if is_reported => {
-                    format!("readers of {scopes} in {regions} get no data of a known age")
-                }
-                None => format!("readers of {scopes} in {regions} may get old data or none"),
-            })
-        };
-        [true, false].into_iter().filter_map(describe).collect()
+        // Only scopes that are old in the same regions share a sentence, so that it is true of each copy that it names.
+        let mut of_scope = BTreeMap::new();
+        for Effect { scope, kind, .. } in self.effects.iter().filter(|it| !is_told(it.scope)) {
+            let EffectKind::OldCopy(region) = kind else { continue };
+            let report = self.machine.sink_of(region, &scope.id).map(|it| it.1);
+            let (_, regions, age) = of_scope.entry((report.is_none(), &scope.id)).or_insert((
+                *scope,
+                BTreeSet::new(),
+                None,
+            ));
+            regions.insert(region);
+            *age = report.and_then(|it| self.machine.proven_age(scope, it, self.now)).max(*age);
+        }
+        let mut sentences = BTreeMap::new();
+        for ((is_unreported, _), (scope, regions, age)) in of_scope {
+            let (scopes, oldest) =
+                sentences.entry((is_unreported, regions)).or_insert((Vec::new(), None));
+            scopes.push(scope);
+            *oldest = age.max(*oldest);
+        }
+        let sentences = sentences.into_iter().map(|((is_unreported, regions), (scopes, age))| {
+            let up_to = if scopes.len() > 1 { "up to " } else { "" };
+            let readers = format!("readers of {} in {}", name_scopes(scopes), and_list(regions));
+            match age {
+                Some(age) => format!("{readers} get data that is {up_to}{age} old"),
+                None if is_unreported => format!("{readers} may get old data or none"),
+                None => format!("{readers} get no data of a known age"),
+            }
+        });
+        sentences.collect()
     }
 
     fn others(&self) -> Vec<String> {
