@@ -173,7 +173,7 @@ impl TableReplica {
         let mut changes = self.sink.watch();
         let mut next = Instant::now();
         loop {
-            changes.borrow_and_update();
+            // A change during a scan or a publication stays unseen, so that it is published next.
             let done = tokio::select! {
                 () = tokio::time::sleep_until(next) => {
                     let found = self.scan(ScanOptions::default()).await;
