@@ -16,6 +16,8 @@ pub(crate) const QTY_SCALE: u8 = 8;
 /// The symbols, each with the mean time between its trades in microseconds. The last symbol trades rarely.
 const SYMBOLS: [(&str, u64); 3] =
     [("BTC/USD", 1_000_000), ("ETH/USD", 3_000_000), ("XMR/USD", 27_000_000)];
+/// A symbol without a trade in most minutes. Only long runs follow it.
+pub(crate) const QUIET_SYMBOL: (&str, u64) = ("ZEC/USD", 20 * MINUTE_US);
 
 /// The faults that are currently injected into the venue.
 #[derive(Default)]
@@ -94,7 +96,8 @@ pub(crate) fn ids_within(source: &Source, times_us: Range<u64>) -> IdSet {
 }
 
 fn mean_trade_interval_us(source: &Source) -> u64 {
-    let known = SYMBOLS.iter().find(|(symbol, _)| *symbol == source.symbol.as_str());
+    let known =
+        SYMBOLS.iter().chain([&QUIET_SYMBOL]).find(|(symbol, _)| *symbol == source.symbol.as_str());
     known.map_or(MINUTE_US, |(_, period_us)| *period_us)
 }
 

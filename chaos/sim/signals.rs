@@ -38,7 +38,8 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster) {
     let plan = plan(world);
     world.trace(format_args!("fault plan: {plan:?}"));
     let end = plan.iter().map(|(_, span)| span.end).max().unwrap_or_default();
-    let (mut judge, mut operator) = (Judge::new(world, plan.len()), Operator::new(world));
+    let (mut judge, mut operator) =
+        (Judge::new(world, faults::count_causes(&plan)), Operator::new(world));
     judge.observe(cluster).await;
     let (mut active, mut last_trouble) = (Vec::new(), end);
     while world.now() < last_trouble + AFTERMATH && !world.has_violation() {

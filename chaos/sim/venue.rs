@@ -7,6 +7,7 @@
 use crate::market::{self, PRICE_SCALE, QTY_SCALE};
 use crate::world::World;
 use async_trait::async_trait;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
 use cryptorun_worker::ingest::feed::{
@@ -288,11 +289,14 @@ impl Connection {
         let symbol = |(symbol, stream): (&Symbol, &Stream)| {
             (symbol.clone(), SymbolReport { state, ..stream.report(now) })
         };
+        let venue_clock = self.streamed_to_us.map(|it| WallTime(it / 1000)).zip(self.last_data);
         self.report.send_replace(Arc::new(FeedReport {
             venue: Some(self.id),
             phase: if live { ConnectionPhase::Live } else { ConnectionPhase::Disconnected },
             live,
             last_data_at: self.last_data,
+            // The other themes test the clocks without this evidence.
+            venue_clock: venue_clock.filter(|_| self.venue.world.theme.has_shipped_timers()),
             symbols: self.streams.iter().map(symbol).collect(),
             ..FeedReport::default()
         }));

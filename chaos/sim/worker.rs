@@ -14,7 +14,7 @@ use crate::session::{SimSession, push_directives, watch_leases};
 use crate::signing::Signing;
 use crate::spawn::TaskGroup;
 use crate::venue::SimVenue;
-use crate::world::World;
+use crate::world::{Theme, World};
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
@@ -177,7 +177,8 @@ fn settings(world: &World, region_id: u64, host: &WorkerHost) -> Result<WorkerSe
     let scope = |id: &ScopeId| {
         let mut sources = market::sources();
         sources.retain(|source| !host.omitted_sources.contains(&(id.clone(), source.clone())));
-        let symbols: Vec<&str> = sources.iter().map(|source| source.symbol.as_str()).collect();
+        let quiet = matches!(world.theme, Theme::Healthy).then_some(market::QUIET_SYMBOL.0);
+        let symbols: Vec<&str> = sources.iter().map(|it| it.symbol.as_str()).chain(quiet).collect();
         match id.tier {
             Tier::Hot | Tier::App => format!("{id}: {{}}"),
             Tier::Warm | Tier::Cold => format!("{id}: {{symbols: [{}]}}", symbols.join(", ")),

@@ -15,13 +15,12 @@ use std::time::Duration;
 const REACTION_TIME: Millis = Millis::secs(2);
 
 /// Returns a step's deadline. Defined independently of the product, so that a deadline missing there is caught.
-const fn step_deadline(step: Step) -> Millis {
+const fn step_deadline(step: Step, lease_expiry: Millis) -> Millis {
     match step {
         Step::Preflight | Step::Reserve | Step::Report => Millis::secs(10),
         Step::Drain | Step::Seal | Step::InvalidateCaches | Step::Redirect => Millis::secs(30),
         Step::FetchTail => Millis::secs(120),
-        // The grant step's deadline is the lease expiry time of the simulated timing profile, plus ten seconds.
-        Step::Grant => Millis::secs(16),
+        Step::Grant => Millis(lease_expiry.0 + 10_000),
         Step::Activate | Step::Validate => Millis::secs(60),
     }
 }
@@ -62,7 +61,9 @@ impl OverdueStepsEnd {
         for promotion in machine.promotions().values().filter(|p| p.state == State::Running) {
             let Some(record) = promotion.current_step() else { continue };
             let Some(started) = record.started else { continue };
-            if machine.now().log.since(started.log) <= step_deadline(record.step) {
+            if machine.now().log.since(started.log)
+                <= step_deadline(record.step, machine.session_expiry())
+            {
                 continue;
             }
             let step = (promotion.id, record.step, record.attempt);

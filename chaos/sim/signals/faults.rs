@@ -117,6 +117,19 @@ impl Fault {
     }
 }
 
+/// Counts each fault as a cause. Two cuts that separate all three regions are three, because no region can tell that
+/// from being cut off alone.
+pub(super) fn count_causes(plan: &[(Fault, Range<Duration>)]) -> usize {
+    let is_cut = |a: u64, b: u64| {
+        plan.iter().any(|(fault, _)| match *fault {
+            Fault::RegionCut(id) => id == a || id == b,
+            Fault::LinkCut(x, y) | Fault::OneWay(x, y) => (x.min(y), x.max(y)) == (a, b),
+            _ => false,
+        })
+    };
+    plan.len() + usize::from(is_cut(1, 2) && is_cut(1, 3) && is_cut(2, 3))
+}
+
 /// Replaces the faults that are in effect.
 pub(super) async fn set(
     cluster: &mut Cluster,

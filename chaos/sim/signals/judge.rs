@@ -50,6 +50,8 @@ pub(super) struct Judge {
     justified_at: Duration,
     last_commit: (u64, Duration),
     has_lost_quorum: bool,
+    /// The last time at which no node ran.
+    all_down_at: Duration,
     /// The last time at which all workers ran and reached the cluster.
     connected_at: Duration,
 }
@@ -66,6 +68,7 @@ impl Judge {
             justified_at: Duration::ZERO,
             last_commit: (0, world.now()),
             has_lost_quorum: false,
+            all_down_at: Duration::ZERO,
             connected_at: world.now(),
         }
     }
@@ -87,6 +90,9 @@ impl Judge {
         // A verdict on history must not rest on an earlier read.
         let is_judged = !events.is_empty() || self.readers.oldest_history().0 > HISTORY.warning;
         self.readers.read(is_judged).await;
+        if cluster.nodes_up().is_empty() {
+            self.all_down_at = self.world.now();
+        }
         if self.is_page_justified(cluster) {
             self.justified_at = self.world.now();
         }
@@ -189,7 +195,7 @@ impl Judge {
                 return Err(format!("resolved_on_evidence: {outage}: {text}"));
             }
             // Without a node, only Prometheus can page.
-            if age <= limits.warning + delay || cluster.nodes_up().is_empty() {
+            if age <= limits.warning + delay || self.world.now() - self.all_down_at <= delay {
                 continue;
             }
             let Some(first_page) = pages().map(|(at, _)| *at).min() else {

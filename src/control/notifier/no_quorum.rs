@@ -1,20 +1,23 @@
 //! Pages the operators from a node that has no quorum. There may be no leader, so this alert is not recorded in the
 //! log.
 //!
-//! A node cannot distinguish a cluster-wide loss of quorum from its own region being cut off. The alert is therefore
+//! By itself, a node cannot distinguish a cluster-wide loss of quorum from its own region being cut off. The alert is
 //! named after the node's region, like the alert that a leader would open for that region, and receivers merge the two
 //! alerts. The node waits a little longer than that leader, because a pager keeps the first text.
+//!
+//! If workers of other regions turn to the node, the loss is cluster-wide, and all nodes page under one key.
 
 use crate::service::{Service, every_node};
 use crate::views::{diagnoses, is_quorum_loss_pageable};
 use cryptorun_core::controller::incident::{has_unpaged_effects, incidents};
 use cryptorun_core::machine::notify::incidents::{incident_page, resolution_notice};
 use cryptorun_core::model::incident::{IncidentRecord, OpenIncident};
-use cryptorun_core::model::notify::Notice;
+use cryptorun_core::model::notify::{Notice, Way};
 use cryptorun_core::types::feature::INCIDENTS_SINCE;
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::time::{Millis, Stamp};
 use cryptorun_core::wire::NoticeSent;
+use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::{disk, lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -28,6 +31,7 @@ const LEADER_HEAD_START: Millis = Millis::secs(10);
 /// Longer than the time between two attempts of a worker to renew through its own region's node.
 const OUTSIDE_COMMIT_AGE_MAX: Duration = Duration::from_secs(45);
 const RESOLVE_ATTEMPTS: usize = 10;
+const CLUSTER_WIDE_KEY: &str = "quorum";
 const OPEN_PAGE_FILE: &str = "open-page.json";
 
 /// A page of this node. It is saved, because operators restart nodes during an outage and no other node can resolve it.
@@ -36,6 +40,22 @@ struct OpenPage {
     record: IncidentRecord,
     /// The drivers that have delivered the page.
     paged: BTreeSet<Name>,
+    #[serde(default)]
+    is_cluster_wide: bool,
+}
+
+impl OpenPage {
+    fn new(service: &Service, record: IncidentRecord) -> Self {
+        let asked_at = lock(&service.state.outside_commits).asked_from_outside_at;
+        Self { record, paged: BTreeSet::new(), is_cluster_wide: is_recent(service, asked_at) }
+    }
+
+    fn with_key(&self, mut notice: Notice) -> Notice {
+        if self.is_cluster_wide {
+            notice.pager_key = Name::new(CLUSTER_WIDE_KEY);
+        }
+        notice
+    }
 }
 
 pub(super) async fn run(service: &Service) {
@@ -43,12 +63,11 @@ pub(super) async fn run(service: &Service) {
     let mut saved: Option<OpenPage> = saved.ok().and_then(|it| serde_json::from_slice(&it).ok());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let new =
-            || Some(OpenPage { record: confirmed_quorum_loss(service)?, paged: BTreeSet::new() });
+        let new = || Some(OpenPage::new(service, confirmed_quorum_loss(service)?));
         let Some(mut page) = saved.take().or_else(new) else { continue };
         page_until_recovered(service, &mut page).await;
-        let OpenPage { record, paged } = page;
-        let ended = now(service);
+        let OpenPage { record, paged, is_cluster_wide } = &page;
+        let resolution = page.with_key(resolution_notice(record, now(service)));
         // If the leader opened the same alert, the leader also resolves it. Wait for this node's log to catch up, so
         // that the leader's incident record is visible.
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -56,9 +75,18 @@ pub(super) async fn run(service: &Service) {
             let known = machine.incidents().get(&record.opening.subject);
             known.is_some_and(|it| it.ended.is_none_or(|end| end.wall > record.opened.wall))
         });
-        for driver in paged.iter().filter(|_| !is_known) {
+        // The other drivers identify an alert by its subject.
+        let uses_keys = |name: &Name| {
+            service.read_machine(|machine, _| {
+                let driver = machine.cluster().and_then(|it| it.config.notify.drivers.get(name));
+                driver.is_some_and(|it| {
+                    matches!(it.way, Way::Pagerduty { .. } | Way::Opsgenie { .. })
+                })
+            })
+        };
+        for driver in paged.iter().filter(|it| !is_known || *is_cluster_wide && uses_keys(it)) {
             for _ in 0..RESOLVE_ATTEMPTS {
-                if send(service, driver, &resolution_notice(&record, ended)).await {
+                if send(service, driver, &resolution).await {
                     break;
                 }
                 tokio::time::sleep(REPEAT_INTERVAL).await;
@@ -87,8 +115,11 @@ async fn save(service: &Service, page: Option<&OpenPage>) {
 /// Returns whether other nodes are known to commit. Their leader then decides whether to page.
 fn is_quorum_elsewhere(service: &Service) -> bool {
     let seen_at = lock(&service.state.outside_commits).seen_at;
-    service.log().does_a_peer_have_a_quorum()
-        || seen_at.is_some_and(|at| service.boot_time() - at < OUTSIDE_COMMIT_AGE_MAX)
+    service.log().does_a_peer_have_a_quorum() || is_recent(service, seen_at)
+}
+
+fn is_recent(service: &Service, at: Option<BootTime>) -> bool {
+    at.is_some_and(|at| service.boot_time() - at < OUTSIDE_COMMIT_AGE_MAX)
 }
 
 /// Returns whether the quorum is back, and each effect has ended or has a page of the leader.
@@ -121,8 +152,8 @@ fn confirmed_quorum_loss(service: &Service) -> Option<IncidentRecord> {
 
 /// Pages each escalation level in turn until the outage is over.
 async fn page_until_recovered(service: &Service, page: &mut OpenPage) {
-    let (notice, clock) =
-        (incident_page(&page.record.opening, page.record.opened), &service.deps().platform.clock);
+    let notice = page.with_key(incident_page(&page.record.opening, page.record.opened));
+    let clock = &service.deps().platform.clock;
     let begun = clock.boot();
     let mut next_round = begun;
     while !has_recovered(service) {

@@ -16,6 +16,8 @@ const SESSIONS_MAX: usize = 64;
 pub(crate) struct OutsideCommits {
     last_seq: BTreeMap<SessionKey, u64>,
     pub seen_at: Option<BootTime>,
+    /// When a worker of another region last tried to open a session here, which shows that this region is not cut off.
+    pub asked_from_outside_at: Option<BootTime>,
 }
 
 impl OutsideCommits {

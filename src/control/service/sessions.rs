@@ -76,6 +76,12 @@ impl Service {
             RequestFailure::bad_request(format!("boot '{}' is not 16 hex digits", request.boot))
         })?;
         let session = SessionKey { boot, ..session };
+        if is_worker(caller)
+            && self.log().quorum_lost_for().is_some()
+            && caller.spiffe.region.as_str() != self.region().as_str()
+        {
+            lock(&self.state.outside_commits).asked_from_outside_at = Some(self.boot_time());
+        }
         let command = Command::OpenSession(OpenSession {
             session: session.clone(),
             region: RegionName::from(caller.spiffe.region.as_str()),

@@ -73,18 +73,29 @@ pub struct Effect<'m> {
 ///
 /// Every node keeps these timers, so a change of leader does not restart them.
 #[derive(Clone, Debug, Default)]
-pub struct EffectTimers(BTreeMap<(ScopeId, EffectKind), Millis>);
+pub struct EffectTimers(BTreeMap<(ScopeId, EffectKind), EffectTimer>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct EffectTimer {
+    observed: Millis,
+    /// The effect's duration at the next observation. It gives the age of a copy that is no longer reported.
+    lasting: Millis,
+}
 
 impl EffectTimers {
     /// Returns the timers after a further observation.
     #[must_use]
     pub fn advanced(&self, machine: &Machine, now: WallTime, elapsed: Millis) -> Self {
-        let keys = measure(machine, now, self).into_iter().map(|it| (it.scope.id.clone(), it.kind));
-        let advance = |key| {
-            let observed = self.0.get(&key).map_or(0, |before| before.0 + elapsed.0);
-            (key, Millis(observed))
+        let advance = |Effect { scope, kind, lasting, .. }| {
+            let key = (scope.id.clone(), kind);
+            let observed = Millis(self.0.get(&key).map_or(0, |it| it.observed.0 + elapsed.0));
+            (key, EffectTimer { observed, lasting: Millis(lasting.0 + elapsed.0) })
         };
-        Self(keys.map(advance).collect())
+        Self(measure(machine, now, self).into_iter().map(advance).collect())
+    }
+
+    fn get(&self, scope: &Scope, kind: EffectKind) -> EffectTimer {
+        self.0.get(&(scope.id.clone(), kind)).copied().unwrap_or_default()
     }
 }
 
@@ -136,10 +147,9 @@ struct Meter<'m, 't> {
 impl<'m> Meter<'m, '_> {
     /// Builds an effect that is past its limit once it has been observed for `limit`, or never if that is `None`.
     fn effect(&self, kind: EffectKind, lasting: Millis, limit: Option<Millis>) -> Effect<'m> {
-        let key = (self.scope.id.clone(), kind);
-        let observed = self.timers.0.get(&key).copied().unwrap_or_default();
+        let observed = self.timers.get(self.scope, kind.clone()).observed;
         let is_past_limit = limit.is_some_and(|limit| observed >= limit);
-        Effect { scope: self.scope, kind: key.1, lasting: lasting.max(observed), is_past_limit }
+        Effect { scope: self.scope, kind, lasting: lasting.max(observed), is_past_limit }
     }
 
     fn members(&self) -> impl Iterator<Item = &'m RegionName> {
@@ -148,15 +158,19 @@ impl<'m> Meter<'m, '_> {
 
     fn no_writer(&self) -> Option<Effect<'m>> {
         let Self { machine, scope, .. } = *self;
+        let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
+        let failover = open.find(|it| it.kind != Kind::Switchover);
         let (lasting, limit) = machine.vacancy(scope).or_else(|| {
-            let holder = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
-            holder.report.scopes.get(&scope.id)?.read_only_cause()?;
-            let observed = self.effect(EffectKind::NoWriter, Millis::ZERO, None).lasting;
-            (scope.id.tier != Tier::Hot).then_some((observed, machine.detection_time(&scope.id)))
+            let holder =
+                machine.live_lease(&scope.id).and_then(|it| machine.live_session(&it.holder));
+            let cause = holder.and_then(|it| it.report.scopes.get(&scope.id)?.read_only_cause());
+            let is_being_sealed = failover.is_some() && scope.reservation.is_some();
+            let observed = self.timers.get(scope, EffectKind::NoWriter).observed;
+            (scope.id.tier != Tier::Hot && (cause.is_some() || is_being_sealed))
+                .then(|| (observed, machine.detection_time(&scope.id)))
         })?;
         // The controller acts first. Users are paged once it asks them, or if it does nothing.
-        let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
-        let is_past_limit = match open.find(|it| it.kind != Kind::Switchover) {
+        let is_past_limit = match failover {
             Some(failover) => {
                 failover.state == State::Waiting || lasting.0 > limit.0 + CATCH_UP_TIME.0
             }
@@ -185,6 +199,7 @@ impl<'m> Meter<'m, '_> {
 
     fn old_copy(&self, region: &RegionName) -> Option<Effect<'m>> {
         let Self { machine, scope, .. } = *self;
+        let limits = Objective::of_data_age(scope.id.tier)?.thresholds();
         let kind = || EffectKind::OldCopy(region.clone());
         let Some((_, report)) = machine.sink_of(region, &scope.id) else {
             let record = machine.regions().get(region)?;
@@ -194,9 +209,11 @@ impl<'m> Meter<'m, '_> {
             // A region that is still being installed has no readers.
             let hot = machine.scopes().get(&ScopeId::new(Tier::Hot, region.as_str()));
             let is_installed = hot.is_none_or(|it| !it.history.is_empty());
-            return is_installed.then(|| self.effect(kind(), Millis::ZERO, Some(UNREPORTED_LIMIT)));
+            let age = self.timers.get(scope, kind()).lasting;
+            let limit =
+                if limits.level(age.0) > Level::Ok { CATCH_UP_TIME } else { UNREPORTED_LIMIT };
+            return is_installed.then(|| self.effect(kind(), age, Some(limit)));
         };
-        let limits = Objective::of_data_age(scope.id.tier)?.thresholds();
         let Some(age) = machine.proven_age(scope, report, self.now) else {
             return Some(self.effect(kind(), Millis::ZERO, Some(Millis(limits.warning))));
         };

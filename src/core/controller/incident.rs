@@ -21,10 +21,12 @@ pub use action::{remedy, worker_advice};
 use crate::controller::effects::{Effect, EffectKind, EffectTimers};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, Class, Diagnosis};
+use crate::machine::notify::incidents::is_page_due;
 use crate::model::command::{Command, truncate_text};
-use crate::model::incident::OpenIncident;
+use crate::model::incident::{IncidentRecord, OpenIncident};
 use crate::model::node_condition::NodeCondition;
-use crate::model::scope::{Scope, ScopeId};
+use crate::model::report::DiskState;
+use crate::model::scope::{Scope, ScopeId, Tier};
 use crate::model::severity::Severity;
 use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
@@ -150,11 +152,26 @@ pub fn ended_incidents(machine: &Machine, diagnoses: &[Diagnosis], local: &Local
             || groups.iter().flat_map(|it| &it.effects).any(|it| it.kind.place() == Some(subject.as_str()))
             || unpaged_effects(machine, &groups).any(|it| scopes.contains(&it.scope.id))
     };
-    let open = machine.incidents().values().filter(|it| it.ended.is_none()).map(|it| &it.opening);
-    open.filter(|it| !continues(it)).map(|it| it.subject.clone()).collect()
+    let open = machine.incidents().values().filter(|it| it.ended.is_none());
+    let recovered = open.filter(|it| !lacks_new_data(machine, it, local.wall));
+    recovered.filter(|it| !continues(&it.opening)).map(|it| it.opening.subject.clone()).collect()
 }
 
-/// Returns whether users are affected in a way that no recorded incident covers.
+/// Returns whether an incident's region has a copy without new data since the page. After a quick failover, such a copy
+/// is still within its target, but it has not recovered. History takes minutes, so it is awaited only on a faulty disk.
+fn lacks_new_data(machine: &Machine, record: &IncidentRecord, now: WallTime) -> bool {
+    let region = RegionName::from(record.opening.subject.as_str());
+    let age = |scope: &Scope| {
+        let (session, report) = machine.sink_of(&region, &scope.id)?;
+        let is_awaited = scope.id.tier == Tier::Warm
+            || scope.id.tier == Tier::Cold && session.report.disk != DiskState::Ok;
+        machine.proven_age(scope, report, now).filter(|_| is_awaited)
+    };
+    machine.silencing_drain(&region).is_none()
+        && machine.scopes().values().filter_map(age).any(|it| it > now.since(record.opened.wall))
+}
+
+/// Returns whether users are affected in a way that no page covers.
 pub fn has_unpaged_effects(machine: &Machine, diagnoses: &[Diagnosis], local: &LocalView) -> bool {
     unpaged_effects(machine, &group_by_cause(machine, diagnoses, local)).next().is_some()
 }
@@ -165,7 +182,7 @@ fn unpaged_effects<'a>(
 ) -> impl Iterator<Item = &'a Effect<'a>> {
     groups
         .iter()
-        .filter(|it| machine.open_incident(&it.subject).is_none())
+        .filter(|it| !machine.open_incident(&it.subject).is_some_and(|it| is_page_due(machine, it)))
         .flat_map(|it| &it.effects)
 }
 

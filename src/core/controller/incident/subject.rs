@@ -10,6 +10,7 @@ use crate::machine::decide::newest_data_age;
 use crate::machine::diagnose::{Class, Diagnosis};
 use crate::model::config::market::VENUES;
 use crate::model::incident::IncidentRecord;
+use crate::model::report::DiskState;
 use crate::model::scope::Scope;
 use crate::model::slo::Objective;
 use crate::types::region::RegionName;
@@ -98,9 +99,10 @@ impl Evidence<'_> {
         self.effects.iter().filter(|it| it.scope.id == scope.id).map(|it| &it.kind)
     }
 
-    /// Returns whether a scope's holder keeps writing records, whatever they contain.
+    /// Returns whether a scope's holder has room for its input and keeps writing records, whatever they contain.
     fn is_written(&self, scope: &Scope) -> bool {
         let holder = self.machine.sink_of(&scope.assigned, &scope.id);
+        let holder = holder.filter(|(session, _)| session.report.disk < DiskState::Full);
         let age =
             holder.and_then(|(_, it)| newest_data_age(self.machine, scope, it, self.local.wall));
         let objective = Objective::of_data_age(scope.id.tier);
@@ -158,10 +160,14 @@ impl Evidence<'_> {
             }
             EffectKind::Withheld => false,
         };
+        // The holder's fault may have affected this scope only long after the page.
+        let is_of_holder = effect.scope.assigned.as_str() == subject
+            && record.opening.scopes.contains(&effect.scope.id);
         can_follow
             && record.ended.is_none()
             && record.opening.scopes.iter().any(|it| it.group == effect.scope.id.group)
-            && self.local.wall - effect.lasting <= record.opened.wall + AFTERMATH_BEGINS_WITHIN
+            && (is_of_holder
+                || self.local.wall - effect.lasting <= record.opened.wall + AFTERMATH_BEGINS_WITHIN)
     }
 
     /// Returns whether a subject has a confirmed fault that is no part of an earlier incident.

@@ -267,6 +267,29 @@ fn venue_outage_ends_only_when_a_worker_receives_the_venue() {
 }
 
 #[test]
+fn page_about_a_region_ends_only_when_its_candles_are_newer_than_the_page() {
+    let mut world = world();
+    world.advance(Millis::secs(100));
+    world.worker_report_overrides.insert(WEST.into(), old_data);
+    assert_eq!(run_as_leader(&mut world, 40).1.len(), 1);
+    world.worker_report_overrides.insert(WEST.into(), |report| {
+        report.scopes.values_mut().for_each(|it| it.watermark = it.watermark - Millis::secs(45));
+    });
+    assert_eq!(run_as_leader(&mut world, 20).1, []);
+    assert!(matches!(&run_as_leader(&mut world, 40).1[..], [notice] if notice.resolves));
+}
+
+#[test]
+fn old_copy_pages_in_time_although_its_worker_dies() {
+    let mut world = world();
+    world.advance(Millis::secs(100));
+    world.worker_report_overrides.insert(WEST.into(), old_data);
+    assert_eq!(run_as_leader(&mut world, 10).1, []);
+    world.workers.get_mut(WEST).unwrap().up = false;
+    assert!(matches!(&run_as_leader(&mut world, 30).1[..], [page] if page.urgent));
+}
+
+#[test]
 fn venues_that_fail_together_are_one_page() {
     let mut world = world();
     in_all_regions(&mut world, |it| {

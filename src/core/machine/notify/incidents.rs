@@ -81,6 +81,14 @@ pub(super) fn is_paged_as_isolated(machine: &Machine, record: &IncidentRecord) -
             || machine.receipts().values().any(is_its_page))
 }
 
+/// Returns whether an open incident's page is due. That of a lost region first waits for the notice `isolated`.
+pub(crate) fn is_page_due(machine: &Machine, record: &IncidentRecord) -> bool {
+    let link = machine.regions().get(record.opening.subject.as_str()).map(|it| it.link);
+    record.opening.cause != REGION_LOST
+        || matches!(link, Some(Link::Isolated { .. }))
+        || machine.now().log.since(record.opened.log) >= SHARED_PAGE_WITHIN
+}
+
 /// Returns an incident's page with the action that is due now.
 pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice {
     let mut incident = record.opening.clone();
