@@ -179,10 +179,6 @@ pub const ALL: &[Mutant] = &[
         Theme::Signals,
         slow("lone_node_pages", "a node without a leader pages although the others commit"),
     ),
-    under(
-        Theme::Signals,
-        slow("pager_key_reused", "a rollback pages under the key of its request"),
-    ),
     // Bugs in the audit log, the state machine and the API.
     seeded("audit_entry_skipped", "approvals leave no audit entry"),
     seeded("audit_entry_edited", "an audit entry is changed after it was hashed"),

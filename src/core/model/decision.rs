@@ -140,7 +140,18 @@ impl Predicate {
 
     /// Returns a one-line description for users.
     pub fn summary(&self) -> String {
-        format!("{}: {} (needs: {})", self.name, self.observed(), self.required())
+        let subject = match self.name {
+            PredicateName::Primary => "current holder",
+            PredicateName::Candidate => "target region",
+            PredicateName::Sinks => "reachable copies of the data",
+            PredicateName::Behind => "the target's lag behind the holder",
+            PredicateName::Age => "age of the target's data",
+            PredicateName::Checks => "checks of the target's data",
+            PredicateName::Clock => "clock offset",
+            PredicateName::People => "approvers",
+            other => other.as_str(),
+        };
+        format!("{subject}: {} (needs: {})", self.observed(), self.required())
     }
 
     /// Returns `value` as users read it.

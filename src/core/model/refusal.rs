@@ -327,7 +327,14 @@ pub(crate) fn describe_differences(differences: &[Difference]) -> String {
 impl Difference {
     /// Returns the text for users.
     pub fn explanation(&self) -> String {
-        format!("{} was {}, is {}", self.field, plain(&self.bound), plain(&self.now))
+        let (before, now) = (plain(&self.bound), plain(&self.now));
+        match self.field.as_str() {
+            "assignment_version" => "the scope has moved since the request".to_owned(),
+            "from" => format!("the scope is now in {now}, not in {before}"),
+            "plan" => format!("the move now has other steps (plan {now}, not {before})"),
+            "loss" => format!("the possible loss was {before}, and is now {now}"),
+            field => format!("{field} was {before}, and is now {now}"),
+        }
     }
 }
 
@@ -391,7 +398,8 @@ impl Refusal {
         match self {
             Self::Predicates { kind, scope, to, predicates } => {
                 let failing = describe_blocking(predicates, Predicate::summary);
-                format!("{kind} of {scope} to {to} is refused: {failing}")
+                let noun = if *kind == Kind::Emergency { " failover" } else { "" };
+                format!("{kind}{noun} of {scope} to {to} is refused: {failing}")
             }
             Self::NotFounded => {
                 "the cluster is not initialized; run: cryptorun cluster init".to_owned()
@@ -465,6 +473,9 @@ impl Refusal {
                     .to_owned()
             }
             Self::Invalid { what, why } => plain_invalid(what, why),
+            Self::Ended { promotion, outcome } if outcome == "void" => format!(
+                "{promotion} is void, because the situation changed after it was requested; see what changed: cryptorun replication history {promotion}"
+            ),
             Self::Ended { promotion, outcome } => {
                 format!("{promotion} has already ended: {}", plain(outcome))
             }

@@ -28,7 +28,7 @@ const SENTENCES: &[Rewording] = &[
     ("breaking the glass for {}", "break-glass approval of {0}"),
     ("a switchover can wait: its holder answers", "it is not allowed for a switchover, because the holder still works"),
     ("nobody has looked at {} yet, which {} moved alone at {}: cryptorun {}", "first review {0}, the break-glass promotion by {1} at {2}: cryptorun {3}"),
-    ("nobody moved it alone, or it was reviewed", "it is no break-glass promotion, or has already been reviewed"),
+    ("nobody moved it alone, or it was reviewed", "it is not a break-glass promotion, or has already been reviewed"),
     ("whoever moved it alone does not review it", "a break-glass promotion must be reviewed by another user"),
     ("{} is, until {} ({}), and two at once would leave no quorum: {}", "{0} is already drained until {1} ({2}), and two drained regions would leave no quorum: {3}"),
     ("{} is lost, and two would leave no quorum", "{0} is lost, so stopping a second region would leave no quorum"),
@@ -37,7 +37,7 @@ const SENTENCES: &[Rewording] = &[
     ("a lease of the one who releases", "a lease of the calling session"),
     ("one is named twice", "a region is listed twice"),
     ("nothing was cut off", "the scope has no forks"),
-    ("the forks are {} now, and {} was looked at: look again", "the forks have changed from {1} to {0} since the dry run; repeat the dry run"),
+    ("the forks are {} now, and {} was looked at: look again", "the forks have changed since the dry run, so other diverged writes would be merged (digest {0}, not {1}); repeat the dry run"),
     ("{} asked for it at {}: its holder is at it", "the holder is still running the merge that {0} requested at {1}"),
     ("{} is at it since {}", "{0} claimed it at {1}"),
     ("was decided before", "has already been decided"),
@@ -95,6 +95,7 @@ const INVALID_VALUES: &[Rewording] = &[
     ("roster: another admin must suspend you", "users cannot suspend themselves; ask another admin"),
     ("roster: the settings have changed", "the roster's settings have changed since this request was made; request the change again"),
     ("members: without signed approvals, an admin changes them directly", "signed approvals are off, so a change of the cluster's nodes needs no request; an admin makes it directly"),
+    ("adoption: no worker reports data from another cluster", "there is nothing to adopt, because no worker reports data from another cluster"),
     ("node {}: is {}'s", "node id {0} is already used in {1}; choose an unused id"),
     ("region {}: is not configured", "the region {0} is not in the cluster's configuration"),
     ("driver {}: is not configured", "the driver {0} is not in the cluster's configuration"),
@@ -163,9 +164,13 @@ pub(crate) fn plain_requirement(name: PredicateName, threshold: &str) -> String 
             &[("agreed to, and old leases over", "approval, and expired old leases")]
         }
         PredicateName::Drain => &[("in use", "a target that is not drained")],
-        PredicateName::Behind | PredicateName::Age => {
-            &[("nothing: shown only", "nothing (for information)")]
-        }
+        PredicateName::Behind | PredicateName::Age => &[
+            ("nothing: shown only", "nothing (for information)"),
+            (
+                "> {}, or behind ≥ {} or unknown",
+                "over {0}, or a lag that is unknown or at least {1}",
+            ),
+        ],
         PredicateName::Checks => &[("none fails", "no blocking failure")],
         PredicateName::Mode => &[("any: a person asks", "any mode, for a user's request")],
         PredicateName::Cooldown => {

@@ -48,7 +48,7 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
     format!("{NO_EFFECT}; {risk}")
 }
 
-/// Names the other copies behind a faulty disk or link. They will grow old too, and a pager keeps an alert's first text.
+/// Names the other copies that the fault may reach later, because a pager keeps an alert's first text.
 fn at_risk(machine: &Machine, group: &Group<'_>) -> Vec<String> {
     let Some(region) = group.region.as_ref().filter(|_| !group.effects.is_empty()) else {
         return Vec::new();
@@ -56,6 +56,7 @@ fn at_risk(machine: &Machine, group: &Group<'_>) -> Vec<String> {
     let label = match group.root_class() {
         Some(Class::SlowDisk { .. }) => "also stored on that disk",
         Some(class) if is_link(class) => "also replicated over that connection",
+        None if matches!(group.cause, Cause::Unknown) => "also stored in that region",
         _ => return Vec::new(),
     };
     let is_at_risk = |it: &&Scope| {
