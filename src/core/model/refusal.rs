@@ -399,7 +399,9 @@ impl Refusal {
             Self::Predicates { kind, scope, to, predicates } => {
                 let failing = describe_blocking(predicates, Predicate::summary);
                 let noun = if *kind == Kind::Emergency { " failover" } else { "" };
-                format!("{kind}{noun} of {scope} to {to} is refused: {failing}")
+                format!(
+                    "{kind}{noun} of {scope} to {to} is refused until all of these conditions are met: {failing}"
+                )
             }
             Self::NotFounded => {
                 "the cluster is not initialized; run: cryptorun cluster init".to_owned()

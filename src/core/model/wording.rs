@@ -37,7 +37,7 @@ const SENTENCES: &[Rewording] = &[
     ("a lease of the one who releases", "a lease of the calling session"),
     ("one is named twice", "a region is listed twice"),
     ("nothing was cut off", "the scope has no forks"),
-    ("the forks are {} now, and {} was looked at: look again", "the forks have changed since the dry run, so other diverged writes would be merged (digest {0}, not {1}); repeat the dry run"),
+    ("the forks are {} now, and {} was looked at: look again", "the writes that wait to be merged are not those that the dry run showed (checksum {0} instead of {1}); repeat the dry run"),
     ("{} asked for it at {}: its holder is at it", "the holder is still running the merge that {0} requested at {1}"),
     ("{} is at it since {}", "{0} claimed it at {1}"),
     ("was decided before", "has already been decided"),
@@ -168,7 +168,7 @@ pub(crate) fn plain_requirement(name: PredicateName, threshold: &str) -> String 
             ("nothing: shown only", "nothing (for information)"),
             (
                 "> {}, or behind ≥ {} or unknown",
-                "over {0}, or a lag that is unknown or at least {1}",
+                "over {0}, unless the target is {1} or an unknown time behind the holder; with fresher data, request an ordinary failover",
             ),
         ],
         PredicateName::Checks => &[("none fails", "no blocking failure")],

@@ -127,7 +127,10 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
     let Some(Effect { scope, kind, .. }) = group.main_effect() else { return subject.clone() };
     let (id, holder) = (&scope.id, &scope.assigned);
     match kind {
-        EffectKind::NoWriter => format!("{id} has no working holder in {holder}"),
+        EffectKind::NoWriter if id.is_application() => {
+            format!("{id} has no working holder in {holder}")
+        }
+        EffectKind::NoWriter => format!("{holder} has stopped writing {id}"),
         EffectKind::Withheld => format!("the clock in {holder} is not trusted yet"),
         EffectKind::NoTrades(venue) => format!("no region receives {venue}"),
         EffectKind::StalePairs(venue) => format!("many pairs of {venue} have no fresh data"),
