@@ -484,6 +484,10 @@ impl Refusal {
             Self::RuleEnded { rule, outcome } => {
                 format!("{rule} has already ended: {}", plain(outcome))
             }
+            Self::BadSignature { request, why } => {
+                format!("the signature for {request} is refused: {}", plain(why))
+            }
+            Self::NoPromotion { promotion } => format!("there is no promotion {promotion}"),
             Self::ReasonMissing { what } => Self::ReasonMissing { what: plain(what) }.to_string(),
             Self::WrongSequence { got, want } => {
                 format!("the session's renewal has sequence number {got}, but {want} was expected")

@@ -13,6 +13,7 @@ use crate::machine::notify::incidents::{Action, approval_action, failovers};
 use crate::machine::{Machine, drain_plan};
 use crate::model::config::market::VENUES;
 use crate::model::node_condition::NodeCondition;
+use crate::model::promotion::Kind;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
@@ -194,7 +195,10 @@ fn repair(machine: &Machine, class: &Class) -> Action {
 }
 
 fn feeds_action() -> Action {
-    run("see each region's connection, request pause and last error", "hot feeds")
+    run(
+        "check each region's connection to the venue, its rate limit and its last error",
+        "hot feeds",
+    )
 }
 
 fn program_action(scope: &ScopeId, region: &RegionName) -> Action {
@@ -273,7 +277,7 @@ fn or_move(machine: &Machine, (text, command): Action, stopped: &[&Scope]) -> Ac
         Mode::Approve => "approvers are asked for a failover",
         Mode::Observe => "a failover is possible",
     };
-    (format!("{repair}; otherwise {then} in {}", Millis(left)), None)
+    (format!("{repair}; unless it recovers, {then} in {}", Millis(left)), None)
 }
 
 /// Returns a command line that moves each of these scopes of one region that can move now.
@@ -286,7 +290,12 @@ fn move_command(machine: &Machine, scopes: &[&Scope]) -> Option<String> {
         let is_returning = machine.vacancy(scope).is_some_and(|(lasting, limit)| lasting <= limit);
         let targets = scope.policy.members.iter().filter(|_| !cannot_drain && !is_returning);
         let moves = targets.filter_map(|to| explain(machine, &scope.id, to, Some(any_user())).ok());
-        let allowed = moves.filter(|it| it.command.is_some());
+        // The same is true of a holder that has fallen silent, until its lease expires.
+        let is_silent =
+            !scope.id.is_application() && !diagnose::has_renewing_worker(machine, region);
+        let allowed = moves.filter(|it| {
+            it.command.is_some() && !(is_silent && it.decision.kind == Kind::Switchover)
+        });
         allowed.min_by_key(|it| (it.decision.kind, it.decision.loss.records))?.command
     };
     let commands: Vec<String> = scopes.iter().filter_map(command).collect();

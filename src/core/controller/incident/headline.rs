@@ -132,7 +132,7 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
         }
         EffectKind::NoWriter => format!("{holder} has stopped writing {id}"),
         EffectKind::Withheld => format!("the clock in {holder} is not trusted yet"),
-        EffectKind::NoTrades(venue) => format!("no region receives {venue}"),
+        EffectKind::NoTrades(venue) => format!("no region receives data from {venue}"),
         EffectKind::StalePairs(venue) => format!("many pairs of {venue} have no fresh data"),
         EffectKind::CopyInDoubt(region) => format!("the copy of {id} in {region} fails a check"),
         EffectKind::MoveOverdue(promotion) => format!("{promotion} of {id} is overdue"),

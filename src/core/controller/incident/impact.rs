@@ -54,9 +54,9 @@ fn at_risk(machine: &Machine, group: &Group<'_>) -> Vec<String> {
         return Vec::new();
     };
     let label = match group.root_class() {
-        Some(Class::SlowDisk { .. }) => "also stored on that disk",
-        Some(class) if is_link(class) => "also replicated over that connection",
-        None if matches!(group.cause, Cause::Unknown) => "also stored in that region",
+        Some(Class::SlowDisk { .. }) => "also at risk on that disk",
+        Some(class) if is_link(class) => "also at risk on that connection",
+        None if matches!(group.cause, Cause::Unknown) => "also at risk in that region",
         _ => return Vec::new(),
     };
     let is_at_risk = |it: &&Scope| {
@@ -91,8 +91,9 @@ impl<'a> Impact<'a> {
             let scopes = || self.without_writer().filter(|it| it.id.tier == tier);
             let names = scopes().next().map(|_| name_scopes(scopes()))?;
             let newest = scopes().filter_map(|it| Some(it.last_known.as_ref()?.sealed_at)).max();
-            let span =
-                newest.filter(|at| at.0 > 0).map(|at| format!(" for {}", self.now.since(at)));
+            let span = newest
+                .filter(|at| at.0 > 0 && *at < self.now)
+                .map(|at| format!(" for {}", self.now.since(at)));
             match tier {
                 Tier::Warm => {
                     Some(format!("no new candles in {names}{}", span.unwrap_or_default()))
