@@ -23,10 +23,12 @@ async fn approval_and_request_are_refused_when_displayed_evidence_has_worsened()
     type Change = fn(&mut Script);
     let changes: [(&str, Change); 5] = [
         ("loss was at most 14 candles", |it| decision(it).loss.rows += 1),
-        ("is unknown", |it| decision(it).loss = Loss::unknown()),
-        ("plan was", |it| decision(it).plan = fixtures::plan(Kind::Emergency)),
-        ("checks was inconclusive, is fail", |it| decision(it).predicates[2].verdict = Verdict::No),
-        ("check anomaly was absent, is fail", |it| {
+        ("is now unknown", |it| decision(it).loss = Loss::unknown()),
+        ("now has other steps", |it| decision(it).plan = fixtures::plan(Kind::Emergency)),
+        ("checks was inconclusive, and is now fail", |it| {
+            decision(it).predicates[2].verdict = Verdict::No
+        }),
+        ("check anomaly was absent, and is now fail", |it| {
             let failed =
                 CheckStatus::new(Check::Anomaly, &CheckResult::Fail("venues differ".into()));
             it.status.scopes[1].regions.get_mut("us-west-2").unwrap().checks.push(failed);

@@ -264,7 +264,7 @@ async fn unusable_signatures_do_not_reach_the_cluster() {
 
     page.script(|it| it.promotion.decision.as_mut().unwrap().loss.rows += 1);
     wait(1).await;
-    page.assert_refused(&valid, 409, "The facts have changed: loss was").await;
+    page.assert_refused(&valid, 409, "The facts have changed: the possible loss was").await;
     page.script(|it| it.statements[0].signed_by.push("ben".into()));
     wait(1).await;
     page.assert_refused(&valid, 409, "ben has already signed P-3").await;
