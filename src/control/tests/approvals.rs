@@ -48,14 +48,14 @@ impl Scenario {
         let kind = problem.name().to_owned();
         let entry = refusals.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(user).actor, &id.to_string()));
-        // For two error codes, the API response is reworded for users, while the audit entry keeps its original, stable
-        // text.
+        // Some responses are reworded for users, while the audit entry keeps its original, stable text.
         let text = match kind.as_str() {
             "same_person" => format!("{user} stands behind {id} already; it needs another person"),
             "predicates" => {
                 let (kind, to, predicates) = (Kind::Switchover, WEST.into(), problem.predicates);
                 Refusal::Predicates { kind, scope: warm(), to, predicates }.to_string()
             }
+            "ended" => problem.detail.replace("has already ended", "is over"),
             _ => problem.detail,
         };
         assert_eq!(entry.detail, format!("{kind}: {text}"));

@@ -207,7 +207,7 @@ async fn membership_change_is_validated_before_raft_is_changed() {
     not_allowed(world.service.add_member(&ben, address("us-west-2")).await);
     let taken = AddMemberRequest { node: 2, ..address("eu-west-1") };
     let refused = world.service.add_member(&person("eve"), taken).await.unwrap_err();
-    assert!(refused.to_string().contains("is us-west-2's"), "{refused}");
+    assert!(refused.to_string().contains("belongs to us-west-2"), "{refused}");
     let further = world.service.remove_member(&person("eve"), 1).await.unwrap_err();
     assert_eq!(further.kind(), "conflict", "{further}");
 }

@@ -86,6 +86,15 @@ async fn a_holder_learns_of_workers_that_join_after_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn version_that_is_replicated_during_a_scan_is_published() {
+    let lab = TestWorkers::start_three([BTC; 3]);
+    lab.run(22, &[BTC]).await;
+    let east = lab.site(EAST);
+    let committed = east.tables().copier.versions.run_query(|it| it.version_count("trades")).await;
+    assert_eq!(east.tables().inventory()["trades"].versions, committed.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn tables_newer_than_state_make_holder_read_only_until_rollback() {
     let before = TestWorkers::start_three([BTC; 3]);
     before.run(22, &[BTC]).await;
@@ -100,7 +109,7 @@ async fn tables_newer_than_state_make_holder_read_only_until_rollback() {
     lab.grant(&cold(), EAST);
     lab.run(20, &[BTC]).await;
     let read_only = || east.handle(&cold()).read_only_reason(east.shared.platform.clock.boot());
-    assert!(read_only().unwrap().contains("table trades shows 4 versions"), "{:?}", read_only());
+    assert!(read_only().unwrap().contains("table trades shows 5 versions"), "{:?}", read_only());
     assert_eq!(east.shared.provenance(east.handle(&cold())).authority, "degraded");
     assert_eq!(east.disk.list(log).unwrap(), newer);
 
