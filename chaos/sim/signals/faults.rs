@@ -127,7 +127,11 @@ pub(super) fn count_causes(plan: &[(Fault, Range<Duration>)]) -> usize {
             _ => false,
         })
     };
-    plan.len() + usize::from(is_cut(1, 2) && is_cut(1, 3) && is_cut(2, 3))
+    let are_all_cut_off = is_cut(1, 2) && is_cut(1, 3) && is_cut(2, 3);
+    let cuts = plan.iter().filter(|(it, _)| {
+        matches!(it, Fault::RegionCut(_) | Fault::LinkCut(..) | Fault::OneWay(..))
+    });
+    plan.len() + usize::from(are_all_cut_off && cuts.count() == 2)
 }
 
 /// Replaces the faults that are in effect.
