@@ -12,7 +12,7 @@ use crate::views::{diagnoses, is_quorum_loss_pageable};
 use cryptorun_core::controller::incident::{has_unpaged_effects, incidents};
 use cryptorun_core::machine::notify::incidents::{incident_page, resolution_notice};
 use cryptorun_core::model::incident::{IncidentRecord, OpenIncident};
-use cryptorun_core::model::notify::{Notice, Way};
+use cryptorun_core::model::notify::Notice;
 use cryptorun_core::types::feature::INCIDENTS_SINCE;
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::time::{Millis, Stamp};
@@ -79,9 +79,7 @@ pub(super) async fn run(service: &Service) {
         let uses_keys = |name: &Name| {
             service.read_machine(|machine, _| {
                 let driver = machine.cluster().and_then(|it| it.config.notify.drivers.get(name));
-                driver.is_some_and(|it| {
-                    matches!(it.way, Way::Pagerduty { .. } | Way::Opsgenie { .. })
-                })
+                driver.is_some_and(|it| it.way.keeps_alerts())
             })
         };
         for driver in paged.iter().filter(|it| !is_known || *is_cluster_wide && uses_keys(it)) {

@@ -1,7 +1,7 @@
 //! Tests of notification delivery, escalation and status.
 
 use super::scenario::Scenario;
-use super::world::{EAST, World, driver, person};
+use super::world::{EAST, WEST, World, driver, person, worker};
 use crate::notifier;
 use cryptorun_core::model::command::{Command, Rollback};
 use cryptorun_core::model::notify::{NoticeEvent, OnSilence, Way};
@@ -280,4 +280,19 @@ async fn node_pages_only_if_no_peer_has_a_quorum_and_resolves_after_a_restart() 
     world.log.lose_quorum(None);
     assert_eq!(run_notifier().await, ["incident", "resolved"]);
     assert_eq!(run_notifier().await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_other_regions_reach_pages_under_the_shared_key() {
+    let world = World::initialized().await;
+    world.raise_version().await;
+    world.log.lose_quorum(Some(Millis::mins(10)));
+    world.service.open_session(&worker(WEST), super::sessions::open_request()).await.ok();
+    for _ in 0..2 {
+        let running = notifier::run(world.service.clone());
+        tokio::time::timeout(Millis::secs(20).to_duration(), running).await.unwrap_err();
+        world.log.lose_quorum(None);
+    }
+    let sent = world.sent_notices().into_iter().filter(|(_, it)| it.pager_key == "quorum");
+    assert_eq!(sent.map(|(_, it)| it.event).collect::<Vec<_>>(), ["incident", "resolved"]);
 }

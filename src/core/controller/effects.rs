@@ -158,19 +158,20 @@ impl<'m> Meter<'m, '_> {
 
     fn no_writer(&self) -> Option<Effect<'m>> {
         let Self { machine, scope, .. } = *self;
-        let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
-        let failover = open.find(|it| it.kind != Kind::Switchover);
+        let failover = || {
+            machine.open_promotions().find(|it| it.scope == scope.id && it.kind != Kind::Switchover)
+        };
         let (lasting, limit) = machine.vacancy(scope).or_else(|| {
             let holder =
                 machine.live_lease(&scope.id).and_then(|it| machine.live_session(&it.holder));
             let cause = holder.and_then(|it| it.report.scopes.get(&scope.id)?.read_only_cause());
-            let is_being_sealed = failover.is_some() && scope.reservation.is_some();
+            let is_being_sealed = scope.reservation.is_some() && failover().is_some();
             let observed = self.timers.get(scope, EffectKind::NoWriter).observed;
             (scope.id.tier != Tier::Hot && (cause.is_some() || is_being_sealed))
                 .then(|| (observed, machine.detection_time(&scope.id)))
         })?;
         // The controller acts first. Users are paged once it asks them, or if it does nothing.
-        let is_past_limit = match failover {
+        let is_past_limit = match failover() {
             Some(failover) => {
                 failover.state == State::Waiting || lasting.0 > limit.0 + CATCH_UP_TIME.0
             }
