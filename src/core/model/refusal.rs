@@ -137,7 +137,7 @@ pub enum Refusal {
         count: u32,
     },
     /// A mandatory condition of the promotion does not hold.
-    #[error("{kind} of {scope} to {to} is refused: {}", describe_blocking(.predicates, Predicate::to_string))]
+    #[error("{kind} of {scope} to {to} is refused: {}", describe_blocking(.predicates))]
     Predicates { kind: Kind, scope: ScopeId, to: RegionName, predicates: Vec<Predicate> },
     /// No such promotion.
     #[error("no promotion {promotion}")]
@@ -313,8 +313,9 @@ pub(crate) fn invalid(what: impl Into<String>, why: impl Into<String>) -> Refusa
     Refusal::Invalid { what: what.into(), why: why.into() }
 }
 
-fn describe_blocking(predicates: &[Predicate], text: fn(&Predicate) -> String) -> String {
-    let failing: Vec<String> = predicates.iter().filter(|p| p.blocks()).take(3).map(text).collect();
+fn describe_blocking(predicates: &[Predicate]) -> String {
+    let failing: Vec<String> =
+        predicates.iter().filter(|p| p.blocks()).take(3).map(Predicate::to_string).collect();
     failing.join("; ")
 }
 
@@ -397,10 +398,13 @@ impl Refusal {
     pub fn explanation(&self) -> String {
         match self {
             Self::Predicates { kind, scope, to, predicates } => {
-                let failing = describe_blocking(predicates, Predicate::summary);
+                let failing = predicates.iter().filter(|it| it.blocks()).zip(1..);
+                let failing: Vec<String> =
+                    failing.map(|(it, number)| format!("({number}) {}", it.summary())).collect();
                 let noun = if *kind == Kind::Emergency { " failover" } else { "" };
                 format!(
-                    "{kind}{noun} of {scope} to {to} is refused until all of these conditions are met: {failing}"
+                    "{kind}{noun} of {scope} to {to} is refused. Unmet conditions: {}",
+                    failing.join("; ")
                 )
             }
             Self::NotFounded => {
@@ -481,9 +485,15 @@ impl Refusal {
             Self::Ended { promotion, outcome } => {
                 format!("{promotion} has already ended: {}", plain(outcome))
             }
-            Self::RuleEnded { rule, outcome } => {
-                format!("{rule} has already ended: {}", plain(outcome))
-            }
+            Self::RuleEnded { rule, outcome } => match outcome.strip_prefix("void: ") {
+                Some(why) => {
+                    format!("{rule} is void, so the change must be requested again: {}", plain(why))
+                }
+                None => format!("{rule} has already ended: {}", plain(outcome)),
+            },
+            Self::SignatureRequired { request } => format!(
+                "{request} needs a signature by an approver's registered SSH key; a certificate alone cannot approve"
+            ),
             Self::BadSignature { request, why } => {
                 format!("the signature for {request} is refused: {}", plain(why))
             }

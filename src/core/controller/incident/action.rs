@@ -40,9 +40,9 @@ pub fn remedy(machine: &Machine, class: &Class) -> Option<String> {
 /// Returns what to do about a region's worker that does not serve its scopes.
 pub fn worker_advice(machine: &Machine, region: &RegionName) -> String {
     if diagnose::has_renewing_worker(machine, region) {
-        format!("read the log of the worker in {region}, which is running")
+        format!("the worker in {region} is running, so read its log")
     } else if diagnose::is_worker_reachable(machine, region) {
-        format!("check the network from the worker in {region}, which is running, to the nodes")
+        format!("the worker in {region} is running, so check its connection to the nodes")
     } else {
         // It may also be cut off, or fail at every start.
         format!("check the worker in {region} with `systemctl status cryptorun-worker`")
@@ -173,7 +173,7 @@ fn repair(machine: &Machine, class: &Class) -> Action {
             }
         }
         Class::ClockBad { region } => {
-            run(format!("correct the clock in {region}, then check the skew"), "slo")
+            run(format!("correct the clock in {region}; to see its offset"), "slo")
         }
         Class::ErrorsHigh { region } | Class::Overloaded { region } => run(
             format!("check the load and the logs in {region}"),
@@ -238,10 +238,7 @@ fn investigate(machine: &Machine, group: &Group<'_>) -> Action {
         _ if id.is_application() => program_action(id, assigned),
         _ => {
             let advice = worker_advice(machine, group.region.as_ref().unwrap_or(assigned));
-            run(
-                format!("unless the data is catching up, {advice}; to see each copy"),
-                "data checks",
-            )
+            run(format!("{advice}; to see whether each copy is catching up"), "data checks")
         }
     }
 }
@@ -265,7 +262,7 @@ fn or_move(machine: &Machine, (text, command): Action, stopped: &[&Scope]) -> Ac
     // The clauses after the first introduce the command that is replaced here.
     let repair = text.split("; ").next().unwrap_or_default();
     if let Some(command) = move_command(machine, &stopped) {
-        return (format!("{repair}, or choose a new holder"), Some(command));
+        return (format!("{repair}, or let another region take over"), Some(command));
     }
     let waits = stopped.iter().filter(|it| it.policy.members.len() > 1).filter_map(|scope| {
         let lost = diagnose::region_or_holder_lost(machine, scope).filter(|it| !it.confirmed)?;

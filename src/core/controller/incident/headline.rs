@@ -10,6 +10,7 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
 use crate::types::region::RegionName;
 use crate::types::text::{and_list, comma_list};
+use std::collections::BTreeSet;
 
 pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) -> String {
     let subject = &group.subject;
@@ -132,7 +133,12 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
         }
         EffectKind::NoWriter => format!("{holder} has stopped writing {id}"),
         EffectKind::Withheld => format!("the clock in {holder} is not trusted yet"),
-        EffectKind::NoTrades(venue) => format!("no region receives data from {venue}"),
+        EffectKind::NoTrades(_) => {
+            let silent =
+                group.effects.iter().filter(|it| matches!(it.kind, EffectKind::NoTrades(_)));
+            let venues: BTreeSet<&str> = silent.filter_map(|it| it.kind.place()).collect();
+            format!("no region receives data from {}", and_list(venues))
+        }
         EffectKind::StalePairs(venue) => format!("many pairs of {venue} have no fresh data"),
         EffectKind::CopyInDoubt(region) => format!("the copy of {id} in {region} fails a check"),
         EffectKind::MoveOverdue(promotion) => format!("{promotion} of {id} is overdue"),
@@ -141,7 +147,7 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
             format!("the last run of {id} {}", outcome.unwrap_or_default())
         }
         EffectKind::OldCopy(region) if machine.sink_of(region, id).is_none() => {
-            format!("no worker in {region} reports on {id}")
+            format!("{region} has stopped reporting the state of its copy of {id}")
         }
         EffectKind::OldCopy(region) => {
             let recorded = machine.open_incident(subject).map(|it| &it.opening);

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A list names at most this many scopes, and counts the others.
 const NAMED_SCOPES_MAX: usize = 6;
-const NO_EFFECT: &str = "no effect on readers is traced to this fault";
+const NO_EFFECT: &str = "this fault has no known effect on readers";
 
 pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> String {
     let impact = Impact { machine, effects: &group.effects, now };
@@ -28,7 +28,7 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
             return "acknowledged changes may be missing from the cluster; nodes that differ do not vote together".to_owned();
         }
         (_, Some(Class::IsolatedSelf)) => {
-            return "unless the other nodes have a quorum, no scope gets candles or history; running workers still record trades".to_owned();
+            return "if the whole cluster has lost its quorum, no scope gets new candles or history; running workers still record trades".to_owned();
         }
         (_, Some(Class::CheckFailed { .. })) => {
             return "readers of that copy may miss rows until it is repaired".to_owned();
@@ -177,7 +177,9 @@ impl<'a> Impact<'a> {
             Some(match kind {
                 EffectKind::Withheld => format!("readers of {id} get no new candles"),
                 EffectKind::CopyInDoubt(region) => {
-                    format!("readers of {id} in {region} may get other rows than readers elsewhere")
+                    format!(
+                        "readers of {id} in {region} may get rows that differ from those in other regions"
+                    )
                 }
                 EffectKind::MoveOverdue(_) => format!("the move of {id} has not finished"),
                 EffectKind::JobFailed => match self.machine.last_job_run(scope)?.succeeded_at {

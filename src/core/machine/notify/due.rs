@@ -127,7 +127,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     match &p.state {
         State::Waiting => {
             let missing = p.approvals_missing();
-            let reason = p.shown_reason().unwrap_or_else(|| "no reason given".to_owned());
+            let reason = p.shown_reason().unwrap_or_else(|| "none given".to_owned());
             let people = format_missing_approvers(missing);
             let waits = Notice {
                 loss: Some(p.loss.describe(p.scope.tier)),
@@ -136,7 +136,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 until: Some(p.expires_wall),
                 ..make(NoticeEvent::Asked, p.opened, String::new())
             };
-            let request_text = format!("{what} waits for {people}: {reason}");
+            let request_text = format!("{what} waits for {people} to approve it; reason: {reason}");
             found.push(
                 Notice { summary: request_text, ..waits.clone() }.urgent(Audience::Escalating),
             );
@@ -154,7 +154,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
         }
         State::Running => {}
         State::Ended(outcome) => {
-            let outcome_name = outcome.as_str();
+            let outcome_name = plain(outcome.as_str());
             let message = make(
                 NoticeEvent::Ended,
                 p.ended.unwrap_or(p.opened),

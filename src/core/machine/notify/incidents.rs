@@ -37,7 +37,11 @@ pub fn resolution_notice(record: &IncidentRecord, ended: Stamp) -> Notice {
         event: NoticeEvent::Resolved,
         at: opened.log,
     };
-    let text = format!("resolved after {}: {}", ended.wall.since(began.wall), opening.headline);
+    let text = format!(
+        "resolved after {}; the alert was: {}",
+        ended.wall.since(began.wall),
+        opening.headline
+    );
     let audience = Audience::Within(ended.log.since(opened.log));
     Notice { resolves: true, audience, ..Notice::new(key, ended, text) }
 }
