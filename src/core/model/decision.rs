@@ -140,6 +140,11 @@ impl Predicate {
 
     /// Returns a one-line description for users.
     pub fn summary(&self) -> String {
+        if self.blocks()
+            && let Some(text) = wording::plain_unmet_condition(&self.to_string())
+        {
+            return text;
+        }
         let subject = match self.name {
             PredicateName::Primary => "current holder",
             PredicateName::Candidate => "target region",

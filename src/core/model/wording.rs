@@ -60,6 +60,7 @@ const SENTENCES: &[Rewording] = &[
     ("the signature is not for this statement", "the signed text differs from the request's current text; sign the request again"),
     ("the key {} is not in the roster", "the key {0} is not in the roster of approvers' keys"),
     ("scopes.{}.members: its data may not leave {}", "the `residency` setting of {0} restricts its data to {1}, so it can have no other member"),
+    ("grant failed: no grant within {}", "the target region did not get the lease within {0}"),
     ("no grant within {}", "the target region did not get the lease within {0}"),
     ("deciding {}", "the decision on review {0}"),
     // Reasons, outcomes, steps and reviews.
@@ -116,6 +117,19 @@ const INVALID_VALUES: &[Rewording] = &[
     ("backup: {} was not begun by {}", "{1}'s upload of the backup {0} was interrupted or never started; start the restore again"),
     ("record: stands at the backup's beginning", "the backup is malformed: a record of its header appears in a later part"),
 ];
+
+/// Unmet conditions that an observed and a required value alone do not explain.
+#[rustfmt::skip]
+const UNMET_CONDITIONS: &[Rewording] = &[
+    ("primary is gone {}, needs gone > {}", "the current holder has not yet been lost for more than {1} (so far {0})"),
+    ("primary is gone {}, needs gone or idle > {}", "the current holder has not yet been lost for more than {1} (so far {0})"),
+    ("age is {}, needs > {}, or behind ≥ {} or unknown", "the target is fresh enough for an ordinary failover, so request that instead (its data is {0} old, within {1}, and less than {2} behind the holder's)"),
+];
+
+/// Returns a sentence for an unmet condition, if it needs one.
+pub(crate) fn plain_unmet_condition(stored: &str) -> Option<String> {
+    reword(UNMET_CONDITIONS, stored)
+}
 
 /// Returns the refusal of an invalid value in plain words.
 pub(crate) fn plain_invalid(what: &str, why: &str) -> String {
@@ -175,7 +189,7 @@ pub(crate) fn plain_requirement(name: PredicateName, threshold: &str) -> String 
             ("nothing: shown only", "nothing (for information)"),
             (
                 "> {}, or behind ≥ {} or unknown",
-                "over {0}, or a lag that is unknown or at least {1}; an emergency is only for a stale target, so use an ordinary failover for a fresh one",
+                "over {0}, or a lag that is unknown or at least {1}",
             ),
         ],
         PredicateName::Checks => &[("none fails", "no blocking failure")],
@@ -233,14 +247,14 @@ mod tests {
 
     #[test]
     fn every_rewording_keeps_all_values() {
-        for entry @ (stored, _) in SENTENCES.iter().chain(INVALID_VALUES) {
+        for entry @ (stored, _) in SENTENCES.iter().chain(INVALID_VALUES).chain(UNMET_CONDITIONS) {
             let values: Vec<String> =
                 (0..stored.matches("{}").count()).map(|n| format!("<{n}>")).collect();
             let text =
                 values.iter().fold((*stored).to_owned(), |text, it| text.replacen("{}", it, 1));
             let shown = match text.split_once(": ").filter(|_| INVALID_VALUES.contains(entry)) {
                 Some((what, why)) => plain_invalid(what, why),
-                None => plain(&text),
+                None => plain_unmet_condition(&text).unwrap_or_else(|| plain(&text)),
             };
             assert!(
                 shown != text && values.iter().all(|it| shown.contains(it)),

@@ -178,11 +178,23 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                     message
                 }
                 PromotionOutcome::RolledBack { why } => Notice {
-                    summary: format!("{what}: rolled back: {}", plain(why)),
+                    summary: format!(
+                        "{what}: rolled back, so the scope stays assigned to {}: {}",
+                        p.from,
+                        plain(why)
+                    ),
                     command: Some(format!("cryptorun replication history {}", p.id)),
                     ..message.with_own_pager_key().urgent(Audience::FirstLevel)
                 },
-                PromotionOutcome::Void { .. } | PromotionOutcome::Expired => {
+                PromotionOutcome::Void { differences } => {
+                    let changes: Vec<String> =
+                        differences.iter().map(|it| it.explanation()).collect();
+                    Notice {
+                        summary: format!("{what}: void: {}", changes.join("; ")),
+                        ..message.with_own_pager_key().urgent(Audience::FirstLevel)
+                    }
+                }
+                PromotionOutcome::Expired => {
                     message.with_own_pager_key().urgent(Audience::FirstLevel)
                 }
                 PromotionOutcome::Done
