@@ -433,7 +433,9 @@ impl Refusal {
                 )
             }
             Self::RuleWaits { rule } => {
-                format!("{rule} already requests a change of this kind; approve or cancel it first")
+                format!(
+                    "{rule} is an open request of the same kind as yours, and only one may be open at a time; approve or cancel it first"
+                )
             }
             Self::Barred { session } => {
                 format!("session {session} has ended, because its worker has restarted")
@@ -480,7 +482,7 @@ impl Refusal {
             }
             Self::Invalid { what, why } => plain_invalid(what, why),
             Self::Ended { promotion, outcome } if outcome == "void" => format!(
-                "{promotion} is void, because the situation changed after it was requested; see what changed: cryptorun replication history {promotion}"
+                "{promotion} is void, because facts that its approvers rely on, such as the plan or the possible loss, have changed; request the move again, or see the changes: cryptorun replication history {promotion}"
             ),
             Self::Ended { promotion, outcome } => {
                 format!("{promotion} has already ended: {}", plain(outcome))

@@ -154,11 +154,10 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
         }
         State::Running => {}
         State::Ended(outcome) => {
-            let outcome_name = plain(outcome.as_str());
             let message = make(
                 NoticeEvent::Ended,
                 p.ended.unwrap_or(p.opened),
-                format!("{what}: {outcome_name}"),
+                format!("{what}: {}", describe_outcome(p, outcome)),
             );
             let resolve = |key| Notice::pager_resolution(key, message.at, message.summary.clone());
             if p.expires_log.since(message.at.log) <= soon {
@@ -177,24 +176,11 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 {
                     message
                 }
-                PromotionOutcome::RolledBack { why } => Notice {
-                    summary: format!(
-                        "{what}: rolled back, so the scope stays assigned to {}: {}",
-                        p.from,
-                        plain(why)
-                    ),
+                PromotionOutcome::RolledBack { .. } => Notice {
                     command: Some(format!("cryptorun replication history {}", p.id)),
                     ..message.with_own_pager_key().urgent(Audience::FirstLevel)
                 },
-                PromotionOutcome::Void { differences } => {
-                    let changes: Vec<String> =
-                        differences.iter().map(|it| it.explanation()).collect();
-                    Notice {
-                        summary: format!("{what}: void: {}", changes.join("; ")),
-                        ..message.with_own_pager_key().urgent(Audience::FirstLevel)
-                    }
-                }
-                PromotionOutcome::Expired => {
+                PromotionOutcome::Void { .. } | PromotionOutcome::Expired => {
                     message.with_own_pager_key().urgent(Audience::FirstLevel)
                 }
                 PromotionOutcome::Done
@@ -205,6 +191,21 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
         }
     }
     found.into_iter().map(|notice| as_follow_up(machine, p, notice)).chain(resolutions).collect()
+}
+
+fn describe_outcome(promotion: &Promotion, outcome: &PromotionOutcome) -> String {
+    match outcome {
+        PromotionOutcome::RolledBack { why } => format!(
+            "rolled back, so the scope stays assigned to {}: {}",
+            promotion.from,
+            plain(why)
+        ),
+        PromotionOutcome::Void { differences } => {
+            let changes: Vec<String> = differences.iter().map(|it| it.explanation()).collect();
+            format!("void: {}", changes.join("; "))
+        }
+        other => other.as_str().to_owned(),
+    }
 }
 
 /// Returns the deliveries of notices to drivers that are still due, in the order of their events.
