@@ -28,7 +28,7 @@ const SENTENCES: &[Rewording] = &[
     ("breaking the glass for {}", "break-glass approval of {0}"),
     ("a switchover can wait: its holder answers", "it is only for outages, and this is a planned switchover from a working region; wait for the normal approvals"),
     ("nobody has looked at {} yet, which {} moved alone at {}: cryptorun {}", "it is blocked until the previous use of break-glass ({0}, by {1} at {2}) has been reviewed: cryptorun {3}"),
-    ("nobody moved it alone, or it was reviewed", "it needs no review, because only break-glass promotions are reviewed, and each only once"),
+    ("nobody moved it alone, or it was reviewed", "it is not among the break-glass promotions that wait for a review"),
     ("whoever moved it alone does not review it", "a break-glass promotion must be reviewed by another user"),
     ("{} is, until {} ({}), and two at once would leave no quorum: {}", "{0} is already drained until {1} ({2}), and two drained regions would leave no quorum: {3}"),
     ("{} is lost, and two would leave no quorum", "{0} is lost, so stopping a second region would leave no quorum"),
@@ -39,7 +39,7 @@ const SENTENCES: &[Rewording] = &[
     ("nothing was cut off", "the scope has no forks"),
     ("the forks are {} now, and {} was looked at: look again", "the forks to merge (writes that a failover left behind) are not those that the dry run showed (checksum {0} instead of {1}); repeat the dry run"),
     ("{} asked for it at {}: its holder is at it", "it is already in progress, as {0} requested at {1}; wait until it has ended"),
-    ("{} is at it since {}", "{0} claimed it at {1}"),
+    ("{} is at it since {}", "{0} has been working on it since {1}, and only one user can claim it"),
     ("was decided before", "it has already been decided"),
     ("is raised by people: {}", "must be raised by an approved request: {0}"),
     ("this cluster does not wait for it", "no restore from this backup is waiting for approval"),
@@ -50,13 +50,13 @@ const SENTENCES: &[Rewording] = &[
     ("scopes.{} is there, and a scope is not taken away", "the scope {0} already exists, and this change cannot replace or remove it"),
     ("scopes.{}.members names {}, which is no region", "scopes.{0}.members names {1}, which is not a configured region"),
     ("scopes.{} is at home in {}, which is not among its members", "scopes.{0}.members must include the scope's primary region, {1}"),
-    ("{} may approve for {}, which needs {} people: it could never be moved", "{1} could never be moved, because a move needs {2} approvers and the scope would have {0}"),
+    ("{} may approve for {}, which needs {} people: it could never be moved", "moving {1} needs {2} approvers, but this change would leave only {0} with the approver role for it"),
     ("nobody would be admin everywhere: nothing could be changed again", "no user would be an admin for all scopes, so nothing could be changed again"),
     ("{} would be approvers everywhere, and changing this again takes {}", "later changes need {1} users who may approve for all scopes, but this one would leave {0}"),
     ("candidate is no live worker, needs a worker renewed within {}", "no worker there has renewed its session in the last {0}"),
     ("may agree to it", "allowed to approve it"),
     ("may not any more", "no longer allowed"),
-    ("people.{} may not any more", "the user {0} has lost the role that this request needs"),
+    ("people.{} may not any more", "it relied on the approval of the user {0}, who is no longer allowed to approve it"),
     ("the signature is not for this statement", "the signed text differs from the request's current text; sign the request again"),
     ("the key {} is not in the roster", "the key {0} is not in the roster of approvers' keys"),
     ("scopes.{}.members: its data may not leave {}", "the `residency` setting of {0} restricts its data to {1}, so it can have no other member"),
@@ -121,9 +121,9 @@ const INVALID_VALUES: &[Rewording] = &[
 /// Unmet conditions that an observed and a required value alone do not explain.
 #[rustfmt::skip]
 const UNMET_CONDITIONS: &[Rewording] = &[
-    ("primary is gone {}, needs gone > {}", "the current holder has not yet been lost for more than {1} (so far {0})"),
-    ("primary is gone {}, needs gone or idle > {}", "the current holder has not yet been lost for more than {1} (so far {0})"),
-    ("age is {}, needs > {}, or behind ≥ {} or unknown", "the target is fresh enough for an ordinary failover, so request that instead (its data is {0} old, within {1}, and less than {2} behind the holder's)"),
+    ("primary is gone {}, needs gone > {}", "the current holder must be lost for more than {1}, and so far it is only {0}"),
+    ("primary is gone {}, needs gone or idle > {}", "the current holder must be lost for more than {1}, and so far it is only {0}"),
+    ("age is {}, needs > {}, or behind ≥ {} or unknown", "the target is fresh enough for an ordinary failover, so this is no emergency (its data is {0} old, within {1}, and less than {2} behind the holder's)"),
 ];
 
 /// Returns a sentence for an unmet condition, if it needs one.
