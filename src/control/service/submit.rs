@@ -47,7 +47,8 @@ impl Service {
             Ok::<_, RequestFailure>(candidate.unwrap_or_else(|| actor_for_log(machine, caller)))
         })?;
         let committed = self.propose(actor, request, command).await?;
-        Ok(Accepted { index: committed.index, outcome: committed.answer? })
+        let explain = |refusal| self.read_machine(|machine, _| machine.with_cause(refusal));
+        Ok(Accepted { index: committed.index, outcome: committed.answer.map_err(explain)? })
     }
 
     /// Returns the actor that represents the caller in the log.

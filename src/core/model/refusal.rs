@@ -325,6 +325,19 @@ pub(crate) fn describe_differences(differences: &[Difference]) -> String {
     lines.join("; ")
 }
 
+/// Returns the outcome of a void request for users.
+pub(crate) fn explain_void(differences: &[Difference]) -> String {
+    let changes: Vec<String> = differences.iter().map(Difference::explanation).collect();
+    format!("void: {}", changes.join("; "))
+}
+
+fn explain_end(request: impl std::fmt::Display, outcome: &str) -> String {
+    match outcome.strip_prefix("void: ") {
+        Some(why) => format!("{request} is void, so it must be requested again: {}", plain(why)),
+        None => format!("{request} has already ended: {}", plain(outcome)),
+    }
+}
+
 impl Difference {
     /// Returns the text for users.
     pub fn explanation(&self) -> String {
@@ -333,7 +346,12 @@ impl Difference {
             "assignment_version" => "the scope has moved since the request".to_owned(),
             "from" => format!("the scope is now in {now}, not in {before}"),
             "plan" => format!("the move now has other steps (plan {now}, not {before})"),
-            "loss" => format!("the possible loss was {before}, and is now {now}"),
+            "loss" => format!("the possible loss was {before}, but has risen and is now {now}"),
+            "cluster" => format!(
+                "it was made in the cluster {before}, whose backup was since restored as the cluster {now}"
+            ),
+            "primary" if before == "gone" => format!("the holder is no longer lost ({now})"),
+            field if field.starts_with("people.") => plain(&format!("{field} {}", self.now)),
             field => format!("{field} was {before}, and is now {now}"),
         }
     }
@@ -463,12 +481,7 @@ impl Refusal {
                 format!("{promotion} is past {}; {}", plain(step), plain(hint))
             }
             Self::Void { promotion, differences } => {
-                let changes: Vec<String> =
-                    differences.iter().map(Difference::explanation).collect();
-                format!(
-                    "{promotion} is void, so the move must be requested again: {}",
-                    changes.join("; ")
-                )
+                explain_end(promotion, &explain_void(differences))
             }
             Self::PlanChanged { named, current } => {
                 format!("the plan has changed from {named} to {current}; review it with a dry run")
@@ -481,18 +494,8 @@ impl Refusal {
                     .to_owned()
             }
             Self::Invalid { what, why } => plain_invalid(what, why),
-            Self::Ended { promotion, outcome } if outcome == "void" => format!(
-                "{promotion} is void, because facts that its approvers rely on, such as the plan or the possible loss, have changed; request the move again, or see the changes: cryptorun replication history {promotion}"
-            ),
-            Self::Ended { promotion, outcome } => {
-                format!("{promotion} has already ended: {}", plain(outcome))
-            }
-            Self::RuleEnded { rule, outcome } => match outcome.strip_prefix("void: ") {
-                Some(why) => {
-                    format!("{rule} is void, so the change must be requested again: {}", plain(why))
-                }
-                None => format!("{rule} has already ended: {}", plain(outcome)),
-            },
+            Self::Ended { promotion, outcome } => explain_end(promotion, outcome),
+            Self::RuleEnded { rule, outcome } => explain_end(rule, outcome),
             Self::SignatureRequired { request } => format!(
                 "{request} needs a signature by an approver's registered SSH key; a certificate alone cannot approve"
             ),

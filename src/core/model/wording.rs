@@ -95,7 +95,7 @@ const INVALID_VALUES: &[Rewording] = &[
     ("roster: the drain or scheduled switchover {} has no signatures; end it first", "signed approvals cannot be turned on while {0}, which was approved without signatures, is in effect; first end that drain or cancel that scheduled switchover"),
     ("roster: a recovery is taken from a worker only while a restore waits", "a worker's copy of the roster contains a key recovery, which the cluster accepts only while a restore waits for approval"),
     ("roster: an offered entry is from a request that was not applied", "a worker's copy of the roster is rejected, because it contains a change that this cluster did not apply"),
-    ("roster: it needs the keys of {} approvers, an admin among them, and has {}; each runs: {}", "signed approvals need the keys of {0} approvers, one of them an admin; approvers with a key so far: {1}. Each approver must run: {2}"),
+    ("roster: it needs the keys of {} approvers, an admin among them, and has {}; each runs: {}", "signed approvals cannot be turned on until {0} approvers, including an admin, have registered a key ({1} so far). Each approver must run: {2}"),
     ("roster: only a new cluster begins with one key; run: {}", "one user alone can enable signed approvals only while a new cluster is set up; to ask the other approvers for this change, run: {0}"),
     ("roster: {} of the {} approvers that a request needs would have a key; first add the successor {}", "a request needs {1} approvers with a key, but this change would leave {0}; first add another approver {2}"),
     ("roster: no admin would have a key; first add the successor {}", "this change would leave no admin with a key; first add another admin {0}"),

@@ -11,6 +11,7 @@ use crate::model::notify::{
     Receipt,
 };
 use crate::model::promotion::{Promotion, PromotionOutcome, State};
+use crate::model::refusal::explain_void;
 use crate::model::schedule::Scheduled;
 use crate::model::scope::Tier;
 use crate::model::statement::ProposalId;
@@ -200,10 +201,7 @@ fn describe_outcome(promotion: &Promotion, outcome: &PromotionOutcome) -> String
             promotion.from,
             plain(why)
         ),
-        PromotionOutcome::Void { differences } => {
-            let changes: Vec<String> = differences.iter().map(|it| it.explanation()).collect();
-            format!("void: {}", changes.join("; "))
-        }
+        PromotionOutcome::Void { differences } => explain_void(differences),
         other => other.as_str().to_owned(),
     }
 }

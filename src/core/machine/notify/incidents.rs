@@ -163,7 +163,11 @@ pub(crate) fn approval_action(
             each.collect::<Vec<_>>().join("; ")
         }
     };
-    Some((format!("approve the failover, which waits for {needs}"), Some(command)))
+    let what = match waiting[..] {
+        [only] => format!("{} to {}", only.scope, only.to),
+        _ => format!("{} scopes away from {from}", waiting.len()),
+    };
+    Some((format!("approve the failover of {what}, which waits for {needs}"), Some(command)))
 }
 
 /// Returns the open failovers of an incident.

@@ -70,7 +70,10 @@ fn removing_an_approver_voids_their_promotion() {
     propose_edits(&mut world, "root", gone).unwrap();
     world.approve_rule("ben", 1).unwrap();
     assert_eq!(void_fields(&world, waiting), ["people.ana"]);
-    assert!(matches!(world.approve("eve", waiting), Err(Refusal::Ended { .. })));
+    let refusal = world.approve("eve", waiting).unwrap_err();
+    assert!(matches!(refusal, Refusal::Ended { .. }));
+    let shown = world.machine.with_cause(refusal).explanation();
+    assert!(shown.contains("is no longer allowed to approve"), "{shown}");
 }
 
 #[test]
