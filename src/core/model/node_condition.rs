@@ -45,7 +45,7 @@ impl std::fmt::Display for NodeCondition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
             Self::Restored => "was restored from an older disk and does not vote yet",
-            Self::Behind => "does not keep up with the log",
+            Self::Behind => "does not keep up with the Raft leader",
             Self::Wiped => "has lost its disk",
             Self::Diverged => "has a history that other nodes contradict",
             Self::DiskHung => "has a disk that does not complete its writes",

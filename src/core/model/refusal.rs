@@ -345,10 +345,10 @@ impl Difference {
         match self.field.as_str() {
             "assignment_version" => "the scope has moved since the request".to_owned(),
             "from" => format!("the scope is now in {now}, not in {before}"),
-            "plan" => format!("the move now has other steps (plan {now}, not {before})"),
+            "plan" => "the cluster's configuration or state has changed, so the move now has other steps than those that were approved".to_owned(),
             "loss" => format!("the possible loss was {before}, but has risen and is now {now}"),
             "cluster" => format!(
-                "it was made in the cluster {before}, whose backup was since restored as the cluster {now}"
+                "it was made before the cluster was restored from a backup (cluster id {before}, now {now})"
             ),
             "primary" if before == "gone" => format!("the holder is no longer lost ({now})"),
             field if field.starts_with("people.") => plain(&format!("{field} {}", self.now)),
@@ -499,6 +499,9 @@ impl Refusal {
             Self::SignatureRequired { request } => format!(
                 "{request} needs a signature by an approver's registered SSH key; a certificate alone cannot approve"
             ),
+            Self::ApprovalRequired { change } => {
+                format!("one user cannot {change}; the change must first be requested and approved")
+            }
             Self::BadSignature { request, why } => {
                 format!("the signature for {request} is refused: {}", plain(why))
             }

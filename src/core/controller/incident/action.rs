@@ -181,7 +181,8 @@ fn repair(machine: &Machine, class: &Class) -> Action {
         ),
         Class::ProviderOutage { .. } | Class::ProviderDegradedLocal { .. } => feeds_action(),
         Class::Flapping { .. } | Class::LinkCut { .. } | Class::OneWayLink { .. } => (
-            "check the network between these regions; no scope moves because of it".to_owned(),
+            "check the network between these regions; this fault does not trigger a failover"
+                .to_owned(),
             None,
         ),
         Class::DuplicateWorker { .. } => {

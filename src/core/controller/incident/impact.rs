@@ -41,7 +41,7 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
             "commits would wait for this disk if another node were lost"
         }
         _ if group.cause.is_of_node() || group.is_region_down() => {
-            "one more lost node would stop all scopes"
+            "one more lost node would cost the quorum and stop all scopes"
         }
         _ => return format!("{NO_EFFECT} so far"),
     };
