@@ -42,6 +42,7 @@ mod notifications;
 pub mod notify;
 mod promotions;
 mod reconcile;
+mod refusal_causes;
 mod restore;
 mod roster_changes;
 mod rules;

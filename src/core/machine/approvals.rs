@@ -8,7 +8,7 @@ use crate::model::audit::sentence;
 use crate::model::command::{Approve, CommandResult, Outcome};
 use crate::model::decision::{Decision, PredicateName};
 use crate::model::promotion::{self, BoundFacts, Promotion, PromotionId, State};
-use crate::model::refusal::{Refusal, explain_void};
+use crate::model::refusal::Refusal;
 use crate::model::scope::ScopeId;
 use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role};
@@ -84,17 +84,6 @@ impl Machine {
             promotion.agreed = Some(at);
         });
         context.mark_directives_changed();
-    }
-
-    /// Adds the reason why a promotion is void to a refusal for a user. The audited refusal has only the outcome's name.
-    pub fn with_cause(&self, mut refusal: Refusal) -> Refusal {
-        if let Refusal::Ended { promotion, outcome } = &mut refusal
-            && let Some(State::Ended(promotion::PromotionOutcome::Void { differences })) =
-                self.promotions().get(promotion).map(|it| &it.state)
-        {
-            *outcome = explain_void(differences);
-        }
-        refusal
     }
 
     pub(super) fn require_waiting(&self, promotion: &Promotion) -> Result<(), Refusal> {

@@ -10,6 +10,8 @@ use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role};
 use std::collections::BTreeMap;
 
+pub(super) const NO_REVIEW_DUE: &str = "nobody moved it alone, or it was reviewed";
+
 impl Machine {
     /// Returns the break-glass promotions that a second approver has not reviewed yet.
     pub fn unreviewed_break_glass(&self) -> &BTreeMap<PromotionId, BrokenGlass> {
@@ -88,7 +90,7 @@ impl Machine {
         self.require_signature(context, ProposalId::Promotion(id))?;
         self.require_role(&who, Role::Approver, &promotion.scope, Some(&promotion.to))?;
         let glass = self.unreviewed_break_glass.get(&id);
-        let glass = glass.ok_or_else(|| refusal("nobody moved it alone, or it was reviewed"))?;
+        let glass = glass.ok_or_else(|| refusal(NO_REVIEW_DUE))?;
         if glass.by == who {
             return Err(refusal("whoever moved it alone does not review it"));
         }

@@ -137,7 +137,9 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 until: Some(p.expires_wall),
                 ..make(NoticeEvent::Asked, p.opened, String::new())
             };
-            let request_text = format!("{what} waits for {people} to approve it; reason: {reason}");
+            let request_text = format!(
+                "{what} waits for {people} to approve it; the requester's reason: {reason}"
+            );
             found.push(
                 Notice { summary: request_text, ..waits.clone() }.urgent(Audience::Escalating),
             );

@@ -51,7 +51,20 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     assert!(world.machine.unreviewed_break_glass().is_empty());
     break_glass(&mut world, "ana", second, "again").unwrap();
     assert!(world.machine.promotions()[&second].agreed.is_some());
-    assert!(review(&mut world, "ben", id).unwrap_err().to_string().contains("was reviewed"));
+    let refusal = review(&mut world, "ben", id).unwrap_err();
+    assert!(refusal.to_string().contains("was reviewed"));
+    assert_eq!(
+        world.machine.with_cause(refusal).explanation(),
+        "reviewing P-1: ben has already reviewed it"
+    );
+}
+
+#[test]
+fn ordinary_promotion_needs_no_review() {
+    let mut world = World::at_latest_version(Mode::Approve);
+    let id = world.lose_holder_region();
+    let refusal = review(&mut world, "ben", id).unwrap_err();
+    assert!(world.machine.with_cause(refusal).explanation().contains("did not use break-glass"));
 }
 
 #[test]
