@@ -1,6 +1,6 @@
 //! The reasons for which the state machine refuses a command. Every node computes the same refusal.
 
-use crate::model::decision::Predicate;
+use crate::model::decision::{Predicate, PredicateName};
 use crate::model::membership::MemberChange;
 use crate::model::promotion::{Difference, Kind, PromotionId};
 use crate::model::rules::RuleId;
@@ -326,7 +326,7 @@ pub(crate) fn describe_differences(differences: &[Difference]) -> String {
 }
 
 /// Returns the outcome of a void request for users.
-pub(crate) fn explain_void(differences: &[Difference]) -> String {
+pub fn explain_void(differences: &[Difference]) -> String {
     let changes: Vec<String> = differences.iter().map(Difference::explanation).collect();
     format!("void: {}", changes.join("; "))
 }
@@ -334,6 +334,9 @@ pub(crate) fn explain_void(differences: &[Difference]) -> String {
 fn explain_end(request: impl std::fmt::Display, outcome: &str) -> String {
     match outcome.strip_prefix("void: ") {
         Some(why) => format!("{request} is void, so it must be requested again: {}", plain(why)),
+        None if outcome == "void" => format!(
+            "{request} is void, so it must be requested again; for the cause, run: cryptorun replication history {request}"
+        ),
         None => format!("{request} has already ended: {}", plain(outcome)),
     }
 }
@@ -345,7 +348,7 @@ impl Difference {
         match self.field.as_str() {
             "assignment_version" => "the scope has moved since the request".to_owned(),
             "from" => format!("the scope is now in {now}, not in {before}"),
-            "plan" => "the cluster's configuration or state has changed, so the move now has other steps than those that were approved".to_owned(),
+            "plan" => "an approval covers a fixed list of steps, but the move now has other steps (a dry run lists them)".to_owned(),
             "loss" => format!("the possible loss was {before}, but has risen and is now {now}"),
             "cluster" => format!(
                 "it was made before the cluster was restored from a backup (cluster id {before}, now {now})"
@@ -416,7 +419,13 @@ impl Refusal {
     pub fn explanation(&self) -> String {
         match self {
             Self::Predicates { kind, scope, to, predicates } => {
-                let failing = predicates.iter().filter(|it| it.blocks()).zip(1..);
+                // A request waits for its approvers, so they are a cause only if nothing else is.
+                let (approvers, others): (Vec<_>, Vec<_>) = predicates
+                    .iter()
+                    .filter(|it| it.blocks())
+                    .partition(|it| it.name == PredicateName::People);
+                let failing =
+                    if others.is_empty() { approvers } else { others }.into_iter().zip(1..);
                 let failing: Vec<String> =
                     failing.map(|(it, number)| format!("({number}) {}", it.summary())).collect();
                 let noun = if *kind == Kind::Emergency { " failover" } else { "" };
@@ -430,7 +439,9 @@ impl Refusal {
             }
             Self::AlreadyFounded { id } => format!("the cluster is already initialized, as {id}"),
             Self::Expired { session } => format!("session {session} has expired; open a new one"),
-            Self::AlreadyAsked { promotion } => format!("{promotion} already requests this move"),
+            Self::AlreadyAsked { promotion } => {
+                format!("this move has already been requested, as {promotion}")
+            }
             Self::TailMissing { has, needs } => {
                 format!("the target is at record {has} and must first reach record {needs}")
             }
@@ -452,7 +463,7 @@ impl Refusal {
             }
             Self::RuleWaits { rule } => {
                 format!(
-                    "{rule} is an open request of the same kind as yours, and only one may be open at a time; approve or cancel it first"
+                    "an earlier request for such a change, {rule}, still waits for approval, and only one may wait at a time; approve it, or cancel it with: cryptorun replication cancel {rule}"
                 )
             }
             Self::Barred { session } => {

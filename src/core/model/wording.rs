@@ -26,7 +26,7 @@ const SENTENCES: &[Rewording] = &[
     ("let it end, then ask for a promotion back", "wait until it has ended, then request a move back"),
     ("ask for a promotion back", "request a move back"),
     ("breaking the glass for {}", "break-glass approval of {0}"),
-    ("a switchover can wait: its holder answers", "it is only for outages, and this is a planned switchover from a working region; wait for the normal approvals"),
+    ("a switchover can wait: its holder answers", "break-glass is only for outages, and this request is a planned switchover from a working region; wait for the normal approvals"),
     ("nobody has looked at {} yet, which {} moved alone at {}: cryptorun {}", "it is blocked until the previous use of break-glass ({0}, by {1} at {2}) has been reviewed: cryptorun {3}"),
     ("nobody moved it alone, or it was reviewed", "it is not among the break-glass promotions that wait for a review"),
     ("whoever moved it alone does not review it", "you made this break-glass promotion yourself, so another user must review it"),
@@ -35,9 +35,10 @@ const SENTENCES: &[Rewording] = &[
     ("{} has nowhere to go: {}", "no region can take {0}: {1}"),
     ("a live lease of the one who hands over", "a live lease of the calling session"),
     ("a lease of the one who releases", "a lease of the calling session"),
+    ("nothing would change", "the submitted values equal the current ones, so nothing would change"),
     ("one is named twice", "a region is listed twice"),
     ("nothing was cut off", "the scope has no forks"),
-    ("the forks are {} now, and {} was looked at: look again", "the writes to merge are not those that the dry run showed: their checksum is {0}, but the request has {1}; repeat the dry run and use its checksum"),
+    ("the forks are {} now, and {} was looked at: look again", "they differ from those that your dry run showed (checksum {1}, now {0}); repeat the dry run and use its checksum"),
     ("{} asked for it at {}: its holder is at it", "it is already in progress, as {0} requested at {1}; wait until it has ended"),
     ("{} is at it since {}", "{0} has been working on it since {1}, and only one user can claim it"),
     ("was decided before", "it has already been decided"),
@@ -83,6 +84,20 @@ const SENTENCES: &[Rewording] = &[
     ("{} rows of forks contradict what leads", "{0} rows of forks contradict the holder's data"),
 ];
 
+/// The subjects of refusals, as the operations that were refused.
+const OPERATIONS: &[Rewording] = &[
+    ("configuration", "change the configuration"),
+    ("roster", "change the roster of approvers' keys"),
+    ("draining {}", "drain {0}"),
+    ("restoring {}", "end the drain of {0}"),
+    ("moving {} at {}", "schedule a move of {0} for {1}"),
+    ("reconciling {}", "merge the forks of {0}"),
+    ("reviewing {}", "review the use of break-glass in {0}"),
+    ("review {}", "claim or decide review {0}"),
+    ("signing {}", "sign {0}"),
+    ("breaking the glass for {}", "approve {0} alone (break-glass)"),
+];
+
 /// Whole refusals of invalid values.
 #[rustfmt::skip]
 const INVALID_VALUES: &[Rewording] = &[
@@ -97,17 +112,17 @@ const INVALID_VALUES: &[Rewording] = &[
     ("roster: a recovery is taken from a worker only while a restore waits", "a worker's copy of the roster contains a key recovery, which the cluster accepts only while a restore waits for approval"),
     ("roster: an offered entry is from a request that was not applied", "a worker's copy of the roster is rejected, because it contains a change that this cluster did not apply"),
     ("roster: it needs the keys of {} approvers, an admin among them, and has {}; each runs: {}", "signed approvals cannot be turned on until {0} approvers, including an admin, have registered a key ({1} so far). Each approver must run: {2}"),
-    ("roster: only a new cluster begins with one key; run: {}", "this request would turn on signed approvals with only your key, which only `cryptorun cluster init` may do; to turn them on with the keys of all approvers, run: {0}"),
-    ("roster: {} of the {} approvers that a request needs would have a key; first add the successor {}", "future requests need {1} approvers with a signing key, but this change would leave {0}; first add another approver {2}"),
+    ("roster: only a new cluster begins with one key; run: {}", "cannot turn on signed approvals with your key alone, because the cluster is already in use; to turn them on with the keys of all approvers, run: {0}"),
+    ("roster: {} of the {} approvers that a request needs would have a key; first add the successor {}", "this change would leave too few approvers with a signing key ({0}, but requests need {1}); first add another approver {2}"),
     ("roster: no admin would have a key; first add the successor {}", "this change would leave no admin with a key; first add another admin {0}"),
     ("roster: another admin must suspend you", "users cannot suspend themselves; ask another admin"),
     ("roster: the settings have changed", "the roster's settings have changed since this request was made; request the change again"),
     ("members: without signed approvals, an admin changes them directly", "signed approvals are off, so a change of the cluster's nodes needs no request; an admin makes it directly"),
-    ("configuration: {} is assigned to {}; first run: {}", "configuration: {1} cannot be removed from {0} while it holds that scope; first run: {2}"),
-    ("adoption: no worker reports data from another cluster", "cannot attach the data of a previous cluster to this one (adoption), because no running worker reports any; if such data exists, start the worker that stores it and try again"),
+    ("configuration: {} is assigned to {}; first run: {}", "cannot remove {1} from the members of {0} while it holds that scope; first run: {2}"),
+    ("adoption: no worker reports data from another cluster", "there is no data to adopt: no running worker stores data that another cluster wrote; if a stopped worker does, start it and try again"),
     ("node {}: is {}'s", "node id {0} belongs to {1}, so it cannot be given to a node in another region; choose an unused id"),
     ("region {}: is not configured", "the region {0} is not in the cluster's configuration"),
-    ("driver {}: is not configured", "the cluster's configuration has no receiver of notifications (driver) named `{0}`"),
+    ("driver {}: is not configured", "the cluster's configuration has no notification or traffic driver named `{0}`"),
     ("draining {}: it is not configured", "cannot drain {0}: no such region is configured"),
     ("draining {}: it is drained until {}", "{0} is already drained, until {1}"),
     ("draining {}: {} is not between 1 ms and {}", "cannot drain {0} for {1}: a drain lasts from 1 ms to {2}"),
@@ -122,13 +137,16 @@ const INVALID_VALUES: &[Rewording] = &[
 /// Unmet conditions that an observed and a required value alone do not explain.
 #[rustfmt::skip]
 const UNMET_CONDITIONS: &[Rewording] = &[
-    ("primary is gone {}, needs gone > {}", "the current writer must be down for more than {1}, and so far it is only {0}"),
-    ("primary is gone {}, needs gone or idle > {}", "the current writer must be down for more than {1}, and so far it is only {0}"),
-    ("primary is not lost, needs gone > {}", "the current writer must be down for more than {0}, but the cluster does not see it as down"),
-    ("primary is not lost, needs gone or idle > {}", "the current writer must be down or stalled for more than {0}, but the cluster sees neither"),
-    ("primary is does not answer, needs answers", "the current writer must take part in a switchover, but it does not respond (if it stays down, use a failover)"),
+    ("primary is gone {}, needs gone > {}", "the current holder must be down for more than {1}, and so far it is only {0}"),
+    ("primary is gone {}, needs gone or idle > {}", "the current holder must be down for more than {1}, and so far it is only {0}"),
+    ("primary is not lost, needs gone > {}", "the current holder must be down for more than {0}, but the cluster does not see it as down"),
+    ("primary is not lost, needs gone or idle > {}", "the current holder must be down or stalled for more than {0}, but the cluster sees neither"),
+    ("primary is does not answer, needs answers", "the current holder must take part in a switchover, but it does not respond (if it stays down, use a failover)"),
     ("candidate is no live worker, needs a worker renewed within {}", "the target region must have a running worker, but none has reported in the last {0}"),
-    ("age is {}, needs > {}, or behind ≥ {} or unknown", "an emergency is allowed only if the target's data is over {1} old (it is {0}) or lacks at least {2} of writes (it lacks less), so only an ordinary failover applies"),
+    ("age is {}, needs > {}, or behind ≥ {} or unknown", "the target's data is recent enough ({0} old) for an ordinary failover, so request that instead: an emergency failover accepts the loss of data, and is reserved for a copy that is over {1} old or at least {2} behind"),
+    ("lease is live, {} left, needs over", "the current holder's lease must have expired, but it is valid for another {0}"),
+    ("checks is unknown, needs none fails", "the target's data must pass its checks, but the target has reported no results"),
+    ("clock is unknown, needs {}", "the target's clock offset must be {0}, but it has not been measured"),
 ];
 
 /// Returns a sentence for an unmet condition, if it needs one.
@@ -138,8 +156,12 @@ pub(crate) fn plain_unmet_condition(stored: &str) -> Option<String> {
 
 /// Returns the refusal of an invalid value in plain words.
 pub(crate) fn plain_invalid(what: &str, why: &str) -> String {
-    reword(INVALID_VALUES, &format!("{what}: {why}"))
-        .unwrap_or_else(|| format!("{}: {}", plain(what), plain(why)))
+    reword(INVALID_VALUES, &format!("{what}: {why}")).unwrap_or_else(|| {
+        match reword(OPERATIONS, what) {
+            Some(operation) => format!("cannot {operation}: {}", plain(why)),
+            None => format!("{}: {}", plain(what), plain(why)),
+        }
+    })
 }
 
 /// Returns a stored sentence, or a list of them, in plain words. Any other text is returned unchanged.
@@ -266,6 +288,15 @@ mod tests {
                 "{text} → {shown}"
             );
         }
+    }
+
+    #[test]
+    fn a_refusal_names_the_refused_operation() {
+        assert_eq!(
+            plain_invalid("restoring a", "it is not drained"),
+            "cannot end the drain of a: it is not drained"
+        );
+        assert_eq!(plain_invalid("reason", "is too long"), "reason: is too long");
     }
 
     #[test]

@@ -8,6 +8,7 @@ use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::model::promotion::{
     Kind, Promotion, PromotionOutcome, State, StepRecord, StepState,
 };
+use cryptorun_core::model::refusal::explain_void;
 use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::PromotionStatus;
@@ -123,10 +124,7 @@ fn describe_outcome(p: &Promotion, outcome: &PromotionOutcome) -> String {
         PromotionOutcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
         PromotionOutcome::Cancelled { by } => format!("cancelled by {by}"),
         PromotionOutcome::Expired => "expired: not approved in time".to_owned(),
-        PromotionOutcome::Void { differences } => {
-            let changed = differences.iter().map(|d| d.explanation()).collect::<Vec<_>>();
-            format!("void: {}", changed.join("; "))
-        }
+        PromotionOutcome::Void { differences } => explain_void(differences),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::LocalView;
 use super::group::{Cause, Group, is_link};
+use super::impact::silent_venues;
 use crate::controller::effects::{Effect, EffectKind};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, Class};
@@ -10,7 +11,6 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
 use crate::types::region::RegionName;
 use crate::types::text::{and_list, comma_list};
-use std::collections::BTreeSet;
 
 pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) -> String {
     let subject = &group.subject;
@@ -134,9 +134,7 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
         EffectKind::NoWriter => format!("{holder} has stopped writing {id}"),
         EffectKind::Withheld => format!("the clock in {holder} is not trusted yet"),
         EffectKind::NoTrades(_) => {
-            let silent =
-                group.effects.iter().filter(|it| matches!(it.kind, EffectKind::NoTrades(_)));
-            let venues: BTreeSet<&str> = silent.filter_map(|it| it.kind.place()).collect();
+            let (venues, _) = silent_venues(&group.effects);
             format!("no region receives data from {}", and_list(venues))
         }
         EffectKind::StalePairs(venue) => format!("many pairs of {venue} have no fresh data"),

@@ -15,6 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 const NAMED_SCOPES_MAX: usize = 6;
 const NO_EFFECT: &str = "this fault has no known effect on readers";
 
+/// Returns the venues that no region receives, and the scopes that lack their trades.
+pub(super) fn silent_venues<'a>(
+    effects: &'a [Effect<'_>],
+) -> (BTreeSet<&'a String>, Vec<&'a Scope>) {
+    let silent = effects.iter().filter_map(|it| match &it.kind {
+        EffectKind::NoTrades(venue) => Some((venue, it.scope)),
+        _ => None,
+    });
+    silent.unzip()
+}
+
 pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> String {
     let impact = Impact { machine, effects: &group.effects, now };
     let parts =
@@ -108,11 +119,7 @@ impl<'a> Impact<'a> {
     }
 
     fn missing_market(&self) -> Vec<String> {
-        let silent = self.effects.iter().filter_map(|it| match &it.kind {
-            EffectKind::NoTrades(venue) => Some((venue, it.scope)),
-            _ => None,
-        });
-        let (venues, scopes): (BTreeSet<&String>, Vec<&Scope>) = silent.unzip();
+        let (venues, scopes) = silent_venues(self.effects);
         let is_old = |scope: &Scope| {
             let mut all = self.effects.iter().filter(|it| it.scope.id == scope.id);
             all.any(|it| matches!(it.kind, EffectKind::OldCopy(_) | EffectKind::NoWriter))

@@ -55,7 +55,7 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     assert!(refusal.to_string().contains("was reviewed"));
     assert_eq!(
         world.machine.with_cause(refusal).explanation(),
-        "reviewing P-1: ben has already reviewed it"
+        "cannot review the use of break-glass in P-1: ben has already reviewed it"
     );
 }
 
