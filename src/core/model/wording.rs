@@ -112,7 +112,7 @@ const INVALID_VALUES: &[Rewording] = &[
     ("roster: a recovery is taken from a worker only while a restore waits", "a worker's copy of the roster contains a key recovery, which the cluster accepts only while a restore waits for approval"),
     ("roster: an offered entry is from a request that was not applied", "a worker's copy of the roster is rejected, because it contains a change that this cluster did not apply"),
     ("roster: it needs the keys of {} approvers, an admin among them, and has {}; each runs: {}", "signed approvals cannot be turned on until {0} approvers, including an admin, have registered a key ({1} so far). Each approver must run: {2}"),
-    ("roster: only a new cluster begins with one key; run: {}", "cannot turn on signed approvals with your key alone, because the cluster is already in use; to turn them on with the keys of all approvers, run: {0}"),
+    ("roster: only a new cluster begins with one key; run: {}", "cannot turn on signed approvals with your key alone, because that would lock out the other approvers; to turn them on with the keys of all approvers, run: {0}"),
     ("roster: {} of the {} approvers that a request needs would have a key; first add the successor {}", "this change would leave too few approvers with a signing key ({0}, but requests need {1}); first add another approver {2}"),
     ("roster: no admin would have a key; first add the successor {}", "this change would leave no admin with a key; first add another admin {0}"),
     ("roster: another admin must suspend you", "users cannot suspend themselves; ask another admin"),
