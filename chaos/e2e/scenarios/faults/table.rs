@@ -34,6 +34,8 @@ const SHORT_STALL: Millis = Millis::secs(40);
 const LONG_FAULT_MS: u64 = 170_000;
 const SHORT_FAULT_MS: u64 = 70_000;
 const MAINTENANCE_MS: u64 = 100_000;
+/// A fault duration that exceeds the age from which the proof of a pair's candles is overdue.
+const UNPROVEN_PAIR_DURATION: Millis = Millis::secs(150);
 const COVERAGE_COMMAND: Indicator = Command(&["data", "coverage"]);
 
 pub fn table() -> Vec<Fault> {
@@ -196,6 +198,12 @@ fn warm_tier_faults() -> Vec<Fault> {
         [Check::Recompute, Check::Cache, Check::Anomaly].map(CheckFails),
         ["recompute", "cache", "anomaly"].map(ErrorCount),
     ];
+    // The other pair keeps trading, so the scope's lag stays within its target.
+    let ms = UNPROVEN_PAIR_DURATION.0;
+    let unproven = [
+        VenueFault::Block { venue: Kraken, status: 503, ms, region: None, rest_only: true },
+        pair_fault(Kraken, "ETH/USD", PairFault::SilentTrades, ms),
+    ];
     vec![
         Fault::new("edited replica, then a switchover to it", warm::edit_and_switch_over)
             .expecting_indicators(of(&[CheckFails(Check::Structure), ErrorCount("corrupt")]))
@@ -228,6 +236,13 @@ fn warm_tier_faults() -> Vec<Fault> {
         }),
         Fault::new("cold holder stopped for ten minutes", stop_holder).expecting_indicators(
             ExpectedIndicators { fire_timeout: Millis::mins(12), is_slow: true, ..cold_lag },
+        ),
+        Fault::at_venue("one pair cannot be proven", unproven).expecting_indicators(
+            ExpectedIndicators {
+                fire_timeout: UNPROVEN_PAIR_DURATION,
+                is_slow: true,
+                ..of(&[Slo(Objective::FreshPairs)])
+            },
         ),
         Fault::new("same wrong prices in every copy", warm::forge_candle_everywhere)
             .healed_by(warm::restore_candle_everywhere)
