@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::feed::FeedEvent;
 use super::intake::{FetchKind, Intake, IntakeAction};
@@ -31,7 +31,7 @@ impl NextConnection {
         to: VenueAddress,
         intake: Intake,
     ) -> Result<Self, CloseReason> {
-        sleep(connector.reserve_attempt()).await;
+        connector.admit_attempt().await;
         let socket = Socket::connect(&connector, &to).await?;
         let listening = Self { socket, intake, trades: Vec::new() }.listen(&connector);
         timeout(READY_TIMEOUT, listening).await.unwrap_or(Err(CloseReason::ReplacementTimedOut))

@@ -97,13 +97,16 @@ impl VenueSession {
         };
         let (mut failures, mut at_least) = (0, Duration::ZERO);
         loop {
-            let clock = Arc::clone(&self.connector.clock);
-            let wait = self.connector.reserve_attempt();
-            let wait = wait.max(backoff(failures, &*self.random)).max(at_least);
-            if self.wait_disconnected(sleep(wait), &stop).await.is_none() {
+            let connector = self.connector.clone();
+            let wait = backoff(failures, &*self.random).max(at_least);
+            let admitted = async {
+                sleep(wait).await;
+                connector.admit_attempt().await;
+            };
+            if self.wait_disconnected(admitted, &stop).await.is_none() {
                 return;
             }
-            let begun = clock.boot();
+            let begun = connector.clock.boot();
             let end = self.connect_and_run(&address, &stop).await;
             let cause = match (&end, self.connector.rest.last_error()) {
                 (CloseReason::Broken(EndReason::NoInstruments), Some(rest)) => {
@@ -118,7 +121,7 @@ impl VenueSession {
                 CloseReason::Refused { retry_after, .. } => retry_after.unwrap_or_default(),
                 _ => Duration::ZERO,
             };
-            let lived = clock.boot() - begun;
+            let lived = connector.clock.boot() - begun;
             failures = if lived >= STABLE_CONNECTION_AGE { 0 } else { failures + 1 };
             tracing::warn!(
                 venue = venue.as_str(),

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, SinkExt, StreamExt};
 use hyper::header::{self, HeaderValue};
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
@@ -71,10 +71,23 @@ impl Connector {
         Now { boot: self.clock.boot(), wall: self.clock.wall() }
     }
 
-    /// Reserves a connection attempt, and returns how long to wait before making it.
-    pub fn reserve_attempt(&self) -> Duration {
-        let mut budget = self.connect_budget.lock().unwrap_or_else(PoisonError::into_inner);
-        budget.take(self.clock.boot())
+    /// Waits until the venue's limit allows a connection attempt, and counts one.
+    ///
+    /// Attempts are not reserved ahead: after a backoff or a stall of the process, they would all be due together.
+    pub async fn admit_attempt(&self) {
+        loop {
+            let wait = {
+                let mut budget = self.connect_budget.lock().unwrap_or_else(PoisonError::into_inner);
+                let now = self.clock.boot();
+                let wait = budget.available_in(now, 1);
+                if wait.is_zero() {
+                    budget.take(now);
+                    return;
+                }
+                wait
+            };
+            sleep(wait).await;
+        }
     }
 }
 

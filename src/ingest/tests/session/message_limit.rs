@@ -1,4 +1,4 @@
-//! Tests that the connections to Coinbase together keep to its limit of eight messages a second.
+//! Tests that the connections to Coinbase together keep to its limits of messages and connection attempts.
 
 use super::{MockConnection, start_session};
 use crate::model::VenueId;
@@ -7,7 +7,7 @@ use crate::test_util::symbol;
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::io::DuplexStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, sleep};
 use tokio_tungstenite::accept_async;
@@ -87,4 +87,23 @@ async fn change_on_every_connection_stays_within_the_limit_of_the_address() {
     assert_eq!(count("subscribe", "heartbeats"), CONNECTIONS, "no connection is opened twice");
     assert_eq!(count("subscribe", "market_trades"), CONNECTIONS);
     assert_eq!(count("unsubscribe", "market_trades"), CONNECTIONS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_do_not_all_return_at_the_end_of_a_ban() {
+    let mut venue = start_session(VenueId::Coinbase, None, true);
+    let pair = |n| (symbol(&format!("C{n:03}/USD")), FollowedPair::default());
+    venue.feed.follow((0..CONNECTIONS * PAIRS_PER_CONNECTION).map(pair).collect());
+    let (ban_ends, mut attempts) = (Instant::now() + Duration::from_secs(120), Vec::new());
+    while attempts.len() < 2 * CONNECTIONS {
+        let mut socket = venue.sockets.recv().await.unwrap();
+        attempts.push(Instant::now());
+        assert!(socket.read(&mut [0; 4096]).await.unwrap() > 0);
+        let left = (ban_ends - Instant::now()).as_secs();
+        let refusal = format!("HTTP/1.1 429 Too Many Requests\r\nretry-after: {left}\r\n\r\n");
+        socket.write_all(refusal.as_bytes()).await.unwrap();
+    }
+    let gaps: Vec<Duration> = attempts.windows(2).map(|two| two[1] - two[0]).collect();
+    assert!(gaps.iter().any(|gap| gap.as_secs() > 100), "the ban was ignored: {gaps:?}");
+    assert!(gaps.iter().all(|gap| gap.as_secs() >= 1), "{gaps:?}");
 }

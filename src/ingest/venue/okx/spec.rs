@@ -61,9 +61,9 @@ pub(super) fn capabilities(carried_channel: Channel) -> Capabilities {
         // Testing a quiet connection by resubscribing to a book uses two of the 480 requests an hour that a
         // connection may send.
         probe_after_no_data_for: Duration::from_secs(30),
-        // The venue allows three connection attempts a second per IP address.
+        // The venue allows three connection attempts a second per IP address. Delayed handshakes arrive together.
         connect_every: Duration::from_secs(1),
-        connect_burst: 2,
+        connect_burst: 1,
         message_every: None,
         rest: RestLimits::per_pair(Duration::from_millis(200)),
     }
