@@ -169,7 +169,9 @@ pub enum MemberError {
     #[error("node {id} cannot lead: it {condition}")]
     CannotLead { id: u64, condition: cryptorun_core::model::node_condition::NodeCondition },
     /// The change timed out, but may still take effect.
-    #[error("the membership change was not confirmed; check with: cryptorun cluster status")]
+    #[error(
+        "the change of members or of the leader was not confirmed; check with: cryptorun cluster status"
+    )]
     OutcomeUnknown,
     /// This node is shutting down or its disk failed.
     #[error("this node has stopped")]

@@ -40,6 +40,16 @@ impl Budget {
         self.take_many(now, 1)
     }
 
+    /// Takes one token if one is available, or returns the time until then.
+    pub fn try_take(&mut self, now: BootTime) -> Result<(), Duration> {
+        let wait = self.available_in(now, 1);
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        self.take(now);
+        Ok(())
+    }
+
     /// Returns the time until `cost` tokens are available.
     pub fn available_in(&self, now: BootTime, cost: u32) -> Duration {
         (self.full_at - now).saturating_sub(self.every * self.burst.saturating_sub(cost))

@@ -75,17 +75,11 @@ impl Connector {
     ///
     /// Attempts are not reserved ahead: after a backoff or a stall of the process, they would all be due together.
     pub async fn admit_attempt(&self) {
-        loop {
-            let wait = {
-                let mut budget = self.connect_budget.lock().unwrap_or_else(PoisonError::into_inner);
-                let now = self.clock.boot();
-                let wait = budget.available_in(now, 1);
-                if wait.is_zero() {
-                    budget.take(now);
-                    return;
-                }
-                wait
-            };
+        let try_take = || {
+            let mut budget = self.connect_budget.lock().unwrap_or_else(PoisonError::into_inner);
+            budget.try_take(self.clock.boot())
+        };
+        while let Err(wait) = try_take() {
             sleep(wait).await;
         }
     }
