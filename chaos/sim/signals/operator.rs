@@ -132,7 +132,7 @@ async fn run(api: &Service, line: &str) -> Result<bool, CommandError> {
         | ["replication", "history" | "status", ..] => return Ok(false),
         // Without `--execute`, a drain is only planned.
         ["region", "drain", region] => {
-            let moves = api.drain_status(&first, region, ReadQuery::default()).await?.moves;
+            let moves = api.drain_status(&first, region, None, ReadQuery::default()).await?.moves;
             let stuck = moves.into_iter().find(|it| it.to.is_none() && !it.stays);
             return stuck.map_or(Ok(false), |it| Err(CommandError::Refused(format!("{it:?}"))));
         }

@@ -2,10 +2,18 @@
 
 use super::{ApiCall, Json, JsonResult};
 use axum::extract::Path;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, DrainStatus, RegionFailover};
+use serde::Deserialize;
+
+#[derive(Deserialize)]
+struct DrainQuery {
+    for_ms: Option<u64>,
+}
 
 pub(super) async fn drain_status(region: Path<String>, call: ApiCall) -> JsonResult<DrainStatus> {
-    call.service.drain_status(&call.caller, &region, call.read_options()?).await.map(Json)
+    let span = call.query::<DrainQuery>()?.for_ms.map(Millis);
+    call.service.drain_status(&call.caller, &region, span, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn drain(region: Path<String>, call: ApiCall) -> JsonResult<Accepted> {

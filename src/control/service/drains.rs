@@ -17,6 +17,7 @@ impl Service {
         &self,
         caller: &Caller,
         region: &str,
+        span: Option<Millis>,
         query: ReadQuery,
     ) -> ApiResult<DrainStatus> {
         self.prepare_read(query).await?;
@@ -27,7 +28,10 @@ impl Service {
             let anonymous = OperatorId::from("");
             let by = drain.as_ref().map(|drain| &drain.by).or(caller.operator());
             let moves = drain_plan::plan_moves(machine, &region, by.unwrap_or(&anonymous));
-            Ok(DrainStatus { region, drain, moves })
+            let refusal = span
+                .filter(|_| drain.is_none())
+                .and_then(|span| machine.may_drain(&region, span).err());
+            Ok(DrainStatus { region, drain, moves, refusal: refusal.map(|it| it.explanation()) })
         })
     }
 

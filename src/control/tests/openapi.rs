@@ -93,6 +93,11 @@ const UNIVERSE_PARAMETERS: &[QueryParameter] = &[
     READ_PARAMETERS[0],
     READ_PARAMETERS[1],
 ];
+const DRAIN_PARAMETERS: &[QueryParameter] = &[
+    ("for_ms", false, "check whether a drain of this many milliseconds would be refused"),
+    READ_PARAMETERS[0],
+    READ_PARAMETERS[1],
+];
 const STATEMENT_PARAMETERS: &[QueryParameter] = &[
     ("purpose", false, "`approve` (default), `break_glass` or `review`"),
     READ_PARAMETERS[0],
@@ -153,7 +158,9 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ("get", "/v1/assignment") => read(add_schema::<Assignment>).with_query(&[]),
         ("post", "/v1/sessions/{id}/universe") => change(add_schema::<UniverseChange>),
         ("get", "/v1/regions") => read(list::<wire::RegionStatus>),
-        ("get", "/v1/regions/{region}/drain") => read(add_schema::<wire::DrainStatus>),
+        ("get", "/v1/regions/{region}/drain") => {
+            read(add_schema::<wire::DrainStatus>).with_query(DRAIN_PARAMETERS)
+        }
         ("post", "/v1/regions/{region}/drain") => change(add_schema::<wire::DrainRequest>),
         ("delete", "/v1/regions/{region}/drain") => no_body(),
         ("get", "/v1/regions/{region}/failover") => read(add_schema::<wire::RegionFailover>),
@@ -334,9 +341,8 @@ fn operation(
         .collect();
     parameters.extend(route_schema.query.iter().map(|(name, required, what)| {
         let kind = match *name {
-            "wait_index" | "watch_from" | "from" | "limit" | "directed" | "people" | "venues" => {
-                "integer"
-            }
+            "wait_index" | "watch_from" | "from" | "limit" | "directed" | "people" | "venues"
+            | "for_ms" => "integer",
             _ => "string",
         };
         json!({

@@ -6,11 +6,29 @@ use cryptorun_core::model::record::Request;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
-    Accepted, AuditPage, AuditVerdict, DryRun, Explanation, PauseRequest, Problem, Status,
+    Accepted, AuditPage, AuditVerdict, DrainStatus, DryRun, Explanation, PauseRequest, Problem,
+    Status,
 };
 use std::time::Duration;
 
 const PAUSE: &str = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
+
+#[tokio::test(start_paused = true)]
+async fn dry_runs_report_the_refusal_that_the_request_gets() {
+    let world = World::initialized().await;
+    let drain = "/v1/regions/us-east-1/drain";
+    let plan: DrainStatus = world.get("ana", &format!("{drain}?for_ms=3600000")).await;
+    assert_eq!(plan.refusal, None);
+    let plan: DrainStatus = world.get("ana", &format!("{drain}?for_ms=108000000")).await;
+    let (_, problem) = world.post::<Problem>("ana", drain, r#"{"for_ms":108000000}"#).await;
+    assert_eq!(plan.refusal, Some(problem.detail));
+
+    let body = r#"{"tier":"warm","to":"us-west","reason":"x","dry_run":true}"#;
+    let (_, dry) = world.post::<DryRun>("ana", "/v1/promotions", body).await;
+    let body = body.replace("true", "false");
+    let (_, problem) = world.post::<Problem>("ana", "/v1/promotions", &body).await;
+    assert_eq!(dry.refusal, Some(problem.detail));
+}
 
 #[tokio::test(start_paused = true)]
 async fn dry_run_is_the_default_and_changes_nothing() {

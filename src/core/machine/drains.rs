@@ -33,7 +33,10 @@ impl Machine {
     }
 
     /// Checks that a region may be drained now for the given duration.
-    pub(crate) fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
+    ///
+    /// # Errors
+    /// The region or the duration is invalid, or the drain would leave no quorum.
+    pub fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
         let refuse = |why: String| Err(invalid(format!("draining {region}"), why));
         if !self.regions.contains_key(region) {
             return refuse("it is not configured".to_owned());

@@ -332,13 +332,14 @@ pub fn explain_void(differences: &[Difference]) -> String {
 }
 
 fn explain_end(request: impl std::fmt::Display, outcome: &str) -> String {
-    match outcome.strip_prefix("void: ") {
-        Some(why) => format!("{request} is void, so it must be requested again: {}", plain(why)),
-        None if outcome == "void" => format!(
-            "{request} is void, so it must be requested again; for the cause, run: cryptorun replication history {request}"
-        ),
-        None => format!("{request} has already ended: {}", plain(outcome)),
-    }
+    let cause = match outcome.strip_prefix("void: ") {
+        Some(why) => format!(": {}", plain(why)),
+        None if outcome == "void" => {
+            format!("; for the cause, run: cryptorun replication history {request}")
+        }
+        None => return format!("{request} has already ended: {}", plain(outcome)),
+    };
+    format!("{request} is void, so it must be requested again{cause}")
 }
 
 impl Difference {

@@ -24,4 +24,7 @@ pub struct DrainStatus {
     pub drain: Option<Drain>,
     /// The scopes that the region holds now, and the target of each.
     pub moves: Vec<Move>,
+    /// The reason why a new drain of `for_ms` would be refused, if it would.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }

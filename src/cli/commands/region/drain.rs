@@ -1,6 +1,6 @@
 //! `region drain`: previews or requests a drain, and can wait until the region is empty.
 
-use super::{drain_api_path, fetch, is_region_drained, poll_until, unmovable_scopes_note};
+use super::{drain_api_path, is_region_drained, poll_until, unmovable_scopes_note};
 use crate::commands::replication::rules;
 use crate::commands::signing::{check_key, sign_rule};
 use crate::{CommandResult, Context, Exit};
@@ -34,23 +34,24 @@ pub struct Drain {
 }
 
 pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
-    let before = fetch(&args.region, context).await?;
+    let for_ms = Millis::from(args.span).0;
+    let path = format!("{}?for_ms={for_ms}", drain_api_path(&args.region));
+    let before: DrainStatus = context.client.get(&path).await?;
     if !args.execute {
         context.show(&before, |status, _| format_plan(status, args.span))?;
-        let stuck = before.moves.iter().any(|it| it.to.is_none() && !it.stays);
         return Ok(match (&before.drain, is_region_drained(&before)) {
             (Some(_), true) => Exit::Done,
             (Some(_), false) => Exit::Pending,
-            (None, _) if stuck => Exit::Refused,
+            (None, _) if refusal(&before).is_some() => Exit::Refused,
             (None, _) => Exit::Done,
         });
     }
     let is_signed = check_key(context).await?;
     let reason = context.optional_reason(args.reason);
-    let body = DrainRequest { for_ms: Millis::from(args.span).0, reason };
+    let body = DrainRequest { for_ms, reason };
     let mut accepted = context.post(&drain_api_path(&before.region), &body).await?;
     if is_signed {
-        let change = RuleDiff::Drain { region: before.region.clone(), span: Millis(body.for_ms) };
+        let change = RuleDiff::Drain { region: before.region.clone(), span: Millis(for_ms) };
         accepted = sign_rule(accepted, change, context).await?;
     }
     let (id, people_missing) = rules::id_and_missing_approvals(&accepted)?;
@@ -85,6 +86,12 @@ pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
+/// Returns why a new drain would be refused, if it would.
+fn refusal(status: &DrainStatus) -> Option<&str> {
+    let is_stuck = status.moves.iter().any(|it| it.to.is_none() && !it.stays);
+    status.refusal.as_deref().or(is_stuck.then_some("each scope that must move needs a target"))
+}
+
 /// Describes the current drain, or the moves that a new drain would make.
 fn format_plan(status: &DrainStatus, span: Duration) -> String {
     let region = &status.region;
@@ -112,9 +119,10 @@ fn format_plan(status: &DrainStatus, span: Duration) -> String {
             (None, false) => format!("  {scope} has no target: {why}\n"),
         });
     }
-    text.push_str(&match &status.drain {
-        Some(_) => format!("to end the drain:  cryptorun region restore {region}\n"),
-        None => format!(
+    text.push_str(&match (&status.drain, refusal(status)) {
+        (Some(_), _) => format!("to end the drain:  cryptorun region restore {region}\n"),
+        (None, Some(refusal)) => format!("would be refused: {refusal}\n"),
+        (None, None) => format!(
             "to do it:  cryptorun region drain {region} --for {} --execute --reason \"…\"\n",
             show_duration(span)
         ),

@@ -135,7 +135,7 @@ async fn check_residency(args: &PromotionArgs, context: &Context) -> Result<(), 
         kind: format!("https://cryptorun.dev/problems/{}", refusal.kind()),
         title: "Residency".to_owned(),
         status: 409,
-        detail: refusal.to_string(),
+        detail: refusal.explanation(),
         ..Problem::default()
     })))
 }
