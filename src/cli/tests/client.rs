@@ -159,7 +159,7 @@ async fn refusal_is_reported_even_if_its_response_was_lost() {
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(
         (ran.exit, ran.err.as_str()),
-        (Exit::Refused, "refused: P-2 asks for the same already\n")
+        (Exit::Refused, "refused: this move has already been requested, as P-2\n")
     );
 }
 
