@@ -7,7 +7,7 @@ mod manual;
 mod roles;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use cryptorun_admin::{backup, deploy, pki, settings_files, start, users};
+use cryptorun_admin::{backup, deploy, pki, settings_files, start, users, venue};
 use cryptorun_cli::Host;
 use cryptorun_core::wire::Versions;
 use std::process::ExitCode;
@@ -46,6 +46,8 @@ enum Command {
     Backup(Box<backup::BackupArgs>),
     /// Describe a deployment in one file and render its settings and certificates
     Deploy(deploy::DeployArgs),
+    /// Test the built-in assumptions about a venue, without a cluster
+    Venue(Box<venue::VenueArgs>),
     /// Issue, renew, revoke and check certificates
     Pki(pki::PkiArgs),
     /// Run a control-plane node
@@ -92,6 +94,7 @@ fn run(command: Command) -> ExitCode {
         Command::Deploy(args) => deploy::run(&args),
         Command::User(args) => users::run(*args).into(),
         Command::Manual(args) => manual::run(&args, Program::command()),
+        Command::Venue(args) => venue::run(&args).into(),
         Command::Pki(args) => pki::run(&args),
         Command::Client(verb) => {
             let host = Host {

@@ -23,7 +23,7 @@ use cryptorun_worker::ingest::region_updates::{RegionUpdate, UPDATES_MAX, Update
 use cryptorun_worker::ingest::sequence::{FollowedPairs, ResumePoints};
 use cryptorun_worker::ingest::session::Feed;
 use cryptorun_worker::ingest::settings::VenueSettings;
-use cryptorun_worker::ingest::stream::Stream;
+use cryptorun_worker::ingest::stream::{ConfirmationTiming, LIST_LAG_US, Stream};
 use cryptorun_worker::ingest::venue::{Channel, TradePage, VenueAdapter};
 use cryptorun_worker::tiers::venues::{OpenedVenue, Venues};
 use std::collections::BTreeMap;
@@ -219,7 +219,9 @@ impl Connection {
             }
             let mut requests = Vec::new();
             stream.request_missing_trades(now, self.adapter.as_ref(), &mut requests);
-            if let Some((priority, _)) = stream.confirmation_due(now, now_us) {
+            if let Some((priority, _)) =
+                stream.confirmation_due(now, ConfirmationTiming::at(now_us))
+            {
                 stream.request_latest_trades(priority, self.adapter.as_ref(), &mut requests);
             }
             // Loop, because a page of history that fills only part of a gap causes a request for the next page.
@@ -243,7 +245,13 @@ impl Connection {
                     (FetchKind::Trades, Err(_)) => stream.on_gap_page_failed(now),
                     (_, Ok(ids)) => {
                         let latest = ids.last().map(|id| IdSet::span(id, id)).unwrap_or_default();
-                        stream.on_latest_trades(now, page(&latest), now_us, true, out);
+                        stream.on_latest_trades(
+                            now,
+                            page(&latest),
+                            now_us - LIST_LAG_US,
+                            true,
+                            out,
+                        );
                     }
                     (_, Err(_)) => stream.confirmation_failed(now),
                 }

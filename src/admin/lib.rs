@@ -1,5 +1,5 @@
 //! The commands that work on a host's own files: deployment bundles, certificates, invitations, backups and settings checks,
-//! and `start`.
+//! `start`, and `venue check`.
 
 /// Prints a line. Unlike `println!`, it does not panic when the reader has closed the pipe.
 macro_rules! say {
@@ -18,3 +18,4 @@ pub mod process;
 pub mod settings_files;
 pub mod start;
 pub mod users;
+pub mod venue;

@@ -120,9 +120,21 @@ async fn prepare(args: &StartArgs) -> Result<(DataFolder, LocalDeployment), Fail
     let mut file = DeploymentFile::load(&folder, args.simulated)?;
     let port = ports::choose(args.port, file.base_port()).await?;
     file.update(args, port)?;
-    if !args.simulated {
-        venues::check(&file.venue_settings()?, folder.has_data()).await?;
+    let settings = file.venue_settings()?;
+    let lists = match args.simulated {
+        true => Default::default(),
+        false => venues::reach(&settings, folder.has_data()).await?,
+    };
+    for venue in settings.iter().map(|it| it.venue) {
+        let quote = match lists.get(&venue) {
+            Some(pairs) => venue.spec().dollar_quote(pairs.iter()),
+            // An outage must not change the pairs of stored data.
+            None if !args.simulated && folder.has_data() && !args.sets_listing() => None,
+            None => venue.spec().dollar_quotes.first().copied(),
+        };
+        quote.inspect(|quote| file.map_dollars(venue, quote));
     }
+    venues::check_selection(&file, &lists, !folder.has_data() || args.sets_listing())?;
     let deployment = file.save()?;
     deployment.render()?;
     Ok((folder, deployment))

@@ -37,6 +37,16 @@ pub struct FactorInput<'a> {
     /// Returns why a time span without candles of an interval may be missing trades, or `None` if the span is known to
     /// have had no trades. The `bool` argument says whether trade ids link the span to a complete candle next to it.
     pub gap_unproven_reason: &'a dyn Fn(Interval, Range<u64>, bool) -> Option<UnprovenReason>,
+    pub breaks: LastBreaks,
+}
+
+/// The ends of the candles in which a source's last price breaks happened, or zero.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LastBreaks {
+    /// Earlier prices do not exist for the factors.
+    pub confirmed_us: u64,
+    /// Factors that need earlier prices are null.
+    pub undecided_us: u64,
 }
 
 /// Sorted candles of one interval, in which the last price before some time is looked up.
@@ -93,12 +103,15 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let price = to_f64(latest.candle.close);
     let mut reasons = Reasons::default();
     reasons.record("price", Some((Some(price), price_doubt)));
+    let LastBreaks { confirmed_us, undecided_us } = input.breaks;
     let mut change = |name, n: usize| {
+        let end_us = |it: &Reference<'_>| it.candle.candle.open_us + it.candle.interval.micros();
         let change = |earlier: Reference<'_>| {
             let change = ratio(price, to_f64(earlier.candle.candle.close)).map(|it| it - 1.0);
-            (change, price_doubt.max(earlier.unproven_reason))
+            let across = (end_us(&earlier) < undecided_us).then_some(UnprovenReason::PriceBreak);
+            (change, price_doubt.max(earlier.unproven_reason).max(across))
         };
-        reasons.record(name, references[n].map(change))
+        reasons.record(name, references[n].filter(|it| end_us(it) >= confirmed_us).map(change))
     };
     let inputs = references.iter().flatten().map(|it| it.candle).chain(input.hours);
     let mut row = FactorRow {
@@ -126,7 +139,8 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
         wilder_average(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close));
     // Only the close of the first hour is used, so recording may have begun within that hour.
     let all = bars.split_first().and_then(|(first, rest)| {
-        unproven_reason_for_close(first.unproven_reason).max(worst(rest))
+        let across = first.unproven_reason.filter(|it| *it == UnprovenReason::PriceBreak);
+        unproven_reason_for_close(first.unproven_reason).max(across).max(worst(rest))
     });
     let turnover = |day: &[Bar]| {
         let is_estimated = day.iter().any(|it| it.is_quote_volume_estimated);
@@ -230,15 +244,20 @@ impl FactorInput<'_> {
 
     fn bars(&self) -> Vec<Bar> {
         let (mut bars, length) = (Vec::new(), Interval::Hour.micros());
-        for (index, hour) in self.hours.iter().enumerate() {
-            let bar = Bar::of(hour);
+        let LastBreaks { confirmed_us, undecided_us } = self.breaks;
+        let hours =
+            &self.hours[self.hours.partition_point(|it| it.candle.open_us < confirmed_us)..];
+        for (index, hour) in hours.iter().enumerate() {
+            let across = (hour.candle.open_us < undecided_us).then_some(UnprovenReason::PriceBreak);
+            let bar = Bar { unproven_reason: hour.unproven_reason.max(across), ..Bar::of(hour) };
             bars.push(bar);
-            let next = self.hours.get(index + 1);
+            let next = hours.get(index + 1);
             let is_linked = hour.links_gaps() || next.is_some_and(IntervalCandle::links_gaps);
             let next_us = next.map_or(Interval::Hour.floor(self.as_of_us), |it| it.candle.open_us);
             bars.extend((hour.candle.open_us / length + 1..next_us / length).map(|quiet| {
                 let times = quiet * length..(quiet + 1) * length;
-                Bar::flat(bar.close, (self.gap_unproven_reason)(Interval::Hour, times, is_linked))
+                let doubt = (self.gap_unproven_reason)(Interval::Hour, times, is_linked);
+                Bar::flat(bar.close, doubt.max(across.filter(|_| quiet * length < undecided_us)))
             }));
         }
         bars
@@ -294,7 +313,8 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
     (whole > 0.0).then(|| part / whole)
 }
 
-fn to_f64(value: i128) -> f64 {
+/// Converts a number in units of 10^-18.
+pub fn to_f64(value: i128) -> f64 {
     // Dividing out trailing zeros as integers first avoids a rounding error in short decimals: 0.1 stays 0.1.
     match value % 1_000_000_000 {
         0 => (value / 1_000_000_000) as f64 / 1e9,
@@ -333,8 +353,16 @@ mod tests {
         nearby: [NearbyCandles<'a>; 6],
     ) -> FactorRow {
         let gap_unproven_reason = &|_, _, _| None;
-        compute(&FactorInput { as_of_us, hours, earlier_candle: None, nearby, gap_unproven_reason })
-            .unwrap()
+        let (earlier_candle, breaks) = Default::default();
+        compute(&FactorInput {
+            as_of_us,
+            hours,
+            earlier_candle,
+            nearby,
+            gap_unproven_reason,
+            breaks,
+        })
+        .unwrap()
     }
 
     #[test]
@@ -389,6 +417,7 @@ mod tests {
                 earlier_candle: None,
                 nearby: nearby(Interval::Minute, &[]),
                 gap_unproven_reason,
+                breaks: LastBreaks::default(),
             })
             .unwrap()
         };

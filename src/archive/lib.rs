@@ -6,6 +6,8 @@
 //! This crate encodes and decodes; the worker's cold tier stores the results. The layers are [`mod@file`], which knows no
 //! table, then [`tables`], their [`delta`] log, the arithmetic, [`export`] and [`import`].
 
+pub mod break_decisions;
+pub mod breaks;
 pub mod delta;
 pub mod export;
 pub mod factors;

@@ -1,22 +1,30 @@
-//! The venues' own candles: what each venue offers, and what one response proves.
+//! The venues' own candles: what each venue offers, and what one response lists.
 //!
 //! Invariants:
-//!  1. A page has only finished candles, by the venue's clock, and only candles with trades.
-//!  2. A page covers a time only if the response shows that the time has no other candle.
+//!  1. A page has only final candles, and only candles with trades.
+//!  2. A page covers a time without a candle only if there is evidence that it had no trades (`evidence.rs`).
+//!  3. An unusable row costs only its own interval.
+
+mod evidence;
+
+pub(crate) use evidence::{OtherCandles, PageDraft, is_same_volume};
 
 use crate::decimal::parse_wide;
-use crate::history::HistoryError;
+use crate::ids::IdSet;
 use crate::model::{Source, Symbol, VenueId};
 use crate::rest::RestResponse;
 use crate::venue::DecodeError;
 use cryptorun_core::types::time::WallTime;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 pub(crate) const MINUTE_US: u64 = 60_000_000;
 /// The time after its end that a candle may take to include its last trades.
 pub(crate) const SETTLE_US: u64 = 3_000_000;
+/// A list may be this far behind the market. A newer candle is final only if the list continues after it.
+const LATE_MAX_US: u64 = 60 * MINUTE_US;
 
 /// The candles that a venue's REST API has.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +37,8 @@ pub struct CandleOffer {
     pub is_newest_only: bool,
     /// The time after its end from which a candle is final.
     pub settle_us: u64,
+    /// Whether an interval without trades has a row too.
+    pub lists_quiet_intervals: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,13 +51,22 @@ pub struct CandleRequest {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CandlePage {
-    /// The candles within `covers_us`, oldest first.
+    /// The candles within `covered_minutes`, oldest first.
     pub candles: Vec<VenueCandle>,
-    /// The part of the requested times that has no other candle. It may be empty.
-    pub covers_us: Range<u64>,
+    /// The requested minutes since 1970 that have no other candle.
+    pub covered_minutes: IdSet,
     /// The time before which the venue lists no candle of this interval, if that is after the requested start. Trades
     /// may have happened earlier.
     pub offered_from_us: Option<u64>,
+    /// The first requested candle that was left out as unusable.
+    pub unusable: Option<UnusableCandle>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the venue's candle at {at} is unusable: {fault}")]
+pub struct UnusableCandle {
+    pub at: WallTime,
+    pub fault: &'static str,
 }
 
 /// A candle as the venue lists it. Prices and volumes are in units of 10^-18.
@@ -68,13 +87,24 @@ impl CandleOffer {
     pub fn of(venue: VenueId) -> Self {
         venue.spec().candle_offer
     }
+
+    /// Returns the longer interval whose volume shows whether a list of `minutes` lacks a candle.
+    pub fn checking_interval(minutes: u64) -> Option<u64> {
+        [60, 1_440].into_iter().find(|longer| *longer > minutes)
+    }
 }
 
 /// How to request and read candles at a venue.
 pub(crate) struct CandleApi {
     pub path: fn(&Symbol, &CandleRequest) -> String,
-    /// Decodes a response's body, given the venue's time in microseconds.
-    pub decode: fn(&CandleRequest, &[u8], u64) -> Result<CandleList, DecodeError>,
+    /// Splits a response's body into its rows.
+    pub rows: fn(&[u8]) -> Result<Vec<&RawValue>, DecodeError>,
+    /// The unit of a row's first column, which is its time.
+    pub time_unit_us: u64,
+    /// Reads a row's other columns.
+    pub candle: fn(&Row<'_>) -> Result<VenueCandle, DecodeError>,
+    /// The column that is 1 for a finished candle, if the venue has one.
+    pub finished_column: Option<usize>,
 }
 
 impl CandleRequest {
@@ -89,60 +119,129 @@ impl CandleRequest {
     pub(crate) fn floor(&self, at_us: u64) -> u64 {
         at_us - at_us % self.interval_us()
     }
-}
 
-/// All rows of a response, including fillers and unfinished candles.
-pub(crate) struct CandleList {
-    pub rows: Vec<VenueCandle>,
-    /// The times for which the list is complete and final, before the venue's clock is considered.
-    pub complete_us: Range<u64>,
-}
-
-impl CandleList {
-    /// Returns the list of a venue that responds with the newest candles before the requested end. Such a list says
-    /// nothing about the time before its first row: the pair may be older than the venue's archive, or renamed.
-    pub fn ending_at(request: &CandleRequest, rows: Vec<VenueCandle>) -> Self {
-        let first_us = rows.iter().map(|it| it.open_us).min().unwrap_or(u64::MAX);
-        Self { rows, complete_us: first_us..request.times_us.end }
+    /// Adds evidence to the request, as far as one page has room: whole checking intervals, and a later candle.
+    pub(crate) fn widened(&self, offer: &CandleOffer, now_us: u64) -> Self {
+        let (Range { start, end }, one) = (self.times_us.clone(), self.interval_us());
+        let step = CandleOffer::checking_interval(self.minutes).map_or(one, |it| it * MINUTE_US);
+        let (whole_start, whole_end) = (start - start % step, end.next_multiple_of(step));
+        let latest_end = end.max(self.floor(now_us)) + one;
+        let wider = [(whole_start, whole_end + one), (whole_start, whole_end), (start, end + one)];
+        let request = |(start, end): (u64, u64)| Self {
+            minutes: self.minutes,
+            times_us: start..end.min(latest_end),
+        };
+        let fitting = wider.into_iter().map(request).find(|it| it.count() <= offer.page_size);
+        fitting.unwrap_or_else(|| self.clone())
     }
+}
+
+/// The rows of one response, by the start of their interval.
+pub(crate) struct CandleList {
+    pub request: CandleRequest,
+    /// The candles that will not change, including those without trades.
+    pub finished: BTreeMap<u64, VenueCandle>,
+    /// The candles that may still change: the unfinished one, or the last of a list that may be late.
+    pub unfinished: BTreeMap<u64, VenueCandle>,
+    pub unusable: BTreeMap<u64, &'static str>,
+    /// The number of rows without a readable time.
+    pub undated_rows: usize,
+    /// The starts of the first and the last listed interval.
+    pub listed_us: Option<(u64, u64)>,
+    /// The end of the last interval that has settled by the venue's clock.
+    pub settled_us: u64,
+    pub at_us: u64,
 }
 
 pub(crate) fn path(source: &Source, request: &CandleRequest) -> String {
     (source.venue.spec().candle_api.path)(&source.symbol, request)
 }
 
-/// Decodes a response whose time is the venue's. One unusable candle fails the page, which could not cover its time.
-pub(crate) fn decode(
-    venue: VenueId,
-    request: &CandleRequest,
-    response: &RestResponse,
-) -> Result<CandlePage, HistoryError> {
-    let now_us = response.at.0.saturating_mul(1_000);
-    let CandleList { rows: mut candles, complete_us } =
-        (venue.spec().candle_api.decode)(request, &response.body, now_us)?;
-    let settled_us = request.floor(now_us.saturating_sub(CandleOffer::of(venue).settle_us));
-    let end_us = request.times_us.end.min(request.floor(complete_us.end)).min(settled_us);
-    let listed_from_us = request.floor(complete_us.start).min(end_us);
-    let covers_us = listed_from_us.max(request.times_us.start).min(end_us)..end_us;
-    candles.retain(|it| it.volume > 0 && covers_us.contains(&it.open_us));
-    candles.sort_by_key(|it| it.open_us);
-    candles.dedup();
-    let mut previous_us = None;
-    for it in &candles {
-        let fault = match () {
-            () if it.open_us != request.floor(it.open_us) => "it does not begin with an interval",
-            () if previous_us.replace(it.open_us) == Some(it.open_us) => "it is listed twice",
-            () if it.low == 0 || it.low > it.open.min(it.close) => {
-                "its low is not the lowest price"
-            }
-            () if it.high < it.open.max(it.close) => "its high is not the highest price",
-            () if it.taker_buy_volume > Some(it.volume) => "takers bought more than its volume",
-            () => continue,
+impl CandleList {
+    /// Decodes a response whose time is the venue's.
+    pub fn decode(
+        venue: VenueId,
+        request: &CandleRequest,
+        response: &RestResponse,
+    ) -> Result<Self, DecodeError> {
+        let (api, at_us) = (&venue.spec().candle_api, response.at.0.saturating_mul(1_000));
+        let texts = (api.rows)(&response.body)?;
+        let dated = |text: &&'_ RawValue| {
+            let row: Row<'_> = serde_json::from_str(text.get()).ok()?;
+            let open_us = row.integer(0).ok()?.checked_mul(api.time_unit_us)?;
+            let is_finished = api.finished_column.map(|it| row.integer(it).is_ok_and(|it| it == 1));
+            let candle = (api.candle)(&row).ok().map(|it| VenueCandle { open_us, ..it });
+            (open_us <= at_us.saturating_add(LATE_MAX_US)).then_some((open_us, candle, is_finished))
         };
-        return Err(HistoryError::InvalidCandle { at: WallTime(it.open_us / 1_000), fault });
+        let rows: Vec<_> = texts.iter().filter_map(dated).collect();
+        if rows.is_empty() && !texts.is_empty() {
+            return Err(malformed());
+        }
+        let starts = || rows.iter().map(|(open_us, ..)| request.floor(*open_us));
+        let mut list = Self {
+            request: request.clone(),
+            finished: BTreeMap::new(),
+            unfinished: BTreeMap::new(),
+            unusable: BTreeMap::new(),
+            undated_rows: texts.len() - rows.len(),
+            listed_us: starts().min().zip(starts().max()),
+            settled_us: request.floor(at_us.saturating_sub(CandleOffer::of(venue).settle_us)),
+            at_us,
+        };
+        for (open_us, candle, is_finished) in rows {
+            list.add(request.floor(open_us), candle, is_finished);
+        }
+        for start_us in list.unusable.keys() {
+            list.finished.remove(start_us);
+            list.unfinished.remove(start_us);
+        }
+        Ok(list)
     }
-    let offered_from_us = Some(listed_from_us).filter(|from| *from > request.times_us.start);
-    Ok(CandlePage { candles, covers_us, offered_from_us })
+
+    /// Returns the candle of an interval, finished or not.
+    pub fn candle(&self, start_us: u64) -> Option<&VenueCandle> {
+        self.finished.get(&start_us).or(self.unfinished.get(&start_us))
+    }
+
+    fn add(&mut self, start_us: u64, candle: Option<VenueCandle>, is_finished: Option<bool>) {
+        let fault = match &candle {
+            None => Some("its numbers are unreadable"),
+            Some(it) if it.open_us != start_us => Some("it does not begin with an interval"),
+            Some(it) if self.candle(start_us).is_some_and(|other| other != it) => {
+                Some("it is listed twice")
+            }
+            Some(it) => it.contradiction(),
+        };
+        let Some(candle) = candle.filter(|_| fault.is_none()) else {
+            return self.unusable.extend(fault.map(|fault| (start_us, fault)));
+        };
+        let end_us = start_us + self.request.interval_us();
+        let is_continued = self.listed_us.is_some_and(|(_, last_us)| last_us > start_us);
+        let is_finished = is_finished.unwrap_or(is_continued || end_us + LATE_MAX_US <= self.at_us);
+        match is_finished && end_us <= self.settled_us {
+            true => self.finished.insert(start_us, candle),
+            false => self.unfinished.insert(start_us, candle),
+        };
+    }
+}
+
+impl VenueCandle {
+    fn contradiction(&self) -> Option<&'static str> {
+        match () {
+            () if self.volume == 0 && self.trades > Some(0) => Some("it has trades but no volume"),
+            () if self.volume == 0 => None,
+            () if self.low == 0 || self.low > self.open.min(self.close) => {
+                Some("its low is not the lowest price")
+            }
+            () if self.high < self.open.max(self.close) => {
+                Some("its high is not the highest price")
+            }
+            () if self.taker_buy_volume > Some(self.volume) => {
+                Some("takers bought more than its volume")
+            }
+            () => None,
+        }
+    }
 }
 
 /// One candle as a JSON array, whose numbers may be quoted.
@@ -150,15 +249,10 @@ pub(crate) fn decode(
 pub(crate) struct Row<'a>(#[serde(borrow)] Vec<&'a RawValue>);
 
 impl Row<'_> {
-    /// Reads the time from the first column, and open, high, low, close and volume from the given ones.
-    pub fn candle(
-        &self,
-        time_unit_us: u64,
-        columns: [usize; 5],
-    ) -> Result<VenueCandle, DecodeError> {
+    /// Reads open, high, low, close and volume from the given columns.
+    pub fn candle(&self, columns: [usize; 5]) -> Result<VenueCandle, DecodeError> {
         let [open, high, low, close, volume] = columns.map(|column| self.decimal(column));
         Ok(VenueCandle {
-            open_us: self.integer(0)?.checked_mul(time_unit_us).ok_or_else(malformed)?,
             open: open?,
             high: high?,
             low: low?,
@@ -181,7 +275,7 @@ impl Row<'_> {
     }
 }
 
-pub(crate) fn parse_rows(json: &[u8]) -> Result<Vec<Row<'_>>, DecodeError> {
+pub(crate) fn parse_rows(json: &[u8]) -> Result<Vec<&RawValue>, DecodeError> {
     serde_json::from_slice(json).map_err(|source| match source.is_data() {
         true => malformed(),
         false => DecodeError::NotJson { source },

@@ -7,7 +7,7 @@ use super::feed::{FeedEvent, FeedReport};
 use super::history::VenueHistory;
 use super::intake::Intake;
 use super::model::Symbol;
-use super::pace::{Budget, MessageBudget};
+use super::pace::MessageBudget;
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
 use super::rest::RestClient;
 use super::sequence::{FollowedPairs, ResumePoints};
@@ -23,7 +23,7 @@ use futures_util::future::{BoxFuture, select_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -83,13 +83,8 @@ impl Connections {
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<(Self, Feed), UrlError> {
         let capabilities = settings.adapter().capabilities();
-        let (clock, share) = (platform.clock, settings.processes_sharing_ip.max(1));
-        let limits = capabilities.rest.shared_by(share);
-        let rest = RestClient::new(clock.clone(), web, &settings.rest_url, limits)?;
-        let connect_budget =
-            Budget::new(capabilities.connect_every * share, capabilities.connect_burst / share);
-        let (rest, connect_budget) = (Arc::new(rest), Arc::new(Mutex::new(connect_budget)));
-        let connector = Connector { clock, dial, rest, connect_budget };
+        let share = settings.processes_sharing_ip.max(1);
+        let connector = Connector::new(platform.clock, dial, web, settings)?;
         let mut kinds = Vec::new();
         for (url, adapter) in settings.connection_kinds() {
             kinds.push((settings.connects.then_some(VenueAddress::of(&url)?), adapter));
@@ -104,9 +99,13 @@ impl Connections {
         Ok((connections, Feed { report, updates, pairs }))
     }
 
+    pub fn rest(&self) -> Arc<RestClient> {
+        Arc::clone(&self.opener.connector.rest)
+    }
+
     /// Returns a client for the venue's trade history that shares this feed's REST rate limit.
     pub fn history(&self, settings: &VenueSettings) -> VenueHistory {
-        VenueHistory::new(settings.adapter(), Arc::clone(&self.opener.connector.rest))
+        VenueHistory::new(settings.adapter(), self.rest())
     }
 
     /// Runs until `stop` is cancelled or the event receiver is dropped.

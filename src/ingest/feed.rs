@@ -8,11 +8,12 @@ use std::time::Duration;
 use cryptorun_core::model::report::FeedState;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::wire::RestLimit;
 use cryptorun_platform::clock::BootTime;
 use serde::{Deserialize, Serialize};
 
 use super::liquidity::BookLiquidity;
-use super::model::{IdRange, Quote, Source, Symbol, Trade, VenueId};
+use super::model::{IdRange, Instrument, Quote, Source, Symbol, Trade, VenueId};
 use super::sequence::TradeIdAndTime;
 
 /// An event of a feed, in the order of discovery. Each trade is sent once, and a gap is reported before the trade that
@@ -215,6 +216,12 @@ pub struct FeedReport {
     pub rest_paused_until: BootTime,
     /// Why the last REST request failed; cleared when a request succeeds.
     pub rest_error: Option<String>,
+    pub rest_limit: Option<RestLimit>,
+    /// The number of pairs that the venue's tickers prove, and why the tickers are not used.
+    pub proven_in_bulk: u64,
+    pub ticker_problem: Option<String>,
+    /// The last frames of each connection that could not be decoded.
+    pub unreadable_frames: Vec<Arc<UnreadableFrame>>,
     pub connections: u64,
     pub frames: u64,
     pub data_frames: u64,
@@ -231,6 +238,14 @@ pub struct FeedReport {
     pub symbols: BTreeMap<Symbol, SymbolReport>,
     /// The summed counters of the pairs that are no longer followed, so that the feed's totals never decrease.
     pub removed_pairs: SymbolReport,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct UnreadableFrame {
+    pub at: WallTime,
+    pub text: String,
+    /// The pair that the frame names, with the precision at which it was read.
+    pub instrument: Option<Instrument>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -309,6 +324,10 @@ impl FeedReport {
             all.last_error = all.last_error.or_else(|| other.last_error.clone());
             all.rest_error = all.rest_error.or_else(|| other.rest_error.clone());
             all.rest_paused_until = all.rest_paused_until.max(other.rest_paused_until);
+            all.rest_limit = all.rest_limit.or(other.rest_limit);
+            all.proven_in_bulk += other.proven_in_bulk;
+            all.ticker_problem = all.ticker_problem.or_else(|| other.ticker_problem.clone());
+            all.unreadable_frames.extend(other.unreadable_frames.iter().cloned());
             all.delay_us = other.delay_us.or(all.delay_us);
             all.venue_clock = all.venue_clock.max(other.venue_clock);
             all.add_counters(&other);

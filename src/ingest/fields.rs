@@ -1,6 +1,6 @@
 //! Parses a pair's fields from venue messages at the pair's precision. Errors name the pair and the field.
 
-use super::decimal::{SCALE_MAX, count_decimals, parse_fixed};
+use super::decimal::{DecimalError, SCALE_MAX, count_decimals, parse_fixed, parse_wide};
 use super::model::{BookLevel, Instrument, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
 use serde::Deserialize;
@@ -9,6 +9,9 @@ use serde_json::value::RawValue;
 /// The most decimals accepted in a trade's number that exceeds the pair's declared precision. No venue uses a finer
 /// tick size, so a number with more decimals is corrupt.
 const UNDECLARED_SCALE_MAX: u8 = 12;
+
+/// The levels of each side that a snapshot must state exactly.
+const BEST_LEVELS: usize = 10;
 
 pub struct FieldParser<'a> {
     pub channel: Channel,
@@ -42,8 +45,53 @@ impl FieldParser<'_> {
         })
     }
 
-    /// Parses a price level. A zero quantity means that the level is deleted.
-    pub fn level(&self, price: &str, qty: &str) -> Result<BookLevel, DecodeError> {
+    /// Parses a price level and adds it to `side`. A zero quantity means that the level is deleted.
+    ///
+    /// A level with a number that is too large gets an unknown quantity. So does any unusable level deep in a snapshot,
+    /// since reloading the book would meet it again. Other faults fail the message, because they may mean a new tick size.
+    pub fn push_level(
+        &self,
+        side: &mut Vec<BookLevel>,
+        (price, qty): (&str, &str),
+        is_snapshot: bool,
+    ) -> Result<(), DecodeError> {
+        let error = match self.level(price, qty) {
+            Ok(level) => {
+                side.push(level);
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        let is_too_large = matches!(
+            error,
+            DecodeError::InvalidNumber { source: DecimalError::Overflow { .. }, .. }
+        );
+        if !(is_too_large || is_snapshot && side.len() >= BEST_LEVELS) {
+            return Err(error);
+        }
+        let scale = self.instrument.price_scale;
+        let units = || Some((price.parse::<f64>().ok()? * 10_f64.powi(scale.into())) as i64);
+        let near = parse_fixed(price, scale).ok().or_else(units).filter(|it| *it >= 0);
+        let price = near.or(side.last().filter(|_| is_snapshot).map(|it| it.price)).ok_or(error)?;
+        let qty = if parse_wide(qty) == Some(0) { 0 } else { BookLevel::UNKNOWN_QTY };
+        side.push(BookLevel { price, qty });
+        Ok(())
+    }
+
+    /// Parses one side of a book message with [`Self::push_level`].
+    pub fn levels<'t>(
+        &self,
+        texts: impl ExactSizeIterator<Item = (&'t str, &'t str)>,
+        is_snapshot: bool,
+    ) -> Result<Vec<BookLevel>, DecodeError> {
+        let mut side = Vec::with_capacity(texts.len());
+        for text in texts {
+            self.push_level(&mut side, text, is_snapshot)?;
+        }
+        Ok(side)
+    }
+
+    fn level(&self, price: &str, qty: &str) -> Result<BookLevel, DecodeError> {
         let level = BookLevel {
             price: self.number("price", price, self.instrument.price_scale)?,
             qty: self.number("qty", qty, self.instrument.qty_scale)?,
@@ -107,6 +155,11 @@ pub fn parse_array<'a, T: Deserialize<'a>>(
     array: Option<&'a RawValue>,
 ) -> Result<Vec<T>, DecodeError> {
     parse_json(channel, array.map_or("[]", RawValue::get).as_bytes())
+}
+
+/// Deserializes the rows of a list of pairs, and skips those of another shape.
+pub fn readable_rows<'a, T: Deserialize<'a>>(rows: Vec<&'a RawValue>) -> impl Iterator<Item = T> {
+    rows.into_iter().filter_map(|row| serde_json::from_str(row.get()).ok())
 }
 
 /// Deserializes JSON, and attributes any error to `channel`.

@@ -1,11 +1,12 @@
 //! A venue's REST history: the last resort for filling a gap, the authority when regions disagree, and the source of
 //! fetched candles and trades.
 
+mod candle_pages;
 mod walk;
 
 pub use walk::TradeWalk;
 
-use super::candles::{self, CandlePage, CandleRequest};
+use super::candles::{CandlePage, CandleRequest, OtherCandles};
 use super::rest::{Priority, RestClient, RestError};
 use super::tickers::{VenueMarket, read_market};
 use super::venue::{DecodeError, Paging, TradeCursor, TradePage, VenueAdapter};
@@ -15,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::RestLimit;
 
 use super::ids::IdSet;
 use super::model::{IdRange, Source, Symbol, Trade, VenueId};
@@ -56,8 +58,6 @@ pub enum HistoryError {
     /// A trade history that does not use REST, such as a simulated history, is unavailable.
     #[error("{0}")]
     Unavailable(&'static str),
-    #[error("the venue's candle at {at} is unusable: {fault}")]
-    InvalidCandle { at: WallTime, fault: &'static str },
 }
 
 impl HistoryError {
@@ -107,7 +107,7 @@ pub trait TradeHistory: Send + Sync + 'static {
         times_us: RangeInclusive<u64>,
     ) -> Result<ListedTrades, HistoryError>;
 
-    /// Returns the finished candles of one page, with one request.
+    /// Returns the final candles of one page. Intervals without a candle may take three more requests to prove.
     async fn candles(
         &self,
         source: &Source,
@@ -135,6 +135,11 @@ pub trait TradeHistory: Send + Sync + 'static {
         _with_turnover: bool,
     ) -> Result<VenueMarket, HistoryError> {
         Err(HistoryError::Unavailable("this venue has no list of pairs"))
+    }
+
+    /// Returns the pace of requests to a venue, if its refusals have lowered it.
+    fn rest_limit(&self, _venue: VenueId) -> Option<RestLimit> {
+        None
     }
 }
 
@@ -194,12 +199,18 @@ impl TradeHistory for VenueHistories {
             HistoryError::Unavailable("the venue is disabled in this region's worker.yaml");
         self.0.get(&venue).ok_or(disabled)?.market(venue, with_turnover).await
     }
+
+    fn rest_limit(&self, venue: VenueId) -> Option<RestLimit> {
+        self.0.get(&venue)?.rest_limit(venue)
+    }
 }
 
 /// One venue's trade history. It shares the REST rate limit with the feed's gap repair.
 pub struct VenueHistory {
     rest: Arc<RestClient>,
     adapter: Mutex<Adapter>,
+    /// The candles of other intervals that recent pages were compared with, and when they were fetched.
+    other_candles: Mutex<BTreeMap<(Symbol, u64), (WallTime, OtherCandles)>>,
 }
 
 struct Adapter {
@@ -210,7 +221,8 @@ struct Adapter {
 
 impl VenueHistory {
     pub fn new(venue: Box<dyn VenueAdapter>, rest: Arc<RestClient>) -> Self {
-        Self { rest, adapter: Mutex::new(Adapter { venue, loaded_symbols: BTreeSet::new() }) }
+        let adapter = Mutex::new(Adapter { venue, loaded_symbols: BTreeSet::new() });
+        Self { rest, adapter, other_candles: Mutex::default() }
     }
 
     async fn load_instrument(
@@ -249,6 +261,17 @@ impl VenueHistory {
         let symbol = &source.symbol;
         let path = self.adapter().venue.trades_path(symbol, from);
         let path = path.ok_or_else(|| HistoryError::NotListedByTime(source.clone()))?;
+        let body = self.rest.get(priority, symbol.as_str(), &path).await?.body;
+        Ok(self.adapter().venue.decode_trades(symbol, &body)?)
+    }
+
+    async fn latest_trades(
+        &self,
+        symbol: &Symbol,
+        priority: Priority,
+    ) -> Result<TradePage, HistoryError> {
+        self.load_instrument(symbol, priority).await?;
+        let path = self.adapter().venue.latest_trades_path(symbol);
         let body = self.rest.get(priority, symbol.as_str(), &path).await?.body;
         Ok(self.adapter().venue.decode_trades(symbol, &body)?)
     }
@@ -364,7 +387,11 @@ impl TradeHistory for VenueHistory {
                 IdSet::span(first, last)
             }
             (_, Some((_, last))) => IdSet::span(0, last),
-            (_, None) if page.extends_beyond(ids, paging) => IdSet::span(0, ids.last),
+            // An empty page counts only while the venue lists the pair's other trades.
+            (_, None) if page.extends_beyond(ids, paging) => {
+                let latest = self.latest_trades(&source.symbol, Priority::GapRepair).await?;
+                if latest.trades.is_empty() { IdSet::new() } else { IdSet::span(0, ids.last) }
+            }
             (_, None) => IdSet::new(),
         };
         let covered_ids = IdSet::span(ids.first, ids.last).within(&listed);
@@ -379,9 +406,7 @@ impl TradeHistory for VenueHistory {
         request: CandleRequest,
         priority: Priority,
     ) -> Result<CandlePage, HistoryError> {
-        let path = candles::path(source, &request);
-        let response = self.rest.get_dated(priority, source.symbol.as_str(), &path).await?;
-        candles::decode(source.venue, &request, &response)
+        self.candle_page(source, request, priority).await
     }
 
     async fn walk_trades(
@@ -395,11 +420,7 @@ impl TradeHistory for VenueHistory {
         let paging = self.adapter().venue.capabilities().paging;
         let page = match walk.cursor(paging) {
             Some(from) => self.fetch_page(source, from, Priority::Bulk).await?,
-            None => {
-                let path = self.adapter().venue.latest_trades_path(symbol);
-                let body = self.rest.get(Priority::Bulk, symbol.as_str(), &path).await?.body;
-                self.adapter().venue.decode_trades(symbol, &body)?
-            }
+            None => self.latest_trades(symbol, Priority::Bulk).await?,
         };
         if page.unreadable_rows > 0 {
             return Err(HistoryError::UnreadableRows(source.clone()));
@@ -416,5 +437,9 @@ impl TradeHistory for VenueHistory {
         let list = self.rest.cached_listing(path).await?.body;
         let pairs = self.adapter().venue.decode_pairs(&list)?;
         Ok(read_market(&self.rest, venue, (pairs, &list), with_turnover).await)
+    }
+
+    fn rest_limit(&self, _venue: VenueId) -> Option<RestLimit> {
+        self.rest.rest_limit()
     }
 }

@@ -8,12 +8,16 @@
 //!       ↑_________________|_________________|_________|   silence, lost frames, no acknowledgement
 //! ```
 
+mod bulk_proof;
 mod listing;
 mod liveness;
 mod pairs;
 mod requests;
 
+pub use bulk_proof::{BULK_PROOF_PAIRS_MIN, TICKER_LAG_US};
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cryptorun_core::types::time::WallTime;
@@ -21,14 +25,17 @@ use cryptorun_platform::clock::BootTime;
 
 use super::decimal::DecimalError;
 use super::delay::DelayEstimator;
-use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, Via};
+use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, UnreadableFrame, Via};
+use super::lag::LagAllowance;
 use super::model::{Source, Symbol, Trade};
 use super::pace::MessageBudget;
 use super::region_updates::{RegionUpdate, Update};
 use super::rest::{Priority, RestResponse};
 use super::sequence::ResumePoints;
-use super::stream::{Stream, SubscriptionFailure};
+use super::stream::{LIST_LAG_US, Stream, SubscriptionFailure};
+use super::tickers::decode_counts;
 use super::venue::{Capabilities, Channel, DecodeError, VenueAdapter, VenueEvent};
+use bulk_proof::BulkProof;
 use listing::Listing;
 use liveness::Liveness;
 use requests::Requests;
@@ -46,6 +53,13 @@ const PING_EVERY: Duration = Duration::from_secs(5);
 /// A venue timestamp that is more than this far ahead of the local clock does not advance the watermark. One of the two
 /// clocks is wrong, and a wrong watermark would close candles permanently.
 const VENUE_CLOCK_AHEAD_MAX_US: u64 = 10_000_000;
+
+/// A list that is further behind the stream is a fault of its own pair, and does not delay the proof of the others.
+const LIST_LAG_MAX_US: u64 = 60_000_000;
+
+/// The number of unreadable frames that are kept for a report, and the bytes of each.
+const UNREADABLE_FRAMES_MAX: usize = 16;
+const UNREADABLE_FRAME_BYTES_MAX: usize = 256 << 10;
 
 /// The current time: monotonic for measuring durations, and wall clock for comparing with venue timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +118,8 @@ pub enum FetchKind {
     SeriesStart,
     Instrument,
     Book,
+    /// The tickers of all pairs.
+    Tickers,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -131,6 +147,8 @@ pub struct Intake {
     requests: Requests,
     message_budget: MessageBudget,
     liveness: Liveness,
+    bulk: BulkProof,
+    list_lag: LagAllowance,
     /// The latest venue time received on this connection.
     latest_venue_time_us: u64,
     next_ping: BootTime,
@@ -166,6 +184,8 @@ impl Intake {
             requests: Requests::default(),
             message_budget: MessageBudget::default(),
             liveness: Liveness::default(),
+            bulk: BulkProof::default(),
+            list_lag: LagAllowance::new(LIST_LAG_US),
             latest_venue_time_us: 0,
             next_ping: BootTime::default(),
             replace_at: None,
@@ -194,6 +214,7 @@ impl Intake {
         self.listing.connected(now.boot, self.capabilities.streams_instruments);
         self.requests = Requests::default();
         self.liveness.connected(now.boot);
+        self.bulk.is_requested = false;
         self.next_ping = now.boot + PING_EVERY;
         let max_age = self.capabilities.max_connection_age;
         self.replace_at = max_age.map(|age| now.boot + age.saturating_sub(REPLACEMENT_LEAD_TIME));
@@ -236,7 +257,9 @@ impl Intake {
                 own.take_over(now.boot, stream);
             }
         }
-        self.delay = before.delay;
+        (self.delay, self.list_lag) = (before.delay, before.list_lag);
+        let is_requested = std::mem::replace(&mut self.bulk, before.bulk).is_requested;
+        self.bulk.is_requested = is_requested;
         self.report_counters.add_counters(&before.report_counters);
         for trade in overlap_trades {
             if let Some(stream) = self.stream_of(&trade.source) {
@@ -261,6 +284,7 @@ impl Intake {
         self.report_counters.frames += 1;
         let mut events = std::mem::take(&mut self.events);
         if let Err(error) = self.venue.decode(frame, &mut events) {
+            self.keep_unreadable_frame(now, frame, &error);
             self.on_undecodable_frame(now, &error, out);
         }
         let is_data =
@@ -273,6 +297,18 @@ impl Intake {
         if !only_data {
             self.run_due_work(now, out);
         }
+    }
+
+    fn keep_unreadable_frame(&mut self, now: Now, frame: &[u8], error: &DecodeError) {
+        let text = String::from_utf8_lossy(&frame[..frame.len().min(UNREADABLE_FRAME_BYTES_MAX)]);
+        let instrument = error.symbol().and_then(|it| self.streams.get(it)?.instrument().cloned());
+        let frames = &mut self.report_counters.unreadable_frames;
+        frames.push(Arc::new(UnreadableFrame {
+            at: now.wall,
+            text: text.into_owned(),
+            instrument,
+        }));
+        frames.drain(..frames.len().saturating_sub(UNREADABLE_FRAMES_MAX));
     }
 
     /// Handles an undecodable frame by invalidating the books that it may have updated. A lost trade needs no action,
@@ -333,7 +369,12 @@ impl Intake {
                 for trade in trades {
                     self.advance_venue_time(now, trade.at_us);
                     if let Some(stream) = self.streams.get_mut(&trade.source.symbol) {
-                        stream.on_trade(now.boot, trade, out);
+                        stream.on_trade_of_fills(
+                            now.boot,
+                            trade,
+                            self.venue.fills_of_last_trade(),
+                            out,
+                        );
                         stream.request_missing_trades(now.boot, self.venue.as_ref(), out);
                     }
                 }
@@ -449,6 +490,12 @@ impl Intake {
             self.on_fetched_listing(now, fetch, listed, at_us);
             return self.run_due_work(now, out);
         }
+        if fetch.kind == FetchKind::Tickers {
+            let (id, symbols) = (self.capabilities.venue, self.streams.keys());
+            let counts =
+                response.and_then(|it| ok_or_log(fetch, decode_counts(id, &it.body, symbols)));
+            return self.on_tickers(now, counts, at_us, out);
+        }
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let page = || ok_or_log(fetch, venue.decode_trades(symbol, &response?.body));
         match fetch.kind {
@@ -458,7 +505,12 @@ impl Intake {
             },
             FetchKind::LatestTrades => match page() {
                 Some(page) => {
-                    let confirmed = stream.on_latest_trades(now.boot, page, at_us, is_trusted, out);
+                    let lag_us = stream.first_trade_after(&page).map(|it| at_us.saturating_sub(it));
+                    if let Some(lag_us) = lag_us.filter(|it| *it <= LIST_LAG_MAX_US) {
+                        self.list_lag.observe(now.boot, lag_us);
+                    }
+                    let to_us = at_us.saturating_sub(self.list_lag.micros(now.boot));
+                    let confirmed = stream.on_latest_trades(now.boot, page, to_us, is_trusted, out);
                     self.on_confirmation(now, confirmed, at_us);
                 }
                 None => stream.confirmation_failed(now.boot),
@@ -471,7 +523,7 @@ impl Intake {
                     self.liveness.record_lag_behind_rest(now.boot);
                 }
             }
-            FetchKind::Instrument => {}
+            FetchKind::Instrument | FetchKind::Tickers => {}
         }
         self.run_due_work(now, out);
     }
@@ -487,8 +539,12 @@ impl Intake {
             report.liquidity = report.liquidity.filter(|_| books_are_current);
             (symbol.clone(), report)
         };
+        let patience = self.bulk.patience(now.boot);
+        let in_bulk = self.streams.values().filter(|it| it.is_proven_in_bulk(now.boot, patience));
         FeedReport {
             phase: self.phase,
+            proven_in_bulk: in_bulk.count() as u64,
+            ticker_problem: self.bulk.problem.clone(),
             live: self.is_live(now),
             delay_us: self.delay.median_us(),
             venue_clock: self.delay.venue_clock(),

@@ -15,6 +15,7 @@
 
 pub mod book;
 pub mod candles;
+pub mod check;
 pub mod connections;
 pub mod decimal;
 mod delay;
@@ -23,11 +24,13 @@ mod fields;
 pub mod history;
 pub mod ids;
 pub mod intake;
+mod lag;
 pub mod liquidity;
 pub mod model;
 mod next_connection;
 pub mod pace;
 pub mod progress;
+pub mod recording;
 pub mod region_updates;
 pub mod rest;
 pub mod sequence;

@@ -37,7 +37,7 @@ pub struct BookLiquidity {
 pub struct SideDepth {
     /// The sum of price times quantity, including a level exactly on the edge.
     pub sums: [i128; 3],
-    /// Whether every level up to the edge is known.
+    /// Whether every level up to the edge is known, with its quantity.
     pub complete: [bool; 3],
 }
 
@@ -57,14 +57,17 @@ impl SideDepth {
         // Distances and edges are both multiplied by 20 000, which avoids a division.
         let distance = |price: i64| (2 * i128::from(price) - twice_mid) * outwards * BPS_PER_UNIT;
         let edges = BANDS_BPS.map(|bps| twice_mid * bps);
-        let (mut levels, mut sum) = (levels.peekable(), 0_i128);
-        let sums = edges.map(|edge| {
+        let (mut levels, mut sum, mut are_known) = (levels.peekable(), 0_i128, true);
+        let bands = edges.map(|edge| {
             while let Some(level) = levels.next_if(|level| distance(level.price) <= edge) {
-                sum = sum.saturating_add(i128::from(level.price) * i128::from(level.qty));
+                are_known &= level.is_known();
+                if level.is_known() {
+                    sum = sum.saturating_add(i128::from(level.price) * i128::from(level.qty));
+                }
             }
-            sum
+            (sum, are_known && known_to.is_none_or(|to| distance(to) >= edge))
         });
-        Self { sums, complete: edges.map(|edge| known_to.is_none_or(|to| distance(to) >= edge)) }
+        Self { sums: bands.map(|(sum, _)| sum), complete: bands.map(|(_, complete)| complete) }
     }
 }
 

@@ -8,6 +8,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::decimal::{SCALE_MAX, rescale};
+
 pub use cryptorun_core::types::symbol::Symbol;
 
 /// A venue that has an adapter for live data. This is a fixed list, because the values appear in metric labels and
@@ -153,11 +155,32 @@ pub struct Trade {
     pub at_us: u64,
 }
 
+impl Trade {
+    /// Returns the price in units of 10^-18, as candles and tickers are read.
+    pub fn wide_price(&self) -> i128 {
+        rescale(self.price.into(), self.price_scale, SCALE_MAX).unwrap_or(i128::MAX)
+    }
+
+    /// Returns the quantity in units of 10^-18.
+    pub fn wide_qty(&self) -> i128 {
+        rescale(self.qty.into(), self.qty_scale, SCALE_MAX).unwrap_or(i128::MAX)
+    }
+}
+
 /// A price level with its current quantity. In an update, a zero quantity deletes the level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BookLevel {
     pub price: i64,
     pub qty: i64,
+}
+
+impl BookLevel {
+    /// The quantity of a level whose numbers are too large or unreadable.
+    pub const UNKNOWN_QTY: i64 = i64::MAX;
+
+    pub fn is_known(self) -> bool {
+        self.qty != Self::UNKNOWN_QTY
+    }
 }
 
 /// The best levels of a verified book.

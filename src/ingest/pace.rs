@@ -35,6 +35,11 @@ impl Budget {
         Self { every, burst: burst.max(1), full_at: BootTime::default() }
     }
 
+    /// Changes the time that a token takes to replenish.
+    pub fn set_interval(&mut self, every: Duration) {
+        self.every = every;
+    }
+
     /// Reserves one token, and returns how long to wait before using it.
     pub fn take(&mut self, now: BootTime) -> Duration {
         self.take_many(now, 1)

@@ -1,7 +1,14 @@
 //! A rate-limited client for a venue's REST API.
 //!
 //! Each venue has one request budget, which is spent in the order of [`Priority`]. Each pair also has its own rate
-//! limit. When the venue reports a rate limit, no request is sent until the time it names has passed.
+//! limit. When the venue reports a rate limit, no request is sent until the pause has passed, and the budget shrinks
+//! (`slowdown.rs`).
+
+mod response;
+mod slowdown;
+
+pub(crate) use response::HttpResponse;
+pub use response::requested_pause;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,31 +17,39 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::RestLimit;
+use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::{Endpoint, UrlError};
-use cryptorun_platform::web::{Web, retry_after, server_time};
-use hyper::header::{ACCEPT, HeaderMap};
-use hyper::{Request, StatusCode};
+use cryptorun_platform::web::Web;
+use hyper::Request;
+use hyper::header::{ACCEPT, ACCEPT_ENCODING};
 use tokio::time::sleep;
 
 use super::pace::Budget;
-
-/// The maximum size of a response. A thousand trades are about 100 kB, and the list of all pairs is 1 MB.
-const BODY_MAX: usize = 8 << 20;
+use response::{BODY_MAX, DEFAULT_PAUSE, named_pause};
+use slowdown::Slowdown;
 
 /// The timeout of a request, from connecting to the last byte.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections to one venue share a list of pairs that is at most this old.
+/// Connections to one venue share a list of pairs that is at most this old. The age grows with the slowdown, up to
+/// the second value.
 const LISTING_MAX_AGE: Duration = Duration::from_secs(10);
+const SLOW_LISTING_MAX_AGE: Duration = Duration::from_secs(60);
+/// A list of pairs is reused for this long while the venue's stream shows that no pair has changed.
+const UNCHANGED_LISTING_MAX_AGE: Duration = Duration::from_secs(600);
+/// Tickers that prove quiet pairs are shared for this long.
+const TICKERS_MAX_AGE: Duration = Duration::from_secs(2);
 
-/// The pause when a venue reports a rate limit without `Retry-After`.
-const DEFAULT_PAUSE: Duration = Duration::from_secs(30);
-/// The maximum rate-limit pause, which equals Binance's longest ban.
-const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
+/// The first pause after a rate limit without `Retry-After`. It doubles while the refusals continue.
+const PAUSE_FIRST: Duration = Duration::from_secs(10);
 
-/// Recurring checks for missed trades may use at most the venue's request budget divided by this value.
+/// Recurring checks for missed trades may use at most the built-in budget divided by this value. While history waits,
+/// they also leave it that share of a smaller budget.
 const CONFIRMATION_BUDGET_DIVISOR: u32 = 2;
+/// The divisor while the venue allows less than half of the built-in pace, and the scan lacks candles.
+const SCARCE_CONFIRMATION_BUDGET_DIVISOR: u32 = 8;
 
 /// Requests for history leave a burst divided by this value to live requests.
 const LIVE_BURST_DIVISOR: u32 = 2;
@@ -52,20 +67,23 @@ pub enum Priority {
     Candle,
     /// The periodic check that no trade of a quiet pair was missed.
     Refresh,
-    /// The candles that fill a scope's look-back.
+    /// The candles without which a pair has no RSI, VWAP or returns up to a day.
+    Scan,
+    /// The other candles of a scope's look-back.
     LookBack,
     /// History that a user has requested.
     Bulk,
 }
 
 impl Priority {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Listing,
         Self::GapRepair,
         Self::Book,
         Self::Subscription,
         Self::Candle,
         Self::Refresh,
+        Self::Scan,
         Self::LookBack,
         Self::Bulk,
     ];
@@ -75,7 +93,7 @@ impl Priority {
     }
 
     fn is_history(self) -> bool {
-        self >= Self::LookBack
+        self >= Self::Scan
     }
 }
 
@@ -119,7 +137,7 @@ impl RestLimits {
 #[derive(Debug, Clone)]
 pub struct RestResponse {
     pub body: Bytes,
-    /// The venue's time of the response, or our time before the request if the response has no date.
+    /// When the body was current by the venue's clock, or by ours if the response has no date.
     pub at: WallTime,
 }
 
@@ -153,8 +171,13 @@ struct Pacing {
     /// The earliest time of the next request for each pair.
     next_request_at_by_pair: BTreeMap<String, BootTime>,
     weight_budget: Budget,
-    confirmation_budget: Budget,
+    slowdown: Slowdown,
+    last_check_at: Option<BootTime>,
     paused_until: BootTime,
+    /// The number of refusals since the last accepted request.
+    refusals: u32,
+    /// The path of the list of pairs, and the time since which the stream has shown no change of it.
+    unchanged_listing: Option<(&'static str, BootTime)>,
     last_error: Option<String>,
 }
 
@@ -167,10 +190,10 @@ impl RestClient {
     ) -> Result<Self, UrlError> {
         let pacing = Pacing {
             next_request_at_by_pair: BTreeMap::new(),
-            confirmation_budget: Budget::new(
-                limits.interval_per_weight_unit * CONFIRMATION_BUDGET_DIVISOR,
-                1,
-            ),
+            slowdown: Slowdown::new(1.0, clock.boot()),
+            last_check_at: None,
+            refusals: 0,
+            unchanged_listing: None,
             last_error: None,
             weight_budget: Budget::new(limits.interval_per_weight_unit, limits.burst),
             paused_until: BootTime::default(),
@@ -187,11 +210,31 @@ impl RestClient {
         })
     }
 
-    /// Requests a list of pairs, or returns a recent cached response.
+    /// Requests a list of pairs or tickers, or returns a recent cached response.
     pub async fn cached_listing(&self, path: &str) -> Result<RestResponse, RestError> {
+        self.listing(path, LISTING_MAX_AGE.mul_f64(self.slowdown()).min(SLOW_LISTING_MAX_AGE)).await
+    }
+
+    /// Requests the tickers of all pairs, unless another connection has just received them.
+    pub async fn latest_tickers(&self, path: &str) -> Result<RestResponse, RestError> {
+        self.listing(path, TICKERS_MAX_AGE).await
+    }
+
+    /// Records since when the venue's stream has shown no change of the list of pairs at `path`, or that it cannot tell.
+    pub fn set_listing_unchanged(&self, path: &'static str, since: Option<BootTime>) {
+        self.pacing().unchanged_listing = since.map(|since| (path, since));
+    }
+
+    async fn listing(&self, path: &str, max_age: Duration) -> Result<RestResponse, RestError> {
         let mut cached = self.cached_listing.lock().await;
-        cached.retain(|_, (at, _)| self.clock.boot() - *at < LISTING_MAX_AGE);
-        if let Some((_, response)) = cached.get(path) {
+        let (now, unchanged) = (self.clock.boot(), self.pacing().unchanged_listing);
+        cached.retain(|_, (at, _)| now - *at < UNCHANGED_LISTING_MAX_AGE);
+        // REST may show a change later than the stream, so a list from just after the change does not count.
+        let is_unchanged = |at: BootTime| {
+            unchanged.is_some_and(|(of, since)| of == path && at >= since + LISTING_MAX_AGE)
+        };
+        let usable = cached.get(path).filter(|(at, _)| now - *at < max_age || is_unchanged(*at));
+        if let Some((_, response)) = usable {
             return Ok(response.clone());
         }
         let response = self.get(Priority::Listing, "", path).await?;
@@ -233,10 +276,16 @@ impl RestClient {
         pair: &str,
         path: &str,
     ) -> Result<(RestResponse, bool), RestError> {
-        self.wait_for_turn(priority, pair, (self.limits.weight)(path)).await?;
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(path)).await;
-        let response =
-            response.unwrap_or_else(|_| Err(RestError::TimedOut { to: self.endpoint.authority() }));
+        let response = self.exchange(priority, pair, path).await.and_then(|(response, sent_at)| {
+            if !response.status.is_success() || response.is_rate_limit(self.limits.is_throttled) {
+                self.check_pause()?;
+                let (to, status) = (self.endpoint.authority(), response.status.as_u16());
+                return Err(RestError::Status { to, status });
+            }
+            let dated = response.current_at();
+            let at = dated.unwrap_or(sent_at - response.age());
+            Ok((RestResponse { body: response.body, at }, dated.is_some()))
+        });
         if !priority.is_history() {
             self.pacing().last_error = match &response {
                 Ok(_) | Err(RestError::RateLimited { .. }) => None,
@@ -244,6 +293,47 @@ impl RestClient {
             };
         }
         response
+    }
+
+    /// Sends a request when its turn comes. Returns the response of any status, and our time before the request.
+    pub(crate) async fn exchange(
+        &self,
+        priority: Priority,
+        pair: &str,
+        path: &str,
+    ) -> Result<(HttpResponse, WallTime), RestError> {
+        let weight = (self.limits.weight)(path);
+        self.wait_for_turn(priority, pair, weight).await?;
+        let (sent_at, to) = (self.clock.wall(), self.endpoint.authority());
+        let response = match tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(path)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(cause)) => return Err(RestError::Failed { to, cause }),
+            Err(_) => return Err(RestError::TimedOut { to }),
+        };
+        self.adapt_pace(&response, weight, sent_at);
+        Ok((response, sent_at))
+    }
+
+    /// Returns how many times slower than the built-in pace requests are sent.
+    pub fn slowdown(&self) -> f64 {
+        self.pacing().slowdown.factor()
+    }
+
+    /// Continues with the [`Self::slowdown`] of an earlier process.
+    pub fn restore_slowdown(&self, factor: f64) {
+        self.pacing().slowdown = Slowdown::new(factor, self.clock.boot());
+    }
+
+    /// Returns the current pace if refusals have lowered it.
+    pub fn rest_limit(&self) -> Option<RestLimit> {
+        let built_in = 60.0 / self.limits.interval_per_weight_unit.as_secs_f64();
+        let [per_minute, built_in_per_minute] =
+            [built_in / self.slowdown(), built_in].map(|it| it.ceil() as u32);
+        (per_minute < built_in_per_minute).then_some(RestLimit { per_minute, built_in_per_minute })
+    }
+
+    pub(crate) fn wall_time(&self) -> WallTime {
+        self.clock.wall()
     }
 
     /// Returns why the last request for live data failed, unless it was for a rate limit.
@@ -289,28 +379,49 @@ impl RestClient {
     /// Returns whether a more urgent request is waiting. History ignores recurring checks that have used up their
     /// share, because with many quiet pairs such a check is always waiting.
     fn must_yield(&self, priority: Priority) -> bool {
-        let ignores_checks = priority.is_history()
-            && !self.pacing().confirmation_budget.available_in(self.clock.boot(), 1).is_zero();
+        let ignores_checks =
+            priority.is_history() && !self.time_until_next_check(&self.pacing()).is_zero();
         Priority::ALL[..priority as usize]
             .iter()
-            .filter(|higher| !(ignores_checks && higher.is_recurring()))
-            .any(|higher| self.priority_queues[*higher as usize].try_lock().is_err())
+            .any(|higher| !(ignores_checks && higher.is_recurring()) && self.is_waiting(*higher))
+    }
+
+    fn is_waiting(&self, priority: Priority) -> bool {
+        self.priority_queues[priority as usize].try_lock().is_err()
+    }
+
+    /// Returns how long a recurring check must wait for its share of the budget.
+    fn time_until_next_check(&self, pacing: &Pacing) -> Duration {
+        let (built_in, factor) = (self.limits.interval_per_weight_unit, pacing.slowdown.factor());
+        let divisor = match () {
+            () if factor > 2.0 && self.is_waiting(Priority::Scan) => {
+                SCARCE_CONFIRMATION_BUDGET_DIVISOR
+            }
+            () if Priority::ALL.into_iter().any(|it| it.is_history() && self.is_waiting(it)) => {
+                CONFIRMATION_BUDGET_DIVISOR
+            }
+            () => 1,
+        };
+        let interval =
+            (built_in.mul_f64(factor) * divisor).max(built_in * CONFIRMATION_BUDGET_DIVISOR);
+        pacing.last_check_at.map_or(Duration::ZERO, |at| at + interval - self.clock.boot())
     }
 
     /// Charges a request to the rate limits and returns zero, or returns how long to wait if the limits do not allow it
     /// yet.
     fn take_budget(&self, priority: Priority, pair: &str, weight: u32) -> Duration {
         let (now, mut pacing) = (self.clock.boot(), self.pacing());
-        let is_recurring = priority.is_recurring();
+        let interval = self.limits.interval_per_weight_unit.mul_f64(pacing.slowdown.factor());
+        pacing.weight_budget.set_interval(interval);
         let reserve =
             if priority.is_history() { self.limits.burst / LIVE_BURST_DIVISOR } else { 0 };
         let mut wait = pacing.weight_budget.available_in(now, weight + reserve);
-        if is_recurring {
-            wait = wait.max(pacing.confirmation_budget.available_in(now, 1));
+        if priority.is_recurring() {
+            wait = wait.max(self.time_until_next_check(&pacing));
         }
         if wait.is_zero() {
             pacing.weight_budget.take_many(now, weight);
-            pacing.confirmation_budget.take_many(now, u32::from(is_recurring));
+            pacing.last_check_at = priority.is_recurring().then_some(now).or(pacing.last_check_at);
             pacing.next_request_at_by_pair.insert(pair.to_owned(), now + self.limits.per_pair);
         }
         wait
@@ -328,47 +439,46 @@ impl RestClient {
         }
     }
 
-    async fn send_request(&self, path: &str) -> Result<(RestResponse, bool), RestError> {
-        let to = self.endpoint.authority();
+    async fn send_request(&self, path: &str) -> io::Result<HttpResponse> {
         let mut url = format!("{}{path}", self.endpoint.origin());
         if let Some(query) = &self.query {
             url = format!("{url}{}{query}", if path.contains('?') { '&' } else { '?' });
         }
-        let sent_at = self.clock.wall();
-        let send = async {
-            let request = Request::get(url).header(ACCEPT, "application/json").body(Bytes::new());
-            self.web.send(request.map_err(io::Error::other)?, BODY_MAX).await
-        };
-        let (head, body) = match send.await {
-            Ok(response) => response.into_parts(),
-            Err(cause) => return Err(RestError::Failed { to, cause }),
-        };
-        let pause_in_headers = requested_pause(head.status, &head.headers, sent_at);
-        if let Some(left) =
-            pause_in_headers.or((self.limits.is_throttled)(&body).then_some(DEFAULT_PAUSE))
-        {
-            let (status, pause_s) = (head.status.as_u16(), left.as_secs());
-            tracing::warn!(to, status, pause_s, "pausing REST requests at the venue's request");
-            let mut pacing = self.pacing();
-            pacing.paused_until = pacing.paused_until.max(self.clock.boot() + left);
-            return Err(RestError::RateLimited { to, left });
+        let request = Request::get(url).header(ACCEPT, "application/json");
+        let request = request.header(ACCEPT_ENCODING, "gzip").body(Bytes::new());
+        HttpResponse::read(self.web.send(request.map_err(io::Error::other)?, BODY_MAX).await?)
+    }
+
+    /// Pauses and slows down after a refusal, and speeds up after a while without one.
+    fn adapt_pace(&self, response: &HttpResponse, weight: u32, sent_at: WallTime) {
+        let is_limit = response.is_rate_limit(self.limits.is_throttled);
+        let (now, mut pacing) = (self.clock.boot(), self.pacing());
+        let named = named_pause(response.status, &response.headers, sent_at);
+        if now < pacing.paused_until {
+            // The request was already in flight when the pause began.
+            pacing.paused_until = pacing.paused_until.max(now + named.unwrap_or_default());
+            return;
         }
-        if !head.status.is_success() {
-            return Err(RestError::Status { to, status: head.status.as_u16() });
+        let unnamed = exponential_delay(PAUSE_FIRST, pacing.refusals, DEFAULT_PAUSE);
+        let Some(pause) = named.or(is_limit.then_some(unnamed)) else {
+            pacing.refusals = 0;
+            return pacing.slowdown.on_accepted(now, self.limits.interval_per_weight_unit * weight);
+        };
+        pacing.paused_until = now + pause.max(self.limits.interval_per_weight_unit);
+        if is_limit {
+            pacing.refusals = pacing.refusals.saturating_add(1);
+            pacing.slowdown.on_refused(now, now + pause);
         }
-        let dated = server_time(&head.headers);
-        Ok((RestResponse { body, at: dated.unwrap_or(sent_at) }, dated.is_some()))
+        tracing::warn!(
+            to = self.endpoint.authority(),
+            status = response.status.as_u16(),
+            pause_s = pause.as_secs(),
+            pace_percent = (100.0 / pacing.slowdown.factor()) as u32,
+            "pausing REST requests at the venue's request"
+        );
     }
 
     fn pacing(&self) -> MutexGuard<'_, Pacing> {
         self.pacing.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Returns the pause that a response demands: for 429, Binance's 418 for a banned address, or any error with
-/// `Retry-After`.
-pub fn requested_pause(status: StatusCode, headers: &HeaderMap, now: WallTime) -> Option<Duration> {
-    let is_limit = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::IM_A_TEAPOT);
-    let named = retry_after(headers, now).filter(|_| !status.is_success());
-    named.or(is_limit.then_some(DEFAULT_PAUSE)).map(|pause| pause.min(PAUSE_MAX))
 }

@@ -316,6 +316,9 @@ impl VenueSession {
     fn publish_report(&self) {
         let mut report = self.intake.report(self.connector.now());
         report.rest_paused_until = self.connector.rest.paused_until();
+        report.rest_limit = self.connector.rest.rest_limit();
+        let (path, unchanged_since) = self.intake.listing_unchanged_since();
+        self.connector.rest.set_listing_unchanged(path, unchanged_since);
         report.rest_error = self.connector.rest.last_error();
         self.report.send_replace(Arc::new(report));
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::dial::{ByteStream, Dial, Endpoint, USER_AGENT, UrlError};
+use cryptorun_platform::web::Web;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, SinkExt, StreamExt};
@@ -18,6 +19,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
 use super::pace::Budget;
 use super::rest::{RestClient, RestError, RestResponse, requested_pause};
+use super::settings::VenueSettings;
 
 /// The maximum size of a WebSocket message. The largest in practice is Coinbase's snapshot of BTC-USD, about 5 MB.
 const MESSAGE_MAX: usize = 64 << 20;
@@ -67,6 +69,25 @@ pub struct Connector {
 }
 
 impl Connector {
+    pub fn new(
+        clock: Arc<dyn Clock>,
+        dial: Arc<dyn Dial>,
+        web: Arc<dyn Web>,
+        settings: &VenueSettings,
+    ) -> Result<Self, UrlError> {
+        let (venue, share) =
+            (settings.adapter().capabilities(), settings.processes_sharing_ip.max(1));
+        let rest =
+            RestClient::new(clock.clone(), web, &settings.rest_url, venue.rest.shared_by(share))?;
+        let connect_budget = Budget::new(venue.connect_every * share, venue.connect_burst / share);
+        Ok(Self {
+            clock,
+            dial,
+            rest: Arc::new(rest),
+            connect_budget: Arc::new(connect_budget.into()),
+        })
+    }
+
     pub fn now(&self) -> Now {
         Now { boot: self.clock.boot(), wall: self.clock.wall() }
     }
@@ -184,6 +205,7 @@ impl Socket {
         let pending = async move {
             let response = match fetch.kind {
                 FetchKind::Instrument => rest.cached_listing(&fetch.path).await,
+                FetchKind::Tickers => rest.latest_tickers(&fetch.path).await,
                 _ => rest.get(fetch.priority, fetch.symbol.as_str(), &fetch.path).await,
             };
             match &response {

@@ -8,17 +8,19 @@ mod confirmation;
 mod gap_repair;
 mod renumbering;
 mod subscription;
+mod tally;
 
 pub use book_repair::UNVERIFIED_WINDOW;
-pub use confirmation::{ConfirmationResult, REFRESH_AFTER};
+pub(crate) use book_repair::VerifiedBook;
+pub use confirmation::{ConfirmationResult, ConfirmationTiming, LIST_LAG_US, REFRESH_AFTER};
 pub use subscription::{SubscriptionFailure, SubscriptionRequest};
+pub(crate) use tally::{Reading, Tally, TickerTimes};
 
 use crate::feed::{Fact, FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
 use crate::intake::{Actions, IntakeAction};
 use crate::model::{Instrument, PairStatus, Source, Symbol, Trade};
 use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
 use crate::venue::{Capabilities, Channel};
-use book_repair::VerifiedBook;
 use confirmation::Confirmation;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
@@ -51,6 +53,7 @@ pub struct Stream {
     /// The time up to which the venue has confirmed that there is no trade after the last known one.
     confirmed_to_us: u64,
     confirmation_order: u64,
+    tally: Tally,
     /// The id of the last trade that the current subscription delivered.
     last_streamed_id: Option<u64>,
     /// The id of the pair's last trade before the venue most recently halted trading in the pair.
@@ -100,6 +103,7 @@ impl Stream {
             confirmation: Confirmation::default(),
             confirmed_to_us: 0,
             confirmation_order: 0,
+            tally: Tally::default(),
             last_streamed_id: None,
             last_id_before_halt: None,
             suspected_renumbering: None,
@@ -182,6 +186,7 @@ impl Stream {
         // the state that is based on those ids.
         (self.confirmation, self.last_streamed_id, self.suspected_renumbering) =
             (Confirmation::default(), None, None);
+        self.tally = Tally::default();
         self.confirmation.on_subscribed(now);
         self.was_traded |= before.was_traded;
         self.book.take_over(now, before.book);
@@ -201,11 +206,22 @@ impl Stream {
 
     /// Handles a trade from the venue's stream.
     pub fn on_trade(&mut self, now: BootTime, trade: Trade, out: &mut Actions) {
+        self.on_trade_of_fills(now, trade, self.usual_fills(), out);
+    }
+
+    /// Handles a trade from the venue's stream that merges this many fills, if that is known.
+    pub fn on_trade_of_fills(
+        &mut self,
+        now: BootTime,
+        trade: Trade,
+        fills: Option<u64>,
+        out: &mut Actions,
+    ) {
         (self.is_latest_trade_known, self.disconnected_since) = (true, None);
         let Some(trade) = self.assign_series(now, trade, true) else { return };
         self.confirmation.on_streamed_trade(now, trade.id);
         self.last_streamed_id = Some(trade.id);
-        match self.track_trade_id(now, &trade, out) {
+        match self.track_trade_id(now, &trade, fills, out) {
             SequenceVerdict::Duplicate => self.report.duplicates += 1,
             SequenceVerdict::Next | SequenceVerdict::AfterGap { .. } => {
                 self.emit_trade(trade, Via::Feed, out)
@@ -239,7 +255,7 @@ impl Stream {
         if self.sequence.is_in_later_series(trade.id) {
             return; // This trade follows a restart of the venue's numbering. It is fetched again once the first trade after the restart is known.
         }
-        self.track_trade_id(now, &trade, out);
+        self.track_trade_id(now, &trade, self.usual_fills(), out);
         self.report.backfilled += 1;
         self.emit_trade(trade, via, out);
         self.close_filled_gaps(out);
@@ -249,16 +265,37 @@ impl Stream {
         &mut self,
         now: BootTime,
         trade: &Trade,
+        fills: Option<u64>,
         out: &mut Actions,
     ) -> SequenceVerdict {
         let verdict = self.sequence.observe(trade);
-        if let SequenceVerdict::AfterGap { missing, since_us } = verdict {
-            self.open_gap(now, missing, since_us, out);
+        match verdict {
+            SequenceVerdict::Next => self.tally.add(trade, fills),
+            SequenceVerdict::AfterGap { missing, since_us } => {
+                self.tally = Tally::default();
+                self.open_gap(now, missing, since_us, out);
+            }
+            SequenceVerdict::FillsGap | SequenceVerdict::Duplicate => {}
         }
+        self.begin_tally(trade, fills);
         verdict
     }
 
+    /// Begins an empty tally with `trade`, if that is the pair's last trade.
+    fn begin_tally(&mut self, trade: &Trade, fills: Option<u64>) {
+        if self.tally.is_empty() && self.sequence.last().is_some_and(|last| last.id == trade.id) {
+            self.tally.add(trade, fills);
+        }
+    }
+
+    /// Returns the number of fills in a trade, unless the venue merges them.
+    fn usual_fills(&self) -> Option<u64> {
+        let counts = self.source.venue.spec().ticker_api.counts.as_ref();
+        (!counts.is_some_and(|it| it.counts_fills)).then_some(1)
+    }
+
     fn emit_trade(&mut self, trade: Trade, via: Via, out: &mut Actions) {
+        self.confirmation.on_new_trade(&trade);
         self.report.trades += 1;
         out.push(IntakeAction::Emit(FeedEvent::Trade(trade, via)));
     }

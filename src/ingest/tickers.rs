@@ -1,5 +1,6 @@
-//! A venue's pairs with their status and their turnover over the last 24 hours.
+//! A venue's pairs with their status, their turnover over the last 24 hours and their counts of trades.
 
+use crate::decimal::parse_wide;
 use crate::history::HistoryError;
 use crate::model::{Instrument, PairStatus, Symbol, VenueId};
 use crate::rest::{RestClient, RestResponse};
@@ -28,6 +29,17 @@ impl VenueMarket {
     }
 }
 
+/// Names the quote currencies of `pairs` with their counts, the most common first, as in `USDC (227), USDT (14)`.
+pub fn describe_quotes<'a>(pairs: impl Iterator<Item = &'a Symbol>) -> String {
+    const NAMED_MAX: usize = 5;
+    let mut counts = BTreeMap::<&str, usize>::new();
+    pairs.for_each(|it| *counts.entry(it.quote()).or_default() += 1);
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let named = counts.iter().take(NAMED_MAX).map(|(quote, count)| format!("{quote} ({count})"));
+    named.collect::<Vec<_>>().join(", ")
+}
+
 /// The listed pairs by the names that the venue's tickers have.
 pub(crate) type PairNames = BTreeMap<String, Symbol>;
 /// Each ticker with its pair's name at the venue.
@@ -44,6 +56,57 @@ pub(crate) struct TickerApi {
     pub turnover: fn(&Value, WallTime) -> Option<f64>,
     /// Corrects the statuses that the list of pairs leaves ambiguous.
     pub correct_statuses: Option<fn(&mut Statuses, &Turnovers)>,
+    /// `None` if the tickers have neither a count of trades nor the last id.
+    pub counts: Option<CountApi>,
+}
+
+/// How to read the counts of trades in a venue's tickers.
+pub(crate) struct CountApi {
+    /// Returns the names that a pair's ticker may have, the most likely first.
+    pub names: fn(&Symbol) -> Vec<String>,
+    pub read: fn(&Value) -> Option<TradeCount>,
+    /// Whether the count starts from zero at midnight UTC.
+    pub restarts_daily: bool,
+    /// Whether it counts single fills, several of which may form one trade.
+    pub counts_fills: bool,
+}
+
+/// A ticker's statement about the trades of its pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TradeCount {
+    /// `count` grows by one with each fill. The price and the quantity are those of the last one, in units of 10^-18.
+    Counted {
+        count: u64,
+        price: i128,
+        qty: i128,
+    },
+    NoneForADay,
+}
+
+impl TradeCount {
+    pub(crate) fn read(in_a_day: &Value, count: &Value, [price, qty]: [&Value; 2]) -> Option<Self> {
+        if in_a_day.as_u64()? == 0 {
+            return Some(Self::NoneForADay);
+        }
+        let (price, qty) = (parse_wide(price.as_str()?)?, parse_wide(qty.as_str()?)?);
+        Some(Self::Counted { count: count.as_u64()?, price, qty })
+    }
+}
+
+/// Reads the counts of `symbols` from the tickers of all pairs. A pair without a readable row is omitted.
+pub(crate) fn decode_counts<'a>(
+    venue: VenueId,
+    body: &[u8],
+    symbols: impl Iterator<Item = &'a Symbol>,
+) -> Result<BTreeMap<Symbol, TradeCount>, DecodeError> {
+    let api = &venue.spec().ticker_api;
+    let Some(counts) = &api.counts else { return Ok(BTreeMap::new()) };
+    let rows = BTreeMap::from_iter((api.rows)(body)?);
+    let count = |symbol: &Symbol| {
+        let row = (counts.names)(symbol).iter().find_map(|name| rows.get(name))?;
+        Some((symbol.clone(), (counts.read)(row)?))
+    };
+    Ok(symbols.filter_map(count).collect())
 }
 
 /// Builds a venue's market from its list of pairs, and requests the turnovers if `with_turnover` is set.
@@ -68,7 +131,7 @@ pub(crate) async fn read_market(
 }
 
 /// Decodes the tickers of all pairs. A pair whose row is unreadable is omitted, so its turnover is unknown, not zero.
-fn decode(
+pub(crate) fn decode(
     api: &TickerApi,
     RestResponse { body, at }: &RestResponse,
     names: &PairNames,

@@ -4,7 +4,7 @@
 //! loop (`session.rs`) drives every adapter, and recorded frames can drive it too.
 //!
 //! Invariants:
-//!  1. `decode` is all or nothing: a frame with one bad number yields no event.
+//!  1. `decode` is all or nothing: a frame that fails yields no event. An odd level of a book need not fail its frame.
 //!  2. No input causes a panic. Message types that a venue adds later are counted as unknown.
 
 pub mod binance;
@@ -52,6 +52,11 @@ pub trait VenueAdapter: Send + Sync + 'static {
     fn ping(&mut self) -> Option<String>;
 
     fn decode(&mut self, frame: &[u8], out: &mut Vec<VenueEvent>) -> Result<(), DecodeError>;
+
+    /// Returns how many fills the venue has merged into the trade of the last decoded frame, if that is known.
+    fn fills_of_last_trade(&self) -> Option<u64> {
+        Some(1)
+    }
 
     /// Verifies the book against the checksum in a venue message.
     fn verify_checksum(&self, _book: &Book, _symbol: &Symbol, _claimed: u32) -> ChecksumResult {

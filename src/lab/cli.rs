@@ -4,9 +4,9 @@ use crate::demo::{self, BASE_PORT, DemoOptions, RegionLinks};
 use crate::http::{self, LabHttpError};
 use crate::protocol::{
     Direction, Exchange, KillSignal, LabRequest, LabResponse, LabStatus, LinkCommand, PairFault,
-    ProcessStatus, VenueChannel, VenueFault, VenueStatus,
+    ProcessStatus, RestFault, RestRoute, VenueChannel, VenueFault, VenueStatus,
 };
-use crate::venue::{MarketShape, PAIRS_MAX, VenueSimulatorSettings, run_venue};
+use crate::venue::{MarketShape, PAIRS_MAX, Realism, Replay, VenueSimulatorSettings, run_venue};
 use clap::{Args, Subcommand, ValueEnum};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::boxed;
@@ -153,14 +153,17 @@ pub enum LabVerb {
 #[derive(Clone, Debug, Args)]
 pub struct VenueArgs {
     /// Run a venue on this WebSocket address
-    #[arg(long, requires_all = ["rest", "control"], value_name = "ADDR")]
+    #[arg(long, requires_all = ["rest", "served"], value_name = "ADDR")]
     pub websocket: Option<SocketAddr>,
     /// REST address
     #[arg(long, value_name = "ADDR")]
     pub rest: Option<SocketAddr>,
     /// Control address; without --websocket, of a running venue to act on or to show
-    #[arg(long, value_name = "ADDR")]
+    #[arg(long, value_name = "ADDR", group = "served")]
     pub control: Option<SocketAddr>,
+    /// Serve a recording of `venue check --record` instead of a generated market
+    #[arg(long, value_name = "FILE", requires = "websocket", group = "served", conflicts_with_all = ["whole_market", "frames"])]
+    pub replay: Option<PathBuf>,
     /// Seed of the generated market
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
@@ -173,6 +176,12 @@ pub struct VenueArgs {
     /// Simulate a whole market instead: 600 pairs unless --pairs is given, with plausible names, volatile prices and deep books
     #[arg(long, requires = "websocket", conflicts_with_all = ["busy", "frames"])]
     pub whole_market: bool,
+    /// With --whole-market: OKX quotes its dollar pairs in USDC
+    #[arg(long, requires = "whole_market")]
+    pub real_quotes: bool,
+    /// With --whole-market: every book changes 14 times a second
+    #[arg(long, requires = "whole_market")]
+    pub real_books: bool,
     /// Recorded book frames
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,
@@ -200,6 +209,21 @@ pub struct VenueArgs {
     /// Answer a venue's REST requests with 429
     #[arg(long, value_enum, value_name = "VENUE")]
     pub rate_limit: Option<Exchange>,
+    /// Count all of a venue's REST requests together: a burst of 30, then one a second
+    #[arg(long, value_enum, value_name = "VENUE")]
+    pub address_limit: Option<Exchange>,
+    /// Make a venue's REST responses differ from its market
+    #[arg(long, value_enum, value_name = "FAULT", requires = "at", group = "of_pair")]
+    pub rest_fault: Option<RestFault>,
+    /// Responses for --rest-fault [default: all]
+    #[arg(long, value_enum, requires = "rest_fault")]
+    pub route: Option<RestRoute>,
+    /// Lag of late and cached responses
+    #[arg(long, default_value_t = 300, value_name = "SECONDS", requires = "rest_fault")]
+    pub lag: u32,
+    /// Let Kraken report the status limit_only while it keeps trading
+    #[arg(long)]
+    pub limit_only: bool,
     /// Break one pair at one venue
     #[arg(long, value_enum, value_name = "FAULT", requires_all = ["symbol", "at"], group = "of_pair")]
     pub pair_fault: Option<PairFault>,
@@ -215,7 +239,7 @@ pub struct VenueArgs {
     /// Pair for --pair-fault or --skip-ids
     #[arg(long, value_name = "BASE/QUOTE", requires = "of_pair", conflicts_with_all = ["list", "delist"])]
     pub symbol: Option<String>,
-    /// Venue for --pair-fault or --skip-ids, or for --list or --delist instead of all venues
+    /// Venue for --rest-fault, --pair-fault or --skip-ids, or for --list or --delist instead of all venues
     #[arg(long, value_enum, value_name = "VENUE", requires = "of_pair")]
     pub at: Option<Exchange>,
     /// Acknowledge a venue's subscriptions 15 s late
@@ -233,7 +257,7 @@ pub struct VenueArgs {
     /// With --block: refuse only REST requests
     #[arg(long, requires = "block")]
     pub rest_only: bool,
-    /// Duration of --maintenance, --quiet, --rate-limit, --pair-fault, --late-acks or --block
+    /// Duration of a fault that lasts
     #[arg(long, default_value_t = 120, value_name = "SECONDS")]
     pub seconds: u32,
 }
@@ -290,10 +314,9 @@ impl LabArgs {
     #[boxed(?Send)]
     pub async fn run(self) -> u8 {
         if let LabVerb::Venue(venue) = &self.verb
-            && let (Some(websocket), Some(rest), Some(control)) =
-                (venue.websocket, venue.rest, venue.control)
+            && let Some((websocket, rest)) = venue.websocket.zip(venue.rest)
         {
-            return run_venue_command(venue, websocket, rest, control).await;
+            return run_venue_command(venue, websocket, rest).await;
         }
         if let LabVerb::Venue(venue) = &self.verb
             && let Some(control) = &venue.control
@@ -367,27 +390,30 @@ pub fn listen_for_signals() -> Option<Shutdown> {
     Shutdown::on_signals().inspect_err(report).ok()
 }
 
-async fn run_venue_command(
-    args: &VenueArgs,
-    websocket: SocketAddr,
-    rest: SocketAddr,
-    control: SocketAddr,
-) -> u8 {
+async fn run_venue_command(args: &VenueArgs, websocket: SocketAddr, rest: SocketAddr) -> u8 {
     let Some(shutdown) = listen_for_signals() else { return 8 };
-    let settings = VenueSimulatorSettings {
+    let realism = Realism { quotes: args.real_quotes, books: args.real_books };
+    let settings = |control| VenueSimulatorSettings {
         name: "kraken".to_owned(),
         websocket,
         rest,
         control,
         seed: args.seed,
         shape: match args.whole_market {
-            true => MarketShape::Whole { pairs: args.pairs.into() },
+            true => MarketShape::Whole { pairs: args.pairs.into(), realism },
             false => MarketShape::Realistic { pairs: args.pairs.into(), busy: args.busy },
         },
         frames: args.frames.clone(),
         clock: Arc::new(SystemClock),
     };
-    match run_venue(settings, shutdown.token()).await {
+    let ended = match (&args.replay, args.control) {
+        (Some(file), _) => {
+            async { Replay::bind(file, websocket, rest).await?.run(shutdown.token()).await }.await
+        }
+        (None, Some(control)) => run_venue(settings(control), args.fault(), shutdown.token()).await,
+        (None, None) => return 2, // The parser requires one of the two options.
+    };
+    match ended {
         Ok(()) => 0,
         Err(error) => {
             eprintln!("error: {error}");
@@ -449,6 +475,10 @@ impl VenueArgs {
         if let (Some(ids), Some(symbol), Some(venue)) = (self.skip_ids, &self.symbol, self.at) {
             return Some(VenueFault::SkipIds { venue, symbol: symbol.to_uppercase(), ids });
         }
+        if let Some((kind, venue)) = self.rest_fault.zip(self.at) {
+            let (route, lag_ms) = (self.route, u64::from(self.lag) * 1_000);
+            return Some(VenueFault::Rest { venue, kind, route, ms, lag_ms });
+        }
         if let Some(venue) = self.block {
             let (status, region, rest_only) = (self.status, self.from.clone(), self.rest_only);
             return Some(VenueFault::Block { venue, status, ms, region, rest_only });
@@ -456,6 +486,8 @@ impl VenueArgs {
         None.or(self.maintenance.map(|venue| VenueFault::Maintenance { venue, ms }))
             .or(self.quiet.map(|venue| VenueFault::Quiet { venue, ms }))
             .or(self.rate_limit.map(|venue| VenueFault::RateLimit { venue, ms, ban: false }))
+            .or(self.address_limit.map(|venue| VenueFault::AddressLimit { venue, ms }))
+            .or(self.limit_only.then_some(VenueFault::LimitOnly { ms }))
             .or(self.late_acks.map(|venue| VenueFault::LateAcks { venue, ms, delay_ms: 15_000 }))
             .or(self.disconnect.then_some(VenueFault::Disconnect { client }))
     }

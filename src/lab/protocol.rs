@@ -74,6 +74,26 @@ pub enum VenueFault {
         ms: u64,
         ban: bool,
     },
+    /// All REST requests share a burst of 30 and then one a second, whatever their pair or client.
+    AddressLimit {
+        venue: Exchange,
+        ms: u64,
+    },
+    /// REST responses are not what the market is.
+    Rest {
+        venue: Exchange,
+        kind: RestFault,
+        /// The affected responses, or `None` for all three kinds.
+        route: Option<RestRoute>,
+        ms: u64,
+        /// The lag of late and cached responses.
+        #[serde(default)]
+        lag_ms: u64,
+    },
+    /// Kraken reports the status `limit_only`, while trading continues.
+    LimitOnly {
+        ms: u64,
+    },
     Pair {
         venue: Exchange,
         symbol: String,
@@ -161,6 +181,36 @@ pub enum PairFault {
     RestartIds,
     /// Stop listing all trades before the newest one
     ForgetHistory,
+    /// Suspend the pair, and resume at 1,000 times its price
+    Redenominate,
+    /// Delist the pair, and list another asset under its name, at 1,000 times the price and with ids from 1
+    ReuseTicker,
+    /// Add a bid at the lowest tick to the book's snapshots, with a quantity that does not fit 64 bits
+    FarBid,
+}
+
+/// A way in which a venue's REST responses differ from its market.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum RestFault {
+    /// Trail the market without saying so
+    Late,
+    /// Trail the market, and state the lag in the header `Age`
+    Cached,
+    /// List no rows
+    Empty,
+    /// Make every seventh row unreadable; of candles and tickers, also omit some or change their time or count
+    Odd,
+    /// Stop updating the tickers of every second pair
+    Frozen,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum RestRoute {
+    Trades,
+    Candles,
+    Tickers,
 }
 
 /// A trade in the simulator's reference list, as returned by `GET /trades` on its control port.
@@ -210,6 +260,9 @@ impl VenueFault {
             Self::Maintenance { .. }
             | Self::Quiet { .. }
             | Self::RateLimit { .. }
+            | Self::AddressLimit { .. }
+            | Self::Rest { .. }
+            | Self::LimitOnly { .. }
             | Self::Pair { .. }
             | Self::SkipIds { .. }
             | Self::LateAcks { .. }

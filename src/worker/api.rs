@@ -3,6 +3,7 @@
 //! Every data response carries its fencing token, position, watermark, age and authority. The authority is `primary`
 //! only if the lease is live when the response is built. A request for newer data than the worker has gets 409.
 
+mod breaks;
 mod cold;
 mod data;
 mod errors;

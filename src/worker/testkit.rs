@@ -108,6 +108,8 @@ pub struct TestWorkersState {
     pub audited: Vec<DataAct>,
     /// If set, the venue's streams stay connected but deliver no trades.
     pub is_stream_silent: bool,
+    /// The price of new trades in tenths, instead of 10,000.
+    pub price: Option<i64>,
     /// If set, no region can reach the venue.
     pub is_venue_down: bool,
     /// The trade ids that the fake venue skips.
@@ -456,7 +458,7 @@ impl TestWorkersState {
         let last = self.venue_trades.iter().rfind(|it| it.source == source);
         let id = last.map_or(101, |last| last.id + 1);
         let id = self.skipped_ids.range_containing(id).map_or(id, |skipped| skipped.last + 1);
-        let price = 10_000 + (id % 17).cast_signed();
+        let price = self.price.unwrap_or(10_000) + (id % 17).cast_signed();
         let (price_scale, qty_scale, taker) = (1, 2, Side::Buy);
         let trade = Trade { source, id, at_us, price, qty: 5, price_scale, qty_scale, taker };
         self.venue_trades.push(trade.clone());

@@ -19,4 +19,6 @@ mod setup_mistakes;
 mod shipped_files;
 mod start;
 mod users;
+#[cfg(feature = "lab")]
+mod venue_check;
 mod version;

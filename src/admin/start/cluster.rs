@@ -35,6 +35,10 @@ pub async fn configure(
         Edit::Listing { id, was: Some(_), becomes: Some(_) } => {
             sets_listing && id.group == "global"
         }
+        // `start` only ever adds the map of a venue that has none.
+        Edit::SymbolMaps { was, becomes } => {
+            was.iter().all(|(venue, map)| becomes.get(venue) == Some(map))
+        }
         _ => false,
     };
     let (edits, others): (Vec<Edit>, Vec<Edit>) =
@@ -86,7 +90,12 @@ pub fn describe(config: &ClusterConfig) -> String {
         Some(top) => format!("the {top} most traded pairs of {}", list(&rule.patterns)),
         None => list(&rule.patterns),
     }));
-    format!("following {} at {}", parts.join(" and "), list(&listing.venues))
+    let with_quote =
+        |venue: &String| match config.market.maps.get(venue).and_then(|it| it.get("USD")) {
+            Some(quote) => format!("{venue} (with {quote} for USD)"),
+            None => venue.clone(),
+        };
+    format!("following {} at {}", parts.join(" and "), list(listing.venues.iter().map(with_quote)))
 }
 
 /// Returns the cluster's configuration, after initializing the cluster if the node has none.

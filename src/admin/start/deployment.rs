@@ -8,6 +8,7 @@ use super::{StartArgs, failed};
 use crate::deploy::file::{BASE_PORTS, Deployment, WORKER_PORT_OFFSET};
 use crate::deploy::{self, DEFAULT_FILE_NAME, Location};
 use cryptorun_control::settings::is_name;
+use cryptorun_core::model::config::market::Listing;
 use cryptorun_platform::pki;
 use cryptorun_platform::settings::Reader;
 use cryptorun_view::args::ClientArgs;
@@ -18,6 +19,7 @@ use cryptorun_worker::ingest::settings::VenueSettings;
 use serde::Serialize;
 use serde_json::json;
 use serde_yaml_ng::{Mapping, Value};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -125,6 +127,22 @@ impl DeploymentFile {
             settings
         };
         Ok(self.venues()?.into_iter().map(settings).collect())
+    }
+
+    pub fn listing(&self) -> Result<Option<Listing>, Failure> {
+        Ok(self.parse()?.listing)
+    }
+
+    pub fn symbol_map(&self, venue: VenueId) -> BTreeMap<String, String> {
+        serde_yaml_ng::from_value(self.keys["symbol_maps"][venue.as_str()].clone())
+            .unwrap_or_default()
+    }
+
+    /// Lets `USD` stand for the currency in which a venue quotes its dollar pairs, unless the venue has a map.
+    pub fn map_dollars(&mut self, venue: VenueId, quote: &str) {
+        if quote != "USD" && self.keys["symbol_maps"][venue.as_str()].is_null() {
+            self.set(&["symbol_maps", venue.as_str(), "USD"], quote);
+        }
     }
 
     pub fn save(self) -> Result<LocalDeployment, Failure> {

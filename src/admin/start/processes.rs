@@ -23,7 +23,7 @@ const FAILED_STARTS_MAX: u64 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_LINES_SHOWN: usize = 6;
 /// The number of simulated pairs, unless `--top` needs more, and the most that the simulator has.
-const SIMULATED_PAIRS: std::ops::RangeInclusive<u32> = 600..=1_000;
+const SIMULATED_PAIRS: std::ops::RangeInclusive<u32> = 600..=1_200;
 
 pub struct Processes {
     supervisor: Supervisor,
@@ -44,7 +44,7 @@ impl Processes {
         let pairs = deployment.top.unwrap_or(0).saturating_mul(2);
         let pairs = pairs.clamp(*SIMULATED_PAIRS.start(), *SIMULATED_PAIRS.end());
         let line = format!(
-            "lab venue --whole-market --pairs {pairs} --websocket {ws} --rest {rest} --control {control}"
+            "lab venue --whole-market --real-quotes --pairs {pairs} --websocket {ws} --rest {rest} --control {control}"
         );
         self.start(self.child("simulator", line.split(' '), 1)).await
     }

@@ -7,6 +7,7 @@
 //!  1. `parse(number, render()) == version`, and a data file's path never leaves the table's folder.
 //!  2. Each entry contains the hash of the log before it, so equal head hashes mean equal histories.
 
+use crate::break_decisions::BreakDecision;
 use crate::delta::schema::{description, schema};
 use crate::fetch::FetchPlan;
 use crate::file::scan::Selection;
@@ -102,6 +103,9 @@ pub struct ImportNote {
     /// The request of a fetch, which the next holder continues. It replaces the plan of an earlier version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fetch: Option<FetchPlan>,
+    /// A note with a decision is no import. It needs cluster version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price_break: Option<BreakDecision>,
 }
 
 /// The table properties in the Delta Lake metadata.

@@ -8,6 +8,8 @@ mod rollback;
 
 use crate::commands::copies::{ProbedRegions, connect_to_each_region};
 use crate::commands::warm::find_worker;
+pub(super) use import::ColdHolderClient;
+
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
 use cryptorun_core::model::scope::{ScopeId, Tier};

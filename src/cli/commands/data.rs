@@ -1,5 +1,6 @@
 //! `cryptorun data`: checks that each region's data is complete and valid.
 
+mod breaks;
 mod checks;
 mod conflicts;
 mod coverage;
@@ -16,6 +17,8 @@ pub enum Verb {
     Checks(RegionArgs),
     /// List trades for which two regions had different values, and the value that was kept
     Conflicts(RegionArgs),
+    /// List large price steps across a delisting, a halt or new trade ids, and confirm or dismiss them
+    Breaks(breaks::Breaks),
 }
 
 /// The `--region` option, which limits a command to one region.
@@ -29,6 +32,7 @@ pub struct RegionArgs {
 pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Coverage(args) => coverage::run(args, context).await,
+        Verb::Breaks(args) => breaks::run(args, context).await,
         Verb::Checks(args) => checks::run(args, context).await,
         Verb::Conflicts(args) => conflicts::run(args, context).await,
     }

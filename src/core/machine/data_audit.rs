@@ -7,7 +7,7 @@ use crate::model::data_act::DataAct;
 use crate::model::refusal::invalid;
 use crate::model::report::ScopeReport;
 use crate::model::scope::ScopeId;
-use crate::types::feature::{CHECKS_SINCE, PAST_FAILURES_SINCE};
+use crate::types::feature::{CHECKS_SINCE, PAST_FAILURES_SINCE, PRICE_BREAKS_SINCE};
 use crate::types::region::RegionName;
 
 const AUDITABLE_DATA_ACTIONS: [&str; 4] = ["import", "revert_import", "mark_lost", "roll_back"];
@@ -23,7 +23,9 @@ impl Machine {
         let DataAct { scope, action, by, detail } = &request.act;
         self.scope(scope)?;
         let fits = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
-        if !AUDITABLE_DATA_ACTIONS.contains(&action.as_str()) || !fits(by) || !fits(detail) {
+        let is_known = AUDITABLE_DATA_ACTIONS.contains(&action.as_str())
+            || action == "decide_break" && self.has_cluster_version(PRICE_BREAKS_SINCE);
+        if !is_known || !fits(by) || !fits(detail) {
             let why = format!(
                 "must be one of {}, in at most {TEXT_BYTES_MAX} bytes",
                 AUDITABLE_DATA_ACTIONS.join(", ")

@@ -91,3 +91,5 @@ pub const LINEAGE_SINCE: u32 = 6;
 pub const ENDED_SESSION_WAITS_SINCE: u32 = 6;
 /// First version that records the results of jobs, and keeps a job idle through a restore.
 pub const JOB_RESULTS_SINCE: u32 = 6;
+/// First version in which a table version may hold a user's decision about a price break.
+pub const PRICE_BREAKS_SINCE: u32 = 6;

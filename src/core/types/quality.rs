@@ -35,6 +35,8 @@ pub enum UnprovenReason {
     NotRecorded,
     /// The span is older than its scope's retention.
     Expired,
+    /// The prices before and after a large step may be those of different assets.
+    PriceBreak,
     /// Trades are known to be missing and may still be recovered.
     Repairing,
     /// A candle is damaged, or was written while the writer's clock was in quarantine.
@@ -58,6 +60,7 @@ impl Quality {
                 UnprovenReason::Overdue
                 | UnprovenReason::NotRecorded
                 | UnprovenReason::Expired
+                | UnprovenReason::PriceBreak
                 | UnprovenReason::Repairing
                 | UnprovenReason::Withheld,
             ) => Self::Unknown,
@@ -89,6 +92,7 @@ impl UnprovenReason {
             Some(Self::Overdue) => "no recent confirmation",
             Some(Self::NotRecorded) => "not recorded",
             Some(Self::Expired) => "older than the retention",
+            Some(Self::PriceBreak) => "price break",
             Some(Self::Repairing) => "being repaired",
             Some(Self::Withheld) => "withheld",
             Some(Self::Lost) => "trades lost",
@@ -99,6 +103,11 @@ impl UnprovenReason {
     pub fn voids_values(self) -> bool {
         Quality::of(Some(self)) >= Quality::Unknown
     }
+}
+
+/// Returns whether one price is at least 1.8 times the other, as after a split of one unit into two.
+pub fn is_large_step(a: i128, b: i128) -> bool {
+    a.max(b).saturating_mul(5) >= a.min(b).saturating_mul(9)
 }
 
 impl fmt::Display for Quality {

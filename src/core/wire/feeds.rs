@@ -20,6 +20,18 @@ pub struct HotFeed {
     pub connections: u64,
     /// Time left of a pause of REST requests that the venue asked for.
     pub rest_paused: Millis,
+    /// The venue's limit, while it is below the built-in pace of REST requests.
+    #[serde(default)]
+    pub rest_limit: Option<RestLimit>,
+    /// Pairs that the venue's tickers prove without a request of their own.
+    #[serde(default)]
+    pub proven_in_bulk: u64,
+    /// Why the tickers are not used for that.
+    #[serde(default)]
+    pub ticker_problem: Option<String>,
+    /// Frames that could not be read since the worker started.
+    #[serde(default)]
+    pub unreadable_frames: u64,
     /// Pairs configured for the venue.
     pub pairs: u64,
     /// Book checksums that matched.
@@ -28,6 +40,16 @@ pub struct HotFeed {
     pub checksums_failed: u64,
     /// Pairs that are not streamed now.
     pub set_aside: Vec<SetAsidePair>,
+}
+
+/// A pace of REST requests that the venue's refusals have lowered. Binance counts the weights of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RestLimit {
+    /// Requests a minute.
+    pub per_minute: u32,
+    /// Requests a minute without the limit.
+    pub built_in_per_minute: u32,
 }
 
 /// The state of a venue's feed.

@@ -36,6 +36,8 @@ pub(super) struct Listing {
     streamed_symbols: BTreeSet<Symbol>,
     /// Pairs that were added to this connection and are not in the polled list yet, with the end of the wait for each.
     awaited: BTreeMap<Symbol, BootTime>,
+    /// When the stream last listed a new pair or a changed one.
+    changed_at: BootTime,
     next_poll: BootTime,
     pending_requests: usize,
     /// The venue's time of the last list fetched by REST.
@@ -61,6 +63,12 @@ impl Listing {
 }
 
 impl Intake {
+    /// Returns the REST path of the list of pairs and, if this connection streams that list, since when it is unchanged.
+    pub fn listing_unchanged_since(&self) -> (&'static str, Option<BootTime>) {
+        let is_streamed = self.listing.is_streamed && self.phase != ConnectionPhase::Disconnected;
+        (self.venue.pairs_path(), is_streamed.then_some(self.listing.changed_at))
+    }
+
     pub(super) fn update_instrument(&mut self, now: Now, instrument: Instrument) {
         if self.streams.contains_key(&instrument.symbol) {
             self.venue.set_instrument(instrument.clone());
@@ -101,7 +109,10 @@ impl Intake {
     pub(super) fn on_streamed_instrument(&mut self, now: Now, instrument: Instrument) {
         self.report_counters.data_frames += 1;
         self.listing.streamed_symbols.insert(instrument.symbol.clone());
-        self.listing.streamed.insert(instrument.symbol.clone(), instrument.clone());
+        let before = self.listing.streamed.insert(instrument.symbol.clone(), instrument.clone());
+        if before.as_ref() != Some(&instrument) {
+            self.listing.changed_at = now.boot;
+        }
         self.update_instrument(now, instrument);
     }
 

@@ -6,7 +6,7 @@
 use super::{Actions, EndReason, Intake, Now};
 use crate::feed::ConnectionPhase;
 use crate::rest::Priority;
-use crate::stream::{ConfirmationResult, Stream};
+use crate::stream::{ConfirmationResult, ConfirmationTiming, Stream};
 use crate::venue::Channel;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -167,6 +167,7 @@ impl Intake {
         if self.phase != ConnectionPhase::Live || self.report_counters.maintenance.is_some() {
             return;
         }
+        self.prove_in_bulk(now, out);
         let mut turns = 0;
         if now.boot >= self.liveness.next_confirmation {
             self.liveness.next_confirmation = now.boot + CONFIRM_EVERY;
@@ -174,10 +175,14 @@ impl Intake {
             let waiting = self.streams.values().filter(is_waiting).count();
             turns = (1 + self.streams.len() / PAIRS_PER_CONFIRMATION).saturating_sub(waiting);
         }
-        let venue_us = self.latest_venue_time_us.max(self.liveness.last_confirmation_time_us);
+        let timing = ConfirmationTiming {
+            venue_us: self.latest_venue_time_us.max(self.liveness.last_confirmation_time_us),
+            list_lag_us: self.list_lag.micros(now.boot),
+            ticker_patience: self.bulk.patience(now.boot),
+        };
         let streams = self.streams.values_mut();
         let mut due: Vec<_> = streams
-            .filter_map(|stream| Some((stream.confirmation_due(now.boot, venue_us)?, stream)))
+            .filter_map(|stream| Some((stream.confirmation_due(now.boot, timing)?, stream)))
             .collect();
         due.sort_by(|(a, _), (b, _)| a.cmp(b));
         for ((priority, _), stream) in due {

@@ -47,6 +47,10 @@ impl BookDepth {
         Self { most: most.unwrap_or(DEFAULT_LEVELS_MAX), ..Self::fixed(STEPS[0]) }
     }
 
+    pub fn most(&self) -> usize {
+        self.most
+    }
+
     pub fn wanted(&self) -> usize {
         self.wanted
     }
@@ -82,8 +86,12 @@ impl BookDepth {
     /// Considers a sample of `book`, and returns whether a new snapshot would reach further into the band.
     pub fn needs_snapshot(&mut self, sample: &BookLiquidity, book: &Book) -> bool {
         let (bids, asks) = book.level_counts();
-        let sides = [(sample.bids, bids), (sample.asks, asks)].into_iter();
-        let short = sides.filter(|(side, _)| !side.is_complete()).map(|(_, levels)| levels);
+        // A side that has all its levels is incomplete only for an unknown quantity, which no snapshot would mend.
+        let sides = [
+            (!sample.bids.is_complete() && book.bids_known_to().is_some()).then_some(bids),
+            (!sample.asks.is_complete() && book.asks_known_to().is_some()).then_some(asks),
+        ];
+        let short = sides.into_iter().flatten();
         let Some(levels) = short.min() else { return false };
         self.short_samples = self.short_samples.saturating_add(1);
         if self.short_samples < SHORT_SAMPLES_MIN || sample.measured_at < self.not_before {

@@ -67,7 +67,7 @@ enum SnapshotRequest {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct VerifiedBook {
+pub(crate) struct VerifiedBook {
     levels: Book,
     extent: BookExtent,
     depth: BookDepth,
@@ -92,7 +92,7 @@ pub(super) struct VerifiedBook {
 
 impl VerifiedBook {
     /// Creates an empty book. A configured `depth` is that of every subscription, or of the deepest REST snapshot.
-    pub(super) fn new(extent: BookExtent, depth: Option<usize>) -> Self {
+    pub(crate) fn new(extent: BookExtent, depth: Option<usize>) -> Self {
         let depth = match (extent, depth) {
             (BookExtent::Whole | BookExtent::Best(_), _) => BookDepth::default(),
             (BookExtent::Subscribed, Some(levels)) => BookDepth::fixed(levels),
@@ -171,7 +171,7 @@ impl VerifiedBook {
     pub(super) fn quote(&self, (price_scale, qty_scale): (u8, u8)) -> Option<Quote> {
         let trusted = self.is_valid() && !self.levels.is_crossed();
         let (bid, ask) = (self.levels.best_bid()?, self.levels.best_ask()?);
-        trusted.then_some(Quote {
+        (trusted && bid.is_known() && ask.is_known()).then_some(Quote {
             bid,
             ask,
             price_scale,
@@ -225,6 +225,36 @@ impl VerifiedBook {
         }
         self.levels.apply(&change.bids, &change.asks);
         true
+    }
+
+    /// Follows a recorded message without requesting anything, and returns whether it was verified. After a fault,
+    /// nothing is verified until the next snapshot.
+    pub(crate) fn replay(
+        &mut self,
+        message: &BookMessage,
+        venue: &dyn VenueAdapter,
+    ) -> Result<bool, BookGap> {
+        if !message.snapshot && !self.is_valid() {
+            self.buffer_update(message);
+            return Ok(false);
+        }
+        if message.snapshot {
+            self.depth = BookDepth::fixed(self.depth.most());
+        }
+        let follows =
+            if message.snapshot { self.load_snapshot(message) } else { self.apply(message) };
+        let verify = |sum| venue.verify_checksum(&self.levels, &message.symbol, sum);
+        let result = match message.checksum.map(verify) {
+            _ if !follows => Err(BookGap::SequenceGap),
+            Some(ChecksumResult::Failed { .. }) => Err(BookGap::ChecksumMismatch),
+            _ => Ok(true),
+        };
+        self.state = if result.is_ok() { State::Valid } else { State::Discarded };
+        result
+    }
+
+    pub(crate) fn is_crossed(&self) -> bool {
+        self.is_valid() && self.levels.is_crossed()
     }
 
     fn buffer_update(&mut self, change: &BookMessage) {

@@ -1,13 +1,16 @@
 //! Confirmations: REST requests that check that a pair has had no trade after the last trade seen.
 //!
 //! On the stream, only a pair's next trade id shows whether trades were missed. Heartbeats and frames of other pairs or
-//! channels say nothing about this pair's trades, so every quiet pair is confirmed separately.
+//! channels say nothing about this pair's trades, so every quiet pair is confirmed: by its own list of trades, or by its
+//! count in the tickers of all pairs (`intake/bulk_proof.rs`).
 
-use super::Stream;
+use super::{Reading, Stream, TickerTimes};
 use crate::feed::{Fact, Latest, Via};
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{PairStatus, Trade};
 use crate::rest::Priority;
+use crate::series::in_series_of;
+use crate::tickers::TradeCount;
 use crate::venue::{Channel, TradePage, VenueAdapter};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
@@ -22,9 +25,9 @@ pub const REFRESH_AFTER: Duration = Duration::from_secs(10);
 /// Pairs are ordered for REST checks by when they were last known to lack no trade, rounded down to this interval. Ties
 /// are broken in an order that each region chooses at random.
 const URGENCY_BUCKET_NS: u64 = 30_000_000_000;
-/// How far the REST trade list may lag behind the stream.
+/// How far the REST trade list is assumed to lag behind the stream, until a response shows more.
 const REST_TRADE_LIST_LAG: Duration = Duration::from_secs(2);
-const REST_TRADE_LIST_LAG_US: u64 = REST_TRADE_LIST_LAG.as_micros() as u64;
+pub const LIST_LAG_US: u64 = REST_TRADE_LIST_LAG.as_micros() as u64;
 /// The resolution of a response's `Date` header.
 const DATE_HEADER_RESOLUTION_US: u64 = 1_000_000;
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -60,6 +63,32 @@ pub(super) struct Confirmation {
     /// The number of resubscriptions since the stream last delivered a trade.
     resubscriptions: u32,
     next_resubscription_at: BootTime,
+    /// When the venue last listed some of the pair's latest trades.
+    listed_at: BootTime,
+    /// Whether the pair's list is wanted even if its trades are known.
+    wants_list: bool,
+    /// When a ticker last agreed with the stream; `None` if the last one did not.
+    ticker_agreed_at: Option<BootTime>,
+    /// The last statement that rests on a ticker, and whether a trade has shown it to be wrong.
+    proven_by_ticker: Option<Latest>,
+    has_disproved_ticker: bool,
+}
+
+/// The times that decide when a pair is confirmed.
+#[derive(Debug, Clone, Copy)]
+pub struct ConfirmationTiming {
+    pub venue_us: u64,
+    /// How far the venue's lists may lag.
+    pub list_lag_us: u64,
+    /// How long a pair whose ticker agrees with the stream waits for the next ticker.
+    pub ticker_patience: Duration,
+}
+
+impl ConfirmationTiming {
+    /// Returns the timing at the venue's time `venue_us`, without tickers and with the built-in lag.
+    pub fn at(venue_us: u64) -> Self {
+        Self { venue_us, list_lag_us: LIST_LAG_US, ticker_patience: Duration::ZERO }
+    }
 }
 
 /// Whether the stream is up to date, judging by the latest trades that REST lists.
@@ -84,6 +113,11 @@ impl Confirmation {
         self.due = now + CONFIRM_AFTER;
     }
 
+    pub(super) fn on_new_trade(&mut self, trade: &Trade) {
+        let is_denied = |it: Latest| Some(trade.id) > it.last_id && trade.at_us < it.to_us;
+        self.has_disproved_ticker |= self.proven_by_ticker.is_some_and(is_denied);
+    }
+
     pub(super) fn on_streamed_trade(&mut self, now: BootTime, id: u64) {
         self.highest_known_id = self.highest_known_id.max(Some(Some(id)));
         (self.latest_trade_known_at, self.is_behind, self.resubscriptions) = (now, false, 0);
@@ -96,12 +130,11 @@ impl Stream {
         self.confirmation_order = order;
     }
 
-    /// Returns the priority and sort key of the pair's next REST check for missed trades, if a check is due at the
-    /// venue's time `venue_us`.
+    /// Returns the priority and sort key of the pair's next REST check for missed trades, if a check is due.
     pub fn confirmation_due(
         &self,
         now: BootTime,
-        venue_us: u64,
+        ConfirmationTiming { venue_us, list_lag_us, ticker_patience }: ConfirmationTiming,
     ) -> Option<(Priority, impl Ord + use<>)> {
         let subscription = self.trade_subscription.as_ref()?;
         let is_needed = match self.is_traded() {
@@ -122,13 +155,19 @@ impl Stream {
             .map(|at_us| (at_us / MINUTE_US + 1).saturating_mul(MINUTE_US))
             .is_some_and(|end_us| {
                 self.confirmed_to_us < end_us
-                    && venue_us.saturating_sub(REST_TRADE_LIST_LAG_US + DATE_HEADER_RESOLUTION_US)
-                        >= end_us
+                    && venue_us.saturating_sub(list_lag_us + DATE_HEADER_RESOLUTION_US) >= end_us
             });
-        let refresh_after = if is_behind { CONFIRM_AFTER } else { REFRESH_AFTER };
+        let waits_for_ticker = self.is_proven_in_bulk(now, ticker_patience);
+        let refresh_after = match () {
+            () if is_behind => CONFIRM_AFTER,
+            () if waits_for_ticker => ticker_patience,
+            () => REFRESH_AFTER,
+        };
         let priority = match () {
             () if is_idle && self.is_unconfirmed() => Priority::Subscription,
-            () if awaits_proof => Priority::Candle,
+            () if awaits_proof && !waits_for_ticker || self.confirmation.wants_list => {
+                Priority::Candle
+            }
             () if is_idle || now - latest_trade_known_at >= refresh_after => Priority::Refresh,
             () => return None,
         };
@@ -176,24 +215,32 @@ impl Stream {
         out.push(IntakeAction::fetch(&self.source.symbol, FetchKind::LatestTrades, path, priority));
     }
 
-    /// Handles a REST response that lists the pair's latest trades as of `at_us`, and emits those that were missed. If
-    /// the stream has had no recent stall (`trusted`), the pair's watermark follows the stream's time from then on.
+    /// Handles a REST response that lists the pair's latest trades and that is complete up to `to_us`, and emits
+    /// those that were missed. If the stream has had no recent stall (`trusted`), the pair's watermark follows the stream's time from then on.
     pub fn on_latest_trades(
         &mut self,
         now: BootTime,
         page: TradePage,
-        at_us: u64,
+        to_us: u64,
         trusted: bool,
         out: &mut Actions,
     ) -> ConfirmationResult {
         let Some(was_subscribed) = self.confirmation.requested.take() else {
             return ConfirmationResult::Inconclusive;
         };
-        let to_us = at_us.saturating_sub(REST_TRADE_LIST_LAG_US);
         let mut trades: Vec<Trade> =
             page.trades.into_iter().filter_map(|it| self.assign_series(now, it, false)).collect();
         trades.sort_by_key(|trade| trade.id);
         let newest = trades.last().map(|trade| trade.id);
+        self.confirmation.wants_list = false;
+        // While the stream lacks trades, it cannot show that a list is late. So such a list proves only its trades.
+        let known = self.confirmation.highest_known_id;
+        let unstreamed = trades.last().filter(|it| known.is_some_and(|known| Some(it.id) > known));
+        let to_us = unstreamed.map_or(to_us, |it| to_us.min(it.at_us));
+        if let Some(trade) = trades.last() {
+            self.confirmation.listed_at = now;
+            self.begin_tally(trade, self.usual_fills());
+        }
         for trade in trades {
             self.backfill(now, trade, Via::History, out);
         }
@@ -226,6 +273,82 @@ impl Stream {
             self.renew_silent_subscription(now);
         }
         if newest > streamed_to { ConfirmationResult::Behind } else { ConfirmationResult::CaughtUp }
+    }
+
+    /// Returns the time of the first streamed trade that a list of the latest trades lacks at its end.
+    pub fn first_trade_after(&self, page: &TradePage) -> Option<u64> {
+        let newest = page.trades.last().filter(|_| page.unreadable_rows == 0)?;
+        let last = self.sequence.last().filter(|_| self.suspected_renumbering.is_none())?;
+        let at_us = self.tally.first_time_after(in_series_of(last.id, newest.clone()).id)?;
+        (newest.at_us <= at_us).then_some(at_us)
+    }
+
+    /// Requests the pair's list at the next turn.
+    pub(crate) fn want_list(&mut self) {
+        self.confirmation.wants_list = true;
+    }
+
+    pub(crate) fn listed_at(&self) -> BootTime {
+        self.confirmation.listed_at
+    }
+
+    /// Compares the pair's ticker with its trades. The pair is confirmed singly unless [`Self::on_ticker_agreed`] follows.
+    pub(crate) fn compare_ticker(
+        &mut self,
+        now: BootTime,
+        count: TradeCount,
+        times: TickerTimes,
+    ) -> Reading {
+        let is_comparable = self.is_traded()
+            && self.is_latest_trade_known
+            && self.suspected_renumbering.is_none()
+            && self.tally.is_empty() == self.sequence.last().is_none();
+        let reading = match is_comparable {
+            true => self.tally.compare(count, times, self.confirmed_to_us),
+            false => Reading::Unlinked,
+        };
+        let confirmation = &mut self.confirmation;
+        if reading == Reading::Ahead {
+            // The trade may be on its way, and the list needs time to show it.
+            confirmation.not_before = confirmation.not_before.max(now + REST_TRADE_LIST_LAG);
+        }
+        if !matches!(reading, Reading::Agrees { .. }) {
+            confirmation.ticker_agreed_at = None;
+        }
+        reading
+    }
+
+    /// Records that a current ticker agrees with the stream. If it has the pair's last trade, `proven` is the time that
+    /// it proves, with the age of that time.
+    pub(crate) fn on_ticker_agreed(
+        &mut self,
+        now: BootTime,
+        proven: Option<(u64, Duration)>,
+        out: &mut Actions,
+    ) {
+        self.confirmation.ticker_agreed_at = Some(now);
+        let Some((to_us, age)) = proven else { return };
+        let (confirmation, last_id) =
+            (&mut self.confirmation, self.sequence.last().map(|it| it.id));
+        let proven_at = BootTime(now.0.saturating_sub(age.as_nanos() as u64));
+        confirmation.latest_trade_known_at = confirmation.latest_trade_known_at.max(proven_at);
+        confirmation.proven_by_ticker = Some(Latest { last_id, to_us, is_halted: false });
+        self.report_no_newer_trade_before(to_us, out);
+    }
+
+    /// Returns whether a ticker has agreed with the stream within `patience`.
+    pub(crate) fn is_proven_in_bulk(&self, now: BootTime, patience: Duration) -> bool {
+        self.confirmation.ticker_agreed_at.is_some_and(|at| now - at < patience)
+    }
+
+    pub(crate) fn has_disproved_ticker(&self) -> bool {
+        self.confirmation.has_disproved_ticker
+    }
+
+    pub(crate) fn forget_ticker(&mut self) {
+        let it = &mut self.confirmation;
+        (it.ticker_agreed_at, it.proven_by_ticker, it.has_disproved_ticker) = (None, None, false);
+        self.tally.unlink();
     }
 
     pub fn confirmation_failed(&mut self, now: BootTime) {

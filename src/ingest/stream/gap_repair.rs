@@ -43,6 +43,7 @@ pub(super) struct OpenGap {
     pub(super) opened: Option<BootTime>,
     retry_at: BootTime,
     responses_without_ids: u32,
+    first_empty_page_at: Option<BootTime>,
     failures: u32,
 }
 
@@ -54,6 +55,7 @@ impl OpenGap {
             opened,
             retry_at: BootTime::default(),
             responses_without_ids: 0,
+            first_empty_page_at: None,
             failures: 0,
         }
     }
@@ -166,7 +168,8 @@ impl Stream {
             }
         }
         self.close_filled_gaps(out);
-        let missing = self.missing_ids_in(request.gap);
+        let (missing, listed_at) = (self.missing_ids_in(request.gap), self.listed_at());
+        let is_unexplained = page.trades.is_empty() && self.is_traded();
         let Some(gap) = self.gaps.iter_mut().find(|gap| gap.ids == request.gap) else { return };
         let before = page.trades.iter().rfind(|trade| Some(trade.id) < missing.first());
         gap.since_us = before.map_or(gap.since_us, |trade| trade.at_us.max(gap.since_us));
@@ -181,6 +184,11 @@ impl Stream {
                 None => gap.schedule_retry(now),
             }
             return;
+        }
+        // An empty page counts only while the venue lists the pair's other trades. Otherwise its lists may be failing.
+        if is_unexplained && listed_at <= *gap.first_empty_page_at.get_or_insert(now) {
+            gap.schedule_retry(now);
+            return self.want_list();
         }
         let skipped = missing.within(&page.skipped_ids());
         let is_skipped = skipped.contains_all(request.ids);

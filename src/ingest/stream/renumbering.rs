@@ -4,8 +4,8 @@
 //! frame must not make old trades count again. The list also shows the series' first trade. Trades that arrive in the
 //! meantime are dropped, and become an ordinary gap of the new series.
 
-use super::Stream;
 use super::gap_repair::{REPAIR_WAIT, REPAIR_WAIT_MAX};
+use super::{Stream, Tally};
 use crate::feed::{Fact, FeedEvent, Via};
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade};
@@ -179,6 +179,7 @@ impl Stream {
         self.sequence.remove_from_missing(IdRange { first: 0, last: first.id });
         self.close_filled_gaps(out);
         self.sequence.begin_series(first);
+        self.tally = Tally::default();
         (self.suspected_renumbering, self.page_request) = (None, None);
     }
 }

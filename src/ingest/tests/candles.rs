@@ -1,10 +1,11 @@
 //! Tests of the venues' candle lists, with responses in the formats that the venues document.
 
-use crate::candles::{self, CandlePage, CandleRequest, VenueCandle};
+use crate::candles::{self, CandleList, CandleOffer, CandlePage, CandleRequest, OtherCandles};
+use crate::candles::{PageDraft, VenueCandle};
 use crate::decimal::parse_wide;
-use crate::history::HistoryError;
 use crate::model::{Source, VenueId};
 use crate::rest::RestResponse;
+use crate::venue::DecodeError;
 use cryptorun_core::types::time::WallTime;
 use serde_json::{Value, json};
 use std::ops::Range;
@@ -21,24 +22,51 @@ fn request(minutes: u64, times: Range<u64>) -> CandleRequest {
     CandleRequest { minutes, times_us: us(times.start)..us(times.end) }
 }
 
-/// Decodes a response of minute candles that the venue sent 30 s into the minute `now`.
+/// Decodes a response that the venue sent 30 s into the minute `now`.
+fn listed(
+    venue: VenueId,
+    request: &CandleRequest,
+    now: u64,
+    body: &str,
+) -> Result<CandleList, DecodeError> {
+    let response =
+        RestResponse { body: body.to_owned().into(), at: WallTime(now * 60_000 + 30_000) };
+    CandleList::decode(venue, request, &response)
+}
+
+fn draft(
+    venue: VenueId,
+    times: Range<u64>,
+    now: u64,
+    body: &str,
+) -> Result<PageDraft, DecodeError> {
+    let request = request(1, times);
+    let list = listed(venue, &request, now, body)?;
+    Ok(PageDraft::new(CandleOffer::of(venue), request.times_us, list))
+}
+
+/// Returns what a response of minute candles proves by itself.
 fn decode(
     venue: VenueId,
     times: Range<u64>,
     now: u64,
     body: &str,
-) -> Result<CandlePage, HistoryError> {
-    let response =
-        RestResponse { body: body.to_owned().into(), at: WallTime(now * 60_000 + 30_000) };
-    candles::decode(venue, &request(1, times), &response)
+) -> Result<CandlePage, DecodeError> {
+    Ok(draft(venue, times, now, body)?.finish())
+}
+
+/// Returns the covered minutes, counted from `DAY`.
+fn covered(page: &CandlePage) -> Vec<(u64, u64)> {
+    page.covered_minutes.ranges().map(|it| (it.first - DAY, it.last + 1 - DAY)).collect()
 }
 
 /// Returns a response with one equal candle for each of the minutes. `volume` is that of the first.
 fn list(venue: VenueId, minutes: Range<u64>, volume: &str) -> String {
     let row = |minute: u64| {
         let (s, volume) = (minute * 60, if minute == minutes.start { volume } else { "2.5" });
+        let trades = if volume == "0" { 0 } else { 7 };
         match venue {
-            VenueId::Kraken => json!([s, "10.1", "12.5", "9", "11", "10.7", volume, 7]),
+            VenueId::Kraken => json!([s, "10.1", "12.5", "9", "11", "10.7", volume, trades]),
             VenueId::Binance => {
                 json!([
                     s * 1000,
@@ -49,7 +77,7 @@ fn list(venue: VenueId, minutes: Range<u64>, volume: &str) -> String {
                     volume,
                     s * 1000 + 59_999,
                     "26.75",
-                    7,
+                    trades,
                     "0",
                     "0",
                     "0"
@@ -128,12 +156,8 @@ fn columns_are_read_exactly_and_fillers_are_left_out() {
             trades,
             taker_buy_volume,
         };
-        let covers_us = us(DAY)..us(DAY + 2);
-        assert_eq!(
-            page,
-            CandlePage { candles: vec![expected], covers_us, offered_from_us: None },
-            "{venue}"
-        );
+        assert_eq!(covered(&page), [(0, 2)], "{venue}");
+        assert_eq!((page.candles, page.offered_from_us), (vec![expected], None), "{venue}");
     }
 }
 
@@ -157,7 +181,7 @@ fn a_request_from_a_fast_clock_gets_no_unfinished_candle() {
     for venue in VenueId::ALL {
         let page = decode(venue, DAY..DAY + 60, DAY + 5, &list(venue, DAY..DAY + 6, "1")).unwrap();
         let end = if venue == VenueId::Coinbase { DAY + 4 } else { DAY + 5 };
-        assert_eq!(page.covers_us, us(DAY)..us(end), "{venue}");
+        assert_eq!(covered(&page), [(0, end - DAY)], "{venue}");
         assert_eq!(page.candles.last().unwrap().open_us, us(end - 1), "{venue}");
     }
 }
@@ -166,25 +190,25 @@ fn a_request_from_a_fast_clock_gets_no_unfinished_candle() {
 fn a_list_that_lags_covers_nothing_after_its_end() {
     let kraken = list(VenueId::Kraken, DAY..DAY + 4, "1");
     let page = decode(VenueId::Kraken, DAY..DAY + 5, DAY + 5, &kraken).unwrap();
-    assert_eq!(page.covers_us, us(DAY)..us(DAY + 3), "the last row is never final");
+    assert_eq!(covered(&page), [(0, 3)], "the last row is never final");
     let okx = list(VenueId::Okx, DAY..DAY + 4, "1");
     let page = decode(VenueId::Okx, DAY..DAY + 5, DAY + 5, &okx).unwrap();
-    assert_eq!(page.covers_us, us(DAY)..us(DAY + 4));
+    assert_eq!(covered(&page), [(0, 4)]);
     let unconfirmed = okx.replacen(r#""1"]"#, r#""0"]"#, 1);
     let page = decode(VenueId::Okx, DAY..DAY + 5, DAY + 50, &unconfirmed).unwrap();
-    assert_eq!((page.covers_us, page.candles.len()), (us(DAY)..us(DAY + 3), 3));
+    assert_eq!((covered(&page), page.candles.len()), (vec![(0, 3)], 3));
 }
 
 #[test]
-fn kraken_covers_only_its_newest_720_intervals() {
+fn kraken_covers_only_what_it_lists() {
     let now = DAY + 1_000;
     for first in [now - 719, now - 3] {
         let body = list(VenueId::Kraken, first..now + 1, "1");
         let page = decode(VenueId::Kraken, DAY..now, now, &body).unwrap();
-        assert_eq!(page.covers_us, us(now - 719)..us(now));
-        assert_eq!(page.offered_from_us, Some(us(now - 719)));
+        assert_eq!(covered(&page), [(first - DAY, 1_000)]);
+        assert_eq!(page.offered_from_us, Some(us(first)));
         let older = decode(VenueId::Kraken, DAY..DAY + 100, now, &body).unwrap();
-        assert!(older.covers_us.is_empty() && older.candles.is_empty());
+        assert!(covered(&older).is_empty() && older.candles.is_empty());
     }
 }
 
@@ -193,31 +217,68 @@ fn the_time_before_a_first_listed_candle_is_not_covered() {
     for venue in [VenueId::Binance, VenueId::Okx] {
         let page = decode(venue, DAY..DAY + 100, DAY + 999, &list(venue, DAY + 70..DAY + 100, "1"))
             .unwrap();
-        assert_eq!(
-            (page.covers_us, page.offered_from_us),
-            (us(DAY + 70)..us(DAY + 100), Some(us(DAY + 70)))
-        );
-        let page = decode(venue, DAY..DAY + 100, DAY + 999, &list(venue, 0..0, "1")).unwrap();
-        assert!(page.covers_us.is_empty());
-        assert_eq!(page.offered_from_us, Some(us(DAY + 100)));
+        assert_eq!((covered(&page), page.offered_from_us), (vec![(70, 100)], Some(us(DAY + 70))));
     }
 }
 
 #[test]
-fn a_damaged_list_fails_whole() {
+fn an_empty_list_proves_nothing() {
+    for venue in VenueId::ALL {
+        let page = decode(venue, DAY..DAY + 100, DAY + 999, &list(venue, 0..0, "1")).unwrap();
+        assert_eq!(page, CandlePage::default(), "{venue}");
+    }
+}
+
+#[test]
+fn absent_minutes_are_covered_only_if_the_hour_has_the_volume_of_the_listed_ones() {
+    let (venue, now) = (VenueId::Coinbase, DAY + 999);
+    for (hour_volume, expected) in [(25.0, (0, 60)), (25.1, (20, 30))] {
+        let body = list(venue, DAY + 20..DAY + 30, "2.5");
+        let mut draft = draft(venue, DAY..DAY + 60, now, &body).unwrap();
+        let request = draft.request_for_other(60).unwrap();
+        let hours = json!([[DAY * 60, 9, 12.5, 10.1, 11, hour_volume]]).to_string();
+        let hours = listed(venue, &request, now, &hours).unwrap();
+        draft.compare_with_other(&OtherCandles::of(&CandleOffer::of(venue), &hours));
+        assert_eq!(covered(&draft.finish()), [expected]);
+    }
+}
+
+#[test]
+fn two_empty_lists_do_not_confirm_each_other() {
+    let (venue, now) = (VenueId::Coinbase, DAY + 999);
+    let mut draft = draft(venue, DAY..DAY + 60, now, "[]").unwrap();
+    let hours = listed(venue, &draft.request_for_other(60).unwrap(), now, "[]").unwrap();
+    draft.compare_with_other(&OtherCandles::of(&CandleOffer::of(venue), &hours));
+    assert_eq!(covered(&draft.finish()), []);
+}
+
+#[test]
+fn an_odd_candle_costs_only_its_own_minute() {
+    for venue in VenueId::ALL {
+        let body = list(venue, DAY..DAY + 5, "1");
+        let middle = body.match_indices("12.5").nth(2).unwrap().0;
+        for (high, fault) in [("10.5", "its high is not"), ("-1", "its numbers are unreadable")] {
+            let body = format!("{}{high}{}", &body[..middle], &body[middle + 4..]);
+            let page = decode(venue, DAY..DAY + 4, DAY + 9, &body).unwrap();
+            assert_eq!((covered(&page), page.candles.len()), (vec![(0, 2), (3, 4)], 3), "{venue}");
+            let problem = page.unusable.unwrap().to_string();
+            assert!(problem.contains(&format!("00:02:00Z is unusable: {fault}")), "{problem}");
+        }
+    }
+}
+
+#[test]
+fn a_truncated_list_fails_whole() {
     for venue in VenueId::ALL {
         let body = list(venue, DAY..DAY + 3, "1");
-        let decode = |body: &str| decode(venue, DAY..DAY + 2, DAY + 9, body);
-        let low_high = decode(&body.replace("12.5", "10.5")).unwrap_err();
         assert!(
-            low_high.to_string().contains("2026-07-10T00:00:00Z is unusable: its high"),
-            "{low_high}"
+            (0..body.len()).all(|end| decode(venue, DAY..DAY + 2, DAY + 9, &body[..end]).is_err())
         );
-        assert!(!low_high.is_temporary() && decode(&body.replace("10.1", "-10.1")).is_err());
-        assert!((0..body.len()).all(|end| decode(&body[..end]).is_err()));
     }
-    let refusal =
-        |code| decode(VenueId::Kraken, 0..1, 9, &json!({"error": [code]}).to_string()).unwrap_err();
+    let refusal = |code| {
+        let body = json!({"error": [code]}).to_string();
+        crate::history::HistoryError::from(decode(VenueId::Kraken, 0..1, 9, &body).unwrap_err())
+    };
     assert!(refusal("EService:Unavailable").is_temporary());
     assert!(!refusal("EQuery:Unknown asset pair").is_temporary());
 }

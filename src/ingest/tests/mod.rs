@@ -1,6 +1,7 @@
 //! Integration tests of ingestion, with recorded frames and mock venues.
 
 mod binance;
+mod bulk_proof;
 mod candles;
 mod coinbase;
 mod containment;

@@ -7,7 +7,7 @@ use crate::model::{IdRange, Trade, VenueId};
 use crate::sequence::TradeIdAndTime;
 use crate::series::SERIES_SPAN;
 use crate::settings::VenueSettings;
-use crate::stream::Stream;
+use crate::stream::{ConfirmationTiming, LIST_LAG_US, Stream};
 use crate::test_util::{instrument, source, trade};
 use crate::venue::{Channel, Paging, TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
@@ -76,7 +76,9 @@ impl Market {
             }
             self.stream.advance_watermark(now, now_us, 0, &mut out);
             self.stream.request_missing_trades(now, self.venue.as_ref(), &mut out);
-            if let Some((priority, _)) = self.stream.confirmation_due(now, now_us) {
+            if let Some((priority, _)) =
+                self.stream.confirmation_due(now, ConfirmationTiming::at(now_us))
+            {
                 self.stream.request_latest_trades(priority, self.venue.as_ref(), &mut out);
             }
             while !out.is_empty() {
@@ -96,7 +98,9 @@ impl Market {
         match fetch.kind {
             FetchKind::Trades => self.stream.on_gap_page(now, page, self.venue.as_ref(), out),
             FetchKind::SeriesStart => self.stream.on_series_start_page(now, Some(page), out),
-            _ => _ = self.stream.on_latest_trades(now, page, self.now_us(), true, out),
+            _ => {
+                _ = self.stream.on_latest_trades(now, page, self.now_us() - LIST_LAG_US, true, out)
+            }
         }
         self.stream.request_missing_trades(now, self.venue.as_ref(), out);
     }

@@ -12,7 +12,7 @@ use cryptorun_platform::web::Web;
 use futures_util::future::join_all;
 use hyper::{Request, Response};
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -79,9 +79,9 @@ async fn a_rate_limit_pauses_every_request_including_those_already_waiting() {
     for (venue, limit, pause_s) in [
         (VenueId::Okx, response(429, Some(120), ""), 120),
         (VenueId::Okx, response(418, Some(7_200), ""), 7_200),
-        (VenueId::Coinbase, response(429, None, ""), 30),
+        (VenueId::Coinbase, response(429, None, ""), 10),
         (VenueId::Coinbase, response(503, Some(45), ""), 45),
-        (VenueId::Kraken, response(200, None, throttled), 30),
+        (VenueId::Kraken, response(200, None, throttled), 10),
     ] {
         let (rest, server) = client(venue, vec![limit]);
         let begun = Instant::now();
@@ -193,4 +193,79 @@ async fn a_failed_request_for_history_is_no_fault_of_the_feed() {
     assert_eq!(rest.last_error(), None);
     let undated = rest.get_dated(Priority::Bulk, "A", "/").await.unwrap_err();
     assert!(undated.to_string().contains("no Date header"), "{undated}");
+}
+
+/// A server that allows a burst of 30 requests, and then one at each `interval`. Records whether it refused each.
+struct LimitedServer {
+    interval: Mutex<Duration>,
+    full_at: Mutex<Instant>,
+    refusals: Mutex<Vec<bool>>,
+}
+
+#[async_trait]
+impl Web for LimitedServer {
+    async fn send(&self, _: Request<Bytes>, _: usize) -> io::Result<Response<Bytes>> {
+        let (interval, mut full_at) =
+            (*self.interval.lock().unwrap(), self.full_at.lock().unwrap());
+        let is_refused = *full_at > Instant::now() + interval * 29;
+        if !is_refused {
+            *full_at = Instant::now().max(*full_at) + interval;
+        }
+        self.refusals.lock().unwrap().push(is_refused);
+        Ok(response(if is_refused { 429 } else { 200 }, None, ""))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pace_follows_a_limit_for_the_whole_address_down_and_up() {
+    let server = Arc::new(LimitedServer {
+        interval: Mutex::new(Duration::from_secs(1)),
+        full_at: Mutex::new(Instant::now()),
+        refusals: Mutex::default(),
+    });
+    let limits = VenueSettings::of(VenueId::Kraken).adapter().capabilities().rest;
+    let clock = Arc::new(TokioClock::new(WallTime(0)));
+    let client = || RestClient::new(clock.clone(), server.clone(), "http://venue", limits).unwrap();
+    // Returns the numbers of accepted and of refused requests.
+    let run = async |rest: &RestClient, seconds: u64| {
+        let end = Instant::now() + Duration::from_secs(seconds);
+        for pair in (0..).take_while(|_| Instant::now() < end) {
+            if rest.get(Priority::Scan, &format!("P{pair}"), "/").await.is_err() {
+                sleep(Duration::from_millis(200)).await;
+            }
+        }
+        let refusals = std::mem::take(&mut *server.refusals.lock().unwrap());
+        let refused = refusals.iter().filter(|it| **it).count();
+        (refusals.len() - refused, refused)
+    };
+    let rest = client();
+    run(&rest, 60).await;
+    let (accepted, refused) = run(&rest, 1_800).await;
+    assert!(accepted > 1_600 && refused * 100 < accepted, "{accepted} accepted, {refused} refused");
+    assert!(rest.rest_limit().is_some());
+
+    let restarted = client();
+    restarted.restore_slowdown(rest.slowdown());
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(run(&restarted, 100).await.1, 0);
+
+    *server.interval.lock().unwrap() = Duration::ZERO;
+    run(&rest, 1_200).await;
+    assert_eq!((rest.slowdown(), rest.rest_limit()), (1.0, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cached_and_compressed_response_is_unpacked_and_dated_by_its_age() {
+    let mut packer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    packer.write_all(b"[1]").unwrap();
+    let packed = Bytes::from(packer.finish().unwrap());
+    let response = |body: Bytes| {
+        let response = Response::builder().header("date", "Thu, 01 Jan 1970 00:01:40 GMT");
+        response.header("age", 30).header("content-encoding", "gzip").body(body).unwrap()
+    };
+    let (rest, _) =
+        client(VenueId::Okx, vec![response(packed.clone()), response(packed.slice(..12))]);
+    let got = rest.get(Priority::GapRepair, "A", "/").await.unwrap();
+    assert_eq!((&got.body[..], got.at), (&b"[1]"[..], WallTime(70_000)));
+    assert!(rest.get(Priority::GapRepair, "B", "/").await.is_err());
 }

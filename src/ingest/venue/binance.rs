@@ -8,7 +8,7 @@ mod candles;
 pub(super) mod spec;
 mod tickers;
 
-use crate::fields::{FieldParser, parse_json, scale_of_step, symbol_of_assets};
+use crate::fields::{FieldParser, parse_json, readable_rows, scale_of_step, symbol_of_assets};
 use spec::{PAGE_SIZE, binance_pair_name};
 use std::collections::BTreeMap;
 
@@ -30,6 +30,7 @@ pub struct Binance {
     request_count: u64,
     /// Unanswered subscription requests by request id, because a response contains only that id.
     pending_subscriptions: BTreeMap<u64, (Channel, Vec<Symbol>)>,
+    last_trade_fills: Option<u64>,
 }
 
 /// A WebSocket message: stream data, or the response to a request.
@@ -60,6 +61,9 @@ struct TradeData<'a> {
     at_ms: u64,
     /// Whether the buyer was the maker.
     m: bool,
+    /// The ids of the first and the last fill.
+    f: Option<u64>,
+    l: Option<u64>,
 }
 
 /// A book update with Binance's field names: symbol `s`, bids `b` and asks `a`.
@@ -89,8 +93,9 @@ struct DepthListing<'a> {
 }
 
 #[derive(Deserialize)]
-struct PairsListing {
-    symbols: Vec<PairData>,
+struct PairsListing<'a> {
+    #[serde(borrow)]
+    symbols: Vec<&'a RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -164,9 +169,10 @@ fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, D
 fn parse_levels(
     instrument: &Instrument,
     data: &[(&str, &str)],
+    is_snapshot: bool,
 ) -> Result<Vec<BookLevel>, DecodeError> {
     let fields = FieldParser { channel: Channel::Book, instrument };
-    data.iter().map(|(price, qty)| fields.level(price, qty)).collect()
+    fields.levels(data.iter().copied(), is_snapshot)
 }
 
 impl VenueAdapter for Binance {
@@ -209,6 +215,8 @@ impl VenueAdapter for Binance {
                 let data: TradeData<'_> = parse_json(Channel::Trade, data.get().as_bytes())?;
                 let trades =
                     vec![parse_trade(self.find_instrument(Channel::Trade, data.s)?, &data)?];
+                self.last_trade_fills =
+                    data.l.zip(data.f).and_then(|(l, f)| l.checked_sub(f)?.checked_add(1));
                 out.push(VenueEvent::Trades { snapshot: false, trades });
             }
             Some(kind) if kind.starts_with("depth") => {
@@ -218,8 +226,8 @@ impl VenueAdapter for Binance {
                 out.push(VenueEvent::Book(BookMessage {
                     symbol: pair.symbol.clone(),
                     snapshot: false,
-                    bids: parse_levels(pair, &data.b)?,
-                    asks: parse_levels(pair, &data.a)?,
+                    bids: parse_levels(pair, &data.b, false)?,
+                    asks: parse_levels(pair, &data.a, false)?,
                     checksum: None,
                     update_range: Some(UpdateRange { after, last: data.last }),
                     at_us: Some(data.at_ms.saturating_mul(1_000)),
@@ -231,6 +239,10 @@ impl VenueAdapter for Binance {
             _ => out.push(VenueEvent::Unknown),
         }
         Ok(())
+    }
+
+    fn fills_of_last_trade(&self) -> Option<u64> {
+        self.last_trade_fills
     }
 
     fn set_instrument(&mut self, instrument: Instrument) {
@@ -269,7 +281,7 @@ impl VenueAdapter for Binance {
 
     /// Decodes the list of pairs. The price scale is the full precision that the venue writes, not the tick size.
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
-        let listing: PairsListing = parse_json(Channel::Instrument, body)?;
+        let listing: PairsListing<'_> = parse_json(Channel::Instrument, body)?;
         let instrument = |pair: PairData| {
             let lot = pair.filters.iter().find(|filter| filter.filter_type == "LOT_SIZE")?;
             Some(Instrument {
@@ -284,7 +296,7 @@ impl VenueAdapter for Binance {
                 },
             })
         };
-        Ok(listing.symbols.into_iter().filter_map(instrument).collect())
+        Ok(readable_rows(listing.symbols).filter_map(instrument).collect())
     }
 
     fn book_path(&self, symbol: &Symbol, levels: usize) -> Option<String> {
@@ -297,8 +309,8 @@ impl VenueAdapter for Binance {
         Ok(BookMessage {
             symbol: symbol.clone(),
             snapshot: true,
-            bids: parse_levels(pair, &listing.bids)?,
-            asks: parse_levels(pair, &listing.asks)?,
+            bids: parse_levels(pair, &listing.bids, true)?,
+            asks: parse_levels(pair, &listing.asks, true)?,
             checksum: None,
             update_range: Some(UpdateRange { after: listing.last, last: listing.last }),
             at_us: None,

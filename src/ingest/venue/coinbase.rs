@@ -9,8 +9,8 @@ pub(super) mod spec;
 mod tickers;
 
 use crate::fields::{
-    FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
-    symbol_of_assets,
+    FieldParser, format_dashed, parse_array, parse_dashed, parse_json, readable_rows,
+    scale_of_step, symbol_of_assets,
 };
 use spec::PAGE_SIZE;
 use std::collections::BTreeMap;
@@ -176,7 +176,8 @@ impl Coinbase {
                     "offer" | "ask" => &mut asks,
                     _ => return Err(fields.malformed_field_error("side")),
                 };
-                side.push(fields.level(level.price_level, level.new_quantity)?);
+                let texts = (level.price_level, level.new_quantity);
+                fields.push_level(side, texts, event.kind == "snapshot")?;
             }
             out.push(VenueEvent::Book(BookMessage {
                 symbol: instrument.symbol.clone(),
@@ -305,7 +306,7 @@ impl VenueAdapter for Coinbase {
 
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
         let channel = Channel::Instrument;
-        let listing: Vec<PairData> = parse_json(channel, body)?;
+        let listing = readable_rows(parse_json(channel, body)?);
         let instrument = |pair: PairData| {
             Some(Instrument {
                 symbol: symbol_of_assets(&pair.base_currency, &pair.quote_currency)?,
@@ -318,6 +319,6 @@ impl VenueAdapter for Coinbase {
                 },
             })
         };
-        Ok(listing.into_iter().filter_map(instrument).collect())
+        Ok(listing.filter_map(instrument).collect())
     }
 }

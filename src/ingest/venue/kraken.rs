@@ -38,6 +38,7 @@ pub struct Kraken {
     requests: u64,
     /// The pairs of the latest subscription requests, by `req_id`.
     recent_subscriptions: BTreeMap<u64, Vec<Symbol>>,
+    large_quantities: checksum::LargeQuantities,
 }
 
 impl Kraken {
@@ -165,8 +166,8 @@ impl VenueAdapter for Kraken {
         result
     }
 
-    fn verify_checksum(&self, book: &Book, _: &Symbol, claimed: u32) -> ChecksumResult {
-        ChecksumResult::of(checksum::book_checksum(book), claimed)
+    fn verify_checksum(&self, book: &Book, symbol: &Symbol, claimed: u32) -> ChecksumResult {
+        ChecksumResult::of(self.large_quantities.checksum(book, symbol), claimed)
     }
 
     fn set_instrument(&mut self, instrument: Instrument) {

@@ -10,8 +10,8 @@ pub(super) mod spec;
 mod tickers;
 
 use crate::fields::{
-    FieldParser, format_dashed, parse_array, parse_dashed, parse_json, scale_of_step,
-    symbol_of_assets,
+    FieldParser, format_dashed, parse_array, parse_dashed, parse_json, readable_rows,
+    scale_of_step, symbol_of_assets,
 };
 use spec::{CHECKSUM_LEVELS, DISCONNECT_NOTICE_CODE, PAGE_SIZE};
 use std::collections::BTreeMap;
@@ -171,7 +171,8 @@ impl Okx {
         for data in parse_array::<BookData<'_>>(channel, envelope.data)? {
             let fields = FieldParser { channel, instrument };
             let side = |levels: &[LevelData<'_>]| -> Result<Vec<BookLevel>, DecodeError> {
-                levels.iter().map(|(price, qty, ..)| fields.level(price, qty)).collect()
+                let texts = levels.iter().map(|(price, qty, ..)| (*price, *qty));
+                fields.levels(texts, envelope.action == Some("snapshot"))
             };
             let number = |id: i64| u64::try_from(id).ok();
             let update_range = data.seq_id.and_then(number).map(|last| {
@@ -336,7 +337,7 @@ impl VenueAdapter for Okx {
     }
 
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
-        let pairs: Vec<PairData<'_>> = parse_rest_response(Channel::Instrument, body)?;
+        let pairs = readable_rows(parse_rest_response(Channel::Instrument, body)?);
         let instrument = |pair: PairData<'_>| {
             Some(Instrument {
                 symbol: symbol_of_assets(pair.base_ccy, pair.quote_ccy)?,
@@ -349,6 +350,6 @@ impl VenueAdapter for Okx {
                 },
             })
         };
-        Ok(pairs.into_iter().filter_map(instrument).collect())
+        Ok(pairs.filter_map(instrument).collect())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{VenueAdapter, binance, coinbase, kraken, okx};
 use crate::candles::{CandleApi, CandleOffer};
-use crate::model::VenueId;
+use crate::model::{Symbol, VenueId};
 use crate::tickers::TickerApi;
 
 pub struct VenueSpec {
@@ -10,6 +10,8 @@ pub struct VenueSpec {
     pub title: &'static str,
     pub ws_url: &'static str,
     pub rest_url: &'static str,
+    /// The currencies in which the venue may quote its dollar pairs, the expected one first.
+    pub dollar_quotes: &'static [&'static str],
     /// The values of the setting `depth`; empty if the venue's books have no choice of depth.
     pub book_depths: &'static [u16],
     /// By how much a trade's timestamp may differ between the WebSocket stream and REST.
@@ -23,6 +25,17 @@ pub struct VenueSpec {
     pub(crate) connections: &'static [ConnectionKind],
     pub(crate) candle_api: CandleApi,
     pub(crate) ticker_api: TickerApi,
+}
+
+impl VenueSpec {
+    /// Returns the one of [`Self::dollar_quotes`] in which most of the venue's `pairs` are quoted, if any is.
+    pub fn dollar_quote<'a>(
+        &self,
+        pairs: impl Iterator<Item = &'a Symbol> + Clone,
+    ) -> Option<&'static str> {
+        let count = |quote: &&str| pairs.clone().filter(|it| it.quote() == *quote).count();
+        self.dollar_quotes.iter().copied().filter(|it| count(it) > 0).max_by_key(count)
+    }
 }
 
 pub(crate) struct ConnectionKind {

@@ -16,6 +16,10 @@ const BAN_DURATION: Duration = Duration::from_secs(120);
 /// When the limiter tracks this many sliding windows, it removes the expired ones.
 const WINDOWS_MAX: usize = 10_000;
 
+/// Under a limit for the whole address, this many requests may come at once, and then one each second.
+const ADDRESS_BURST: Duration = Duration::from_secs(30);
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A rate limit: a total of at most `weight` within any `window`.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
@@ -50,6 +54,8 @@ struct Usage {
     windows: BTreeMap<(&'static str, String), VecDeque<(BootTime, u32)>>,
     /// For each venue, an injected rate limit fault: its end time, and whether it is a ban.
     injected: BTreeMap<Exchange, (BootTime, bool)>,
+    /// For each venue with a limit for the whole address: its end time, and when its allowance is full again.
+    by_address: BTreeMap<Exchange, (BootTime, BootTime)>,
     /// For each throttled client: the start time, the end time, and whether it is banned.
     throttled: BTreeMap<(Exchange, String), (BootTime, BootTime, bool)>,
     exceeded: BTreeMap<&'static str, u64>,
@@ -114,6 +120,25 @@ impl VenueRateLimiter {
     /// Rejects all REST requests to a venue for `span`, as if another program had used up the limit.
     pub fn throttle(&self, exchange: Exchange, span: Duration, is_ban: bool) {
         self.lock().injected.insert(exchange, (self.clock.boot() + span, is_ban));
+    }
+
+    /// Counts all REST requests to a venue together for `span`.
+    pub fn limit_address(&self, exchange: Exchange, span: Duration) {
+        let now = self.clock.boot();
+        self.lock().by_address.insert(exchange, (now + span, now));
+    }
+
+    pub fn admit_by_address(&self, exchange: Exchange) -> Result<(), Throttled> {
+        let (now, mut usage) = (self.clock.boot(), self.lock());
+        let limit = usage.by_address.get_mut(&exchange).filter(|(until, _)| now < *until);
+        let Some((_, full_at)) = limit else { return Ok(()) };
+        if *full_at - now + ADDRESS_INTERVAL <= ADDRESS_BURST {
+            *full_at = now.max(*full_at) + ADDRESS_INTERVAL;
+            return Ok(());
+        }
+        drop(usage);
+        self.count_exceeded("requests of the address");
+        Err(Throttled { retry_after: ADDRESS_INTERVAL, is_ban: false })
     }
 
     pub fn count_exceeded(&self, limit: &'static str) {

@@ -16,9 +16,10 @@ pub use listing::{ALL_LEVELS, SimulatedBookFrame};
 
 use super::book::BookLevels;
 use super::candles::{DAY_US, PairHistory};
-use super::pair::{Pair, PairName};
+use super::pair::{OVERSIZED_QTY, Pair, PairName};
 use super::profile::{MarketShape, PairListingStatus};
 use super::rest::BAD_QTY;
+use super::rest::faults::Lag;
 use super::schedule::SimulatedTrade;
 use super::tape::{BookRecording, DEPTHS};
 use crate::protocol::{Exchange, VenueFault, VenuePair};
@@ -178,15 +179,17 @@ impl SimulatedMarket {
     pub fn history(&self, index: usize) -> PairHistory {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
-        state.pairs[index].history(now_us)
+        state.pairs[index].history(now_us - Lag::current().all_us)
     }
 
     /// Returns the history of every listed pair.
     pub fn histories(&self) -> Vec<PairHistory> {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
-        let listed = state.pairs.iter().filter(|it| it.listing_status != PairListingStatus::Absent);
-        listed.map(|it| it.history(now_us)).collect()
+        let Lag { all_us, frozen_us } = Lag::current();
+        let listed = state.pairs.iter().zip([all_us.max(frozen_us), all_us].into_iter().cycle());
+        let listed = listed.filter(|(it, _)| it.listing_status != PairListingStatus::Absent);
+        listed.map(|(it, lag_us)| it.history(now_us - lag_us)).collect()
     }
 
     /// Returns whether a fault currently makes a pair's book frames fail verification.
@@ -217,7 +220,10 @@ impl SimulatedMarket {
         let at_us = self.advance_locked(&mut state);
         let listed = &mut state.pairs[index];
         let token = listed.watch(depth, at_us);
-        let top_levels = listed.book.top_levels(depth);
+        let mut top_levels = listed.book.top_levels(depth);
+        if at_us < listed.faults.far_bid_until_us && top_levels.bids.len() < depth {
+            top_levels.bids.push((1, OVERSIZED_QTY));
+        }
         (SimulatedBookSnapshot { pair: listed.pair, top_levels, step: listed.step, at_us }, token)
     }
 
@@ -276,7 +282,11 @@ impl SimulatedMarket {
             }
         };
         let start = numbers.start.max(oldest).max(self.lock().pairs[index].faults.oldest_listed);
-        start..numbers.end.min(self.last_published(index) + 1)
+        let end = match Lag::current().all_us {
+            0 => self.last_published(index) + 1,
+            lag_us => self.first_trade_at(index, self.now_us() - lag_us),
+        };
+        start..numbers.end.min(end)
     }
 
     /// Returns the trades for a subscription's snapshot, and the position in the trade schedule of the last trade that

@@ -25,6 +25,7 @@ mod numbering;
 mod okx;
 mod pair;
 mod profile;
+mod replay;
 mod rest;
 mod schedule;
 mod session;
@@ -36,10 +37,11 @@ mod tests;
 mod whole;
 
 pub use pair::{PAIRS, PAIRS_MAX};
-pub use profile::{Activity, MarketShape, PairListingStatus};
+pub use profile::{Activity, MarketShape, PairListingStatus, Realism};
+pub use replay::Replay;
 pub use stamp::rfc3339;
 
-use crate::protocol::Exchange;
+use crate::protocol::{Exchange, VenueFault};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::Clock;
 use schedule::EPOCH_US;
@@ -78,19 +80,26 @@ pub enum VenueError {
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error("{} line {line}: {reason}", path.display())]
     Recording { path: PathBuf, line: usize, reason: String },
+    #[error("cannot inject the fault: {0}")]
+    Fault(String),
     #[error("the clock says {now}, before 2025-01-01: set it, the trade schedule starts there")]
     Clock { now: String },
     #[error("the {purpose} listener of the venue stopped")]
     Stopped { purpose: &'static str, source: std::io::Error },
 }
 
-/// Runs the venue simulator until `shutdown` is cancelled.
+/// Runs the venue simulator until `shutdown` is cancelled. `fault` is in effect from its first request on.
 #[boxed]
 pub async fn run_venue(
     settings: VenueSimulatorSettings,
+    fault: Option<VenueFault>,
     shutdown: CancellationToken,
 ) -> Result<(), VenueError> {
-    VenueSimulator::bind(settings).await?.run(shutdown).await
+    let simulator = VenueSimulator::bind(settings).await?;
+    if let Some(fault) = fault {
+        simulator.inject(fault)?;
+    }
+    simulator.run(shutdown).await
 }
 
 /// The venue simulator, with its ports bound but not yet serving.
@@ -122,6 +131,11 @@ impl VenueSimulator {
         let control = listen("control", settings.control).await?;
         let shared = Arc::new(SimulatorState::new(settings, tapes));
         Ok(Self { websocket, rest, control, shared })
+    }
+
+    /// Starts a fault before the first request.
+    pub fn inject(&self, fault: VenueFault) -> Result<(), VenueError> {
+        self.shared.inject_fault(fault).map(drop).map_err(|it| VenueError::Fault(it.to_string()))
     }
 
     /// Returns the WebSocket, REST and control addresses, in that order.

@@ -27,7 +27,10 @@ pub struct Pair {
 /// Kraken's REST API writes prices with five decimals, regardless of the pair's precision.
 pub const REST_PRICE_DECIMALS: u8 = 5;
 
-pub const PAIRS_MAX: usize = 1000;
+pub const PAIRS_MAX: usize = 1_200;
+
+/// Stands for a quantity that does not fit 64 bits, and is formatted as one.
+pub const OVERSIZED_QTY: i64 = i64::MAX;
 
 /// The pairs of every market but the whole one: the real ones first, then fictional ones. A market that is configured for N pairs uses the first N.
 pub static PAIRS: LazyLock<Vec<Pair>> = LazyLock::new(|| {
@@ -160,6 +163,7 @@ fn kraken_codes(currency: &str) -> (&str, String) {
 /// Formats `value` with exactly `decimals` decimals.
 pub fn format_fixed(value: impl Into<i128>, decimals: u8) -> String {
     let value: i128 = value.into();
+    let value = if value == OVERSIZED_QTY.into() { value * 10 } else { value };
     let (unit, width) = (10u128.pow(u32::from(decimals)), usize::from(decimals));
     let (sign, magnitude) = (if value < 0 { "-" } else { "" }, value.unsigned_abs());
     match decimals {

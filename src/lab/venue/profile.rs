@@ -27,7 +27,16 @@ pub enum MarketShape {
     /// Every pair is traded at every venue, at the same rates.
     Uniform { pairs: usize, activity: Activity },
     /// Pairs with plausible names, in order of turnover, with volatile prices and deep books.
-    Whole { pairs: usize },
+    Whole { pairs: usize, realism: Realism },
+}
+
+/// The properties of real venues that a whole market has on request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Realism {
+    /// OKX quotes its dollar pairs in USDC.
+    pub quotes: bool,
+    /// Every book changes 14 times a second, as in a recording of ordinary pairs at Kraken.
+    pub books: bool,
 }
 
 /// Everything that determines a pair's trades and book at one venue, besides the seed.
@@ -63,9 +72,9 @@ pub enum PairListingStatus {
 impl MarketShape {
     pub fn pairs(self) -> usize {
         match self {
-            Self::Realistic { pairs, .. } | Self::Uniform { pairs, .. } | Self::Whole { pairs } => {
-                pairs
-            }
+            Self::Realistic { pairs, .. }
+            | Self::Uniform { pairs, .. }
+            | Self::Whole { pairs, .. } => pairs,
         }
     }
 
@@ -76,7 +85,7 @@ impl MarketShape {
 
     pub(super) fn profile(self, exchange: Exchange, pair: usize) -> PairProfile {
         let activity = match self {
-            Self::Whole { .. } => return whole::profile(exchange, pair),
+            Self::Whole { realism, .. } => return whole::profile(exchange, pair, realism),
             Self::Uniform { activity, .. } => activity,
             Self::Realistic { busy, .. } => {
                 let usual = realistic_activity(exchange, pair);

@@ -1,19 +1,27 @@
 //! The REST server for all simulated venues, which applies each venue's faults and rate limits.
 
+pub mod faults;
+
 use super::limits::{Limit, Throttled};
 use super::market::SimulatedMarket;
 use super::shared::SimulatorClient;
 use super::stamp::http_date;
 use super::{SimulatorState, binance, coinbase, kraken, okx};
-use crate::protocol::Exchange;
+use crate::protocol::{Exchange, RestFault};
 use axum::Router;
 use axum::extract::{Query, Request, State};
-use axum::http::StatusCode;
-use axum::http::header::{DATE, RETRY_AFTER};
+use axum::http::header::{
+    ACCEPT_ENCODING, AGE, CONTENT_ENCODING, CONTENT_LENGTH, DATE, RETRY_AFTER,
+};
+use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
+use faults::{LAG, Lag};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -25,6 +33,9 @@ pub type Cost<'a> = (Limit, &'a str, u32);
 
 /// The unparsable quantity that a fault puts into a trade.
 pub const BAD_QTY: &str = "0.-1";
+
+/// Smaller responses are sent as they are.
+const COMPRESSED_BYTES_MIN: usize = 4_096;
 
 pub fn router(shared: Arc<SimulatorState>) -> Router {
     let guarded = |exchange, routes: Router<Arc<SimulatorState>>| {
@@ -75,7 +86,7 @@ async fn apply_faults_and_limits(
     next: Next,
 ) -> Response {
     let path = request.uri().path();
-    shared.count_request(exchange, path.rsplit('/').next().unwrap_or_default());
+    let number = shared.count_request(exchange, path.rsplit('/').next().unwrap_or_default());
     let client = SimulatorClient { name: params.get("client").cloned(), exchange };
     if let Some(status) = shared.block_status(&client, true) {
         return status.into_response();
@@ -94,15 +105,48 @@ async fn apply_faults_and_limits(
         Exchange::Okx => okx::request_cost(path),
     };
     let admit = |client: &String| shared.limits.admit_request(exchange, client, cost);
-    match params.get("client").map_or(Ok(()), admit) {
-        Ok(()) => {
-            // Compute the `Date` header before reading the rows, so that it is never later than the data, even on a
-            // slow machine.
-            let date = http_date(shared.clock.wall().0 * 1_000);
-            ([(DATE, date)], next.run(request).await).into_response()
-        }
+    let admitted = shared.limits.admit_by_address(exchange);
+    match admitted.and_then(|()| params.get("client").map_or(Ok(()), admit)) {
+        Ok(()) => respond(&shared, exchange, number, request, next).await,
         Err(throttled) => rejection(exchange, throttled),
     }
+}
+
+/// Runs the route, which is the `number`th request for it, and applies the faults of its responses.
+async fn respond(
+    shared: &SimulatorState,
+    exchange: Exchange,
+    number: u64,
+    request: Request,
+    next: Next,
+) -> Response {
+    let route = faults::route_of(request.uri().path());
+    let active = route.map(|route| shared.rest_faults(exchange, route)).unwrap_or_default();
+    let lag_of = |kind| active.iter().filter(|it| it.0 == kind).map(|it| it.1).max().unwrap_or(0);
+    let age_s = lag_of(RestFault::Cached).div_ceil(1_000_000);
+    let all_us = lag_of(RestFault::Late) + lag_of(RestFault::Cached);
+    let accepted = request.headers().get(ACCEPT_ENCODING).and_then(|it| it.to_str().ok());
+    let accepts_gzip = accepted.is_some_and(|it| it.contains("gzip"));
+    // Compute the `Date` header before reading the rows, so that it is never later than the data, even on a slow
+    // machine.
+    let date = http_date(shared.clock.wall().0 * 1_000);
+    let lag = Lag { all_us, frozen_us: lag_of(RestFault::Frozen) };
+    let (mut head, body) = LAG.scope(lag, next.run(request)).await.into_parts();
+    let mut body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let changing = active.iter().filter(|it| matches!(it.0, RestFault::Empty | RestFault::Odd));
+    for ((kind, _), route) in changing.zip(route.into_iter().cycle()) {
+        body = faults::change_rows(&String::from_utf8_lossy(&body), *kind, route, number).into();
+    }
+    if accepts_gzip && body.len() >= COMPRESSED_BYTES_MIN {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        if let Ok(compressed) = encoder.write_all(&body).and_then(|()| encoder.finish()) {
+            body = compressed.into();
+            head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        }
+    }
+    head.headers.remove(CONTENT_LENGTH);
+    head.headers.extend((age_s > 0).then(|| (AGE, HeaderValue::from(age_s))));
+    (head, [(DATE, date)], body).into_response()
 }
 
 fn rejection(exchange: Exchange, throttled: Throttled) -> Response {

@@ -76,6 +76,8 @@ pub struct TradeSchedule {
     pauses: Vec<Range<u64>>,
     /// Periods in which prices have one decimal less.
     large_tick_periods: Vec<Range<u64>>,
+    /// The time from which prices are 1,000 times as high.
+    repriced_at_us: Option<u64>,
 }
 
 impl TradeSchedule {
@@ -90,6 +92,7 @@ impl TradeSchedule {
             traits: None,
             pauses: Vec::new(),
             large_tick_periods: Vec::new(),
+            repriced_at_us: None,
         }
     }
 
@@ -119,6 +122,11 @@ impl TradeSchedule {
     /// Makes the tick ten times as large during `span`.
     pub fn enlarge_tick(&mut self, span: Range<u64>) {
         self.large_tick_periods.push(span);
+    }
+
+    /// Multiplies all prices from `us` on by 1,000. Returns false if that has been done before.
+    pub fn reprice(&mut self, us: u64) -> bool {
+        *self.repriced_at_us.get_or_insert(us) == us
     }
 
     pub fn touch(&self, us: u64) -> TouchPrices {
@@ -190,6 +198,9 @@ impl TradeSchedule {
 
     fn touch_with(&self, us: u64, cursor: &mut PriceCursor) -> TouchPrices {
         let (mut mid, mut decimals) = (cursor.mid(us / 1_000), self.price_decimals);
+        if self.repriced_at_us.is_some_and(|at_us| at_us <= us) {
+            mid *= 1_000;
+        }
         if self.large_tick_periods.iter().any(|span| span.contains(&us)) {
             (mid, decimals) = (mid / 10, decimals - 1);
         }

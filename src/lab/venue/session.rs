@@ -176,8 +176,7 @@ async fn sleep_until_or_forever(at: Option<Instant>) {
 impl SimulatorSession {
     async fn run(mut self, stop: CancellationToken) {
         if self.client.exchange == Exchange::Kraken {
-            let banner =
-                kraken::frames::status(self.connection_id, self.market.is_in_maintenance());
+            let banner = kraken::frames::status(self.connection_id, self.shared.kraken_status());
             if self.send_response(banner).await.is_err() {
                 return;
             }
@@ -295,7 +294,13 @@ impl SimulatorSession {
             }
             Ok(MarketEvent::Listing(..)) => Ok(()),
             Ok(MarketEvent::Maintenance(begun)) if is_kraken => {
-                self.send_response(kraken::frames::status(self.connection_id, begun)).await
+                let system = if begun { "maintenance" } else { "online" };
+                self.send_response(kraken::frames::status(self.connection_id, system)).await
+            }
+            Ok(MarketEvent::Fault(fault))
+                if is_kraken && matches!(*fault, VenueFault::LimitOnly { .. }) =>
+            {
+                self.send_response(kraken::frames::status(self.connection_id, "limit_only")).await
             }
             Ok(MarketEvent::Maintenance(_)) => Err(SessionCloseReason::Shutdown),
             Ok(MarketEvent::Fault(fault)) => self.apply_fault(&fault).await,

@@ -7,7 +7,8 @@ use super::pair::PairName;
 use super::schedule::seeded_hash;
 use super::tape::BookRecording;
 use crate::protocol::{
-    Exchange, VenueFault, VenueFaultCounts, VenueFaultResponse, VenueSentCounts, VenueStatus,
+    Exchange, RestFault, RestRoute, VenueFault, VenueFaultCounts, VenueFaultResponse,
+    VenueSentCounts, VenueStatus,
 };
 use axum::http::StatusCode;
 use cryptorun_core::types::symbol::Symbol;
@@ -19,6 +20,8 @@ use std::time::Duration;
 
 /// The maximum number of active timed faults. The oldest is dropped when another is added.
 const TIMED_FAULTS_MAX: usize = 64;
+
+const LAG_MAX_MS: u64 = 86_400_000;
 
 /// A connection's client name and venue, taken from its URL.
 pub struct SimulatorClient {
@@ -128,9 +131,38 @@ impl SimulatorState {
         &self.markets[exchange as usize]
     }
 
-    pub fn count_request(&self, exchange: Exchange, route: &str) {
+    /// Returns the number of requests for the route, including this one.
+    pub fn count_request(&self, exchange: Exchange, route: &str) -> u64 {
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        *requests.entry(format!("{} {route}", exchange.name())).or_default() += 1;
+        let count = requests.entry(format!("{} {route}", exchange.name())).or_default();
+        *count += 1;
+        *count
+    }
+
+    /// Returns the active faults of a venue's route, each with its lag in microseconds.
+    pub fn rest_faults(&self, exchange: Exchange, of: RestRoute) -> Vec<(RestFault, u64)> {
+        let active = |(fault, until): &(VenueFault, BootTime)| match *fault {
+            VenueFault::Rest { venue, kind, route, ms, lag_ms }
+                if venue == exchange && route.is_none_or(|it| it == of) =>
+            {
+                let lasted_ms = ms.saturating_sub((*until - self.clock.boot()).as_millis() as u64);
+                let lag_ms = if kind == RestFault::Frozen { lasted_ms } else { lag_ms };
+                Some((kind, lag_ms.min(LAG_MAX_MS) * 1_000))
+            }
+            _ => None,
+        };
+        self.timed_faults().iter().filter_map(active).collect()
+    }
+
+    /// Returns the status that Kraken reports for its system.
+    pub fn kraken_status(&self) -> &'static str {
+        let is_limit_only =
+            |it: &(VenueFault, BootTime)| matches!(it.0, VenueFault::LimitOnly { .. });
+        match () {
+            () if self.market(Exchange::Kraken).is_in_maintenance() => "maintenance",
+            () if self.timed_faults().iter().any(is_limit_only) => "limit_only",
+            () => "online",
+        }
     }
 
     /// Returns the time until which a stall fault withholds market data from `client`.
@@ -188,12 +220,20 @@ impl SimulatorState {
                 }
             }
             VenueFault::Delist { symbols, venue } => self.delist(symbols, *venue)?,
-            VenueFault::LateAcks { ms, .. } => self.add_timed_fault(&fault, *ms),
+            VenueFault::AddressLimit { venue, ms } => {
+                self.limits.limit_address(*venue, Duration::from_millis(*ms));
+            }
+            VenueFault::LateAcks { ms, .. } | VenueFault::Rest { ms, .. } => {
+                self.add_timed_fault(&fault, *ms)
+            }
             VenueFault::Block { status, .. } if !(400..600).contains(status) => {
                 return Err(FaultError::NotAnErrorStatus(*status));
             }
             _ => {
-                if let VenueFault::Stall { ms, .. } | VenueFault::Block { ms, .. } = &fault {
+                if let VenueFault::Stall { ms, .. }
+                | VenueFault::Block { ms, .. }
+                | VenueFault::LimitOnly { ms } = &fault
+                {
                     self.add_timed_fault(&fault, *ms);
                 }
                 self.markets.iter().for_each(|market| market.relay_fault(fault.clone()));

@@ -11,7 +11,7 @@
 
 use super::candles::DAY_US;
 use super::pair::{PAIRS_MAX, Pair};
-use super::profile::{Activity, PairListingStatus, PairProfile};
+use super::profile::{Activity, PairListingStatus, PairProfile, Realism};
 use super::schedule::{EPOCH_US, seeded_hash};
 use crate::protocol::Exchange;
 use std::sync::LazyLock;
@@ -71,14 +71,20 @@ pub fn listing_status(exchange: Exchange, rank: usize) -> PairListingStatus {
     }
 }
 
-pub fn profile(exchange: Exchange, rank: usize) -> PairProfile {
+pub fn profile(exchange: Exchange, rank: usize, realism: Realism) -> PairProfile {
     let ((pair, price), listing_status) = (RANKING[rank], listing_status(exchange, rank));
+    let has_usdc = realism.quotes && exchange == Exchange::Okx;
+    let pair = match has_usdc && pair.quote == "USD" && !STABLECOINS.contains(&pair.base) {
+        true => Pair::new(pair.base, "USDC", price),
+        false => pair,
+    };
     let (rank, draw) = (rank as u64, name_hash(pair.symbol));
     let quiet = rank.saturating_sub(FIRST_QUIET_RANK);
     let trade_ms = 3_000 + 250 * rank.min(FIRST_QUIET_RANK) + 50 * quiet * quiet;
     let levels = if rank < FIRST_SHALLOW_RANK { 1_000 } else { 120 + draw % 181 };
+    let book_ms = if realism.books { 1_000 / 14 } else { 250 + 20 * rank + 50 * quiet };
     let activity = Activity {
-        book_every: Some(Duration::from_millis(250 + 20 * rank + 50 * quiet)),
+        book_every: Some(Duration::from_millis(book_ms)),
         trade_every: Some(Duration::from_millis(trade_ms)),
         levels: levels as usize,
     };

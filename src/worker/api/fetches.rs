@@ -134,7 +134,7 @@ pub(super) async fn cancel(
     find(&scope, &id).await
 }
 
-fn held_scope(api: &WorkerApi, scope: &str) -> ApiResult<FetchScope> {
+pub(super) fn held_scope(api: &WorkerApi, scope: &str) -> ApiResult<FetchScope> {
     let (handle, replica) = writable_tables(api, scope)?;
     Ok(FetchScope {
         sink: handle.sink.clone(),

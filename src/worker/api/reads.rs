@@ -1,5 +1,6 @@
 //! `GET /v1/data/candles`, `GET /v1/data/trades`, and the helpers that all read API routes share.
 
+pub(super) mod breaks;
 pub(super) mod factors;
 pub(super) mod live;
 mod parameters;

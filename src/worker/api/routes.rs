@@ -4,8 +4,8 @@
 //! checks each scope.
 
 use super::{
-    ErrorResponse, WorkerApi, cold, data, feeds, fetches, forks, hot, imports, liquidity, problem,
-    reads, stream, warm,
+    ErrorResponse, WorkerApi, breaks, cold, data, feeds, fetches, forks, hot, imports, liquidity,
+    problem, reads, stream, warm,
 };
 use axum::Router;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
@@ -65,9 +65,11 @@ pub(super) fn route_table() -> Vec<Route> {
         GET get "/v1/cold/fetches" Reader Some(Cold) => fetches::list;
         POST post "/v1/cold/fetches" Admin Some(Cold) => fetches::start;
         POST post "/v1/cold/fetches/cancel" Admin Some(Cold) => fetches::cancel;
+        POST post "/v1/cold/breaks" Admin Some(Cold) => breaks::decide;
         POST post "/v1/cold/rollback" Admin Some(Cold) => cold::roll_back;
         GET get "/v1/data/candles" Reader None => reads::candles;
         GET get "/v1/data/factors" Reader Some(Warm) => reads::factors::factors;
+        GET get "/v1/data/breaks" Reader None => reads::breaks::breaks;
         GET get "/v1/data/trades" Reader Some(Cold) => reads::trades;
         GET get "/v1/data/stream" Reader None => reads::live::stream;
         GET get "/v1/data/coverage" Reader None => data::coverage;

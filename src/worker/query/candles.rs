@@ -13,6 +13,7 @@ use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Timeline, minutes_of};
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::candles::CandleStoreHandle;
+use cryptorun_archive::breaks::Interruption;
 use cryptorun_archive::file::scan::{Selection, parse_source};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series;
@@ -58,6 +59,7 @@ pub struct LiveSource {
     pub closed_to_us: u64,
     pub timeline: Timeline,
     ids_skipped_by_venue: IdSet,
+    pub(super) interruptions: Vec<Interruption>,
 }
 
 struct TableSource {
@@ -113,6 +115,7 @@ impl CandleReader {
                     closed_to_us: extent.map_or(0, |it| it.closed_to_us).max(by_watermark),
                     timeline,
                     ids_skipped_by_venue: hot.ledger().not_issued(source),
+                    interruptions: hot.ledger().interruptions(source),
                 });
             }
         }

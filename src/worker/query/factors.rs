@@ -1,5 +1,6 @@
 //! Computes the factors of the selected sources, for the latest time or for past times.
 
+pub mod breaks;
 mod inputs;
 pub mod past;
 
@@ -7,6 +8,8 @@ use super::QueryError;
 use super::candles::{CandleReader, SourceView, selection_of};
 use crate::ingest::ids::IdSet;
 use crate::tiers::quality::ExternalCover;
+use cryptorun_archive::break_decisions::BreakDecision;
+use cryptorun_archive::breaks::{BreakCause, Interruption};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
@@ -22,6 +25,9 @@ use std::sync::Arc;
 /// Factors older than this are marked incomplete. The limit is the sum of one minute, the time allowed for late trades,
 /// the longest batch interval and a margin.
 const AS_OF_AGE_MAX: Millis = Millis::secs(150);
+
+/// How long after a delisting the holder may record it.
+const DELISTING_DELAY: Millis = Millis::mins(1);
 
 pub const TRADING: &str = "trading";
 const HALTED: &str = "halted";
@@ -56,6 +62,7 @@ struct StoredHistory {
     /// The trade ids in the tables, and the minutes whose candles await a rebuild.
     ids: [Option<IdSet>; 2],
     external: Option<Arc<ExternalCover>>,
+    break_decisions: Vec<(BreakDecision, String)>,
 }
 
 /// The spans in which pairs were members of a scope's rule, by venue and symbol.
@@ -118,7 +125,8 @@ impl LatestFactors {
             rows.extend(row.clone().map(|row| (source, row)));
             self.unrecorded.insert(name, (history, row));
         }
-        let computed = compute_due(reader, due).inspect_err(|_| self.unrecorded.clear())?;
+        let computed =
+            compute_due(reader, members, due).inspect_err(|_| self.unrecorded.clear())?;
         for (source, row) in computed {
             if let Some((_, kept)) = self.unrecorded.get_mut(&source.name()) {
                 *kept = Some(row.clone());
@@ -151,6 +159,7 @@ impl StoredHistory {
             ids: [history.map(|it| &it.ids), history.map(|it| &it.stale_minutes)]
                 .map(|it| it?.get(&name).cloned()),
             external: history.and_then(|it| it.external.get(&name).cloned()),
+            break_decisions: breaks::decisions_of(reader, source).to_vec(),
         }
     }
 }
@@ -162,6 +171,21 @@ impl<'a> Memberships<'a> {
             .iter()
             .for_each(|it| by_source.entry((it.venue.as_str(), &it.symbol)).or_default().push(it));
         Self(by_source)
+    }
+
+    /// Returns the times from each of a source's delistings until its return.
+    fn delistings(&self, source: SourceView<'_>) -> Vec<Interruption> {
+        let spans = self.0.get(&(source.venue, source.symbol)).map_or(&[][..], Vec::as_slice);
+        let delisting = |span: &&UniverseSpan| {
+            let until = span.until.filter(|_| span.ended_by == Some(UniverseExit::Delisted))?;
+            let returned = spans.iter().map(|it| it.since).filter(|it| *it >= until).min();
+            let end_us = returned.map_or(u64::MAX, |it| it.0 * 1000 + 1);
+            Some(Interruption {
+                cause: BreakCause::Delisting,
+                times_us: (until - DELISTING_DELAY).0 * 1000..end_us,
+            })
+        };
+        spans.iter().filter_map(delisting).collect()
     }
 
     /// Returns a source's status at `time`. `data_us` is the end of the data in question, or `u64::MAX` for the latest.
@@ -209,6 +233,7 @@ pub fn add_liquidity(
 /// Computes each source's factors at the end of its data.
 fn compute_due<'a>(
     reader: &'a CandleReader,
+    members: &Memberships<'_>,
     sources: Vec<SourceView<'a>>,
 ) -> Result<Vec<(SourceView<'a>, FactorRow)>, QueryError> {
     let (mut by_hour, mut rows) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
@@ -225,7 +250,7 @@ fn compute_due<'a>(
             .push(FactorRequest { source: *source, as_of_us });
     }
     for requests in by_hour.into_values() {
-        let computed = inputs::compute(reader, &requests)?;
+        let computed = inputs::compute(reader, members, &requests)?;
         rows.extend(requests.iter().zip(computed).filter_map(|(it, row)| Some((it.source, row?))));
     }
     Ok(rows)

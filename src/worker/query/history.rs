@@ -4,7 +4,9 @@ use super::QueryError;
 use super::cache::{self, ExternalCovers, FileCache};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
-use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore};
+use crate::tiers::cold::versions::{
+    BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
+};
 use crate::tiers::cold::{CANDLES, EXTERNAL, INTERVALS, TRADES};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::FileError;
@@ -39,6 +41,7 @@ pub struct TableSnapshot {
     pub stale_minutes: Arc<IdsBySource>,
     /// The spans that fetched and imported candles cover, by source.
     pub external: Arc<ExternalCovers>,
+    pub break_decisions: Arc<BreakDecisions>,
     /// The time of the oldest candle that was computed from trades.
     pub first_us: Option<u64>,
 }
@@ -110,6 +113,7 @@ impl TableSnapshot {
             let spans = store.external_spans(versions.get(EXTERNAL).map_or(0, |it| it.0 + 1))?;
             Ok(Self {
                 external: cache.covers(&copier.scope, spans),
+                break_decisions: store.break_decisions()?,
                 copier: Arc::clone(&copier),
                 cache,
                 versions,

@@ -17,6 +17,7 @@ use crate::scope::conflict::Conflict;
 use crate::storage::event_log::{EventLog, EventLogError, LoggedEvent};
 use crate::storage::findings::StoredPart;
 use crate::tiers::quality::IdEvidence;
+use cryptorun_archive::breaks::Interruption;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -199,6 +200,11 @@ impl Ledger {
         let skipped =
             state.sources.get(source).map(|it| &it.facts.not_issued).filter(|it| !it.is_empty());
         skipped.map(|skipped| skipped.without(&state.available(source))).unwrap_or_default()
+    }
+
+    /// Returns the halts of a source and the restarts of its numbering.
+    pub fn interruptions(&self, source: &Source) -> Vec<Interruption> {
+        lock(&self.0).sources.get(source).iter().flat_map(|it| it.facts.interruptions()).collect()
     }
 
     /// Returns whether the venue has restarted its trade numbering since it issued `id`.

@@ -1,5 +1,7 @@
 //! The interface through which a worker connects to venues, over the network or in the simulator.
 
+mod memory;
+
 use crate::ingest::connections::Connections;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;
@@ -10,9 +12,12 @@ use crate::scope::job::Job;
 use cryptorun_platform::Platform;
 use cryptorun_platform::dial::{Dial, TcpDial, UrlError};
 use cryptorun_platform::web::{Web, WebClient};
+use futures_util::FutureExt;
+use memory::VenueMemory;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 pub trait Venues: Send + Sync + 'static {
     /// Prepares the connections to one venue. Once they run, the trades after `resume` are sent to `events`. The feed
@@ -60,6 +65,16 @@ impl Venues for NetworkVenues {
         let (platform, dial, web) = (self.platform.clone(), self.dial.clone(), self.web.clone());
         let (connections, feed) = Connections::open(platform, dial, web, settings, resume, events)?;
         let history = Arc::new(connections.history(settings));
-        Ok(OpenedVenue { feed, history, run: Box::new(|stop| connections.run(stop)) })
+        let memory = VenueMemory::restore(
+            self.platform.clone(),
+            settings.venue,
+            connections.rest(),
+            feed.report.clone(),
+        );
+        let run = |stop: CancellationToken| {
+            async move { _ = tokio::join!(connections.run(stop.clone()), memory.keep(stop)) }
+                .boxed()
+        };
+        Ok(OpenedVenue { feed, history, run: Box::new(run) })
     }
 }

@@ -23,6 +23,7 @@ from .schedule import draw_schedule, losable
 from .stage import NotPossible, Stage
 from .tables import Tables
 from .truth import MINUTE, SYMBOLS, ceil
+from .wrong_rest import PAIRS, REST_FAULTS
 
 # A quarantine ends a minute after the clock is right, and a venue's list of pairs is read once a minute.
 HEALED_WITHIN = 180
@@ -69,7 +70,8 @@ def replay(seed: int, options: Options) -> str:
 def run_seed(schedule: list[Fault], options: Options) -> list[str]:
     """Returns the faults that this machine cannot inject."""
     launched, cpu = time.time(), time.process_time()
-    with demo(options.program, "--no-history", f"--pairs={len(SYMBOLS)}") as world:
+    pairs = PAIRS if any(it.name in REST_FAULTS for it in schedule) else len(SYMBOLS)
+    with demo(options.program, "--no-history", f"--pairs={pairs}") as world:
         stage = Stage(world, launched)
         try:
             return Run(stage, schedule, options).play()

@@ -200,15 +200,18 @@ def import_trades(stage: Stage, source: Source, spans: list[tuple[float, float]]
     lines = (f"{it.id},{it.us},{it.price:f},{it.quantity:f},{it.taker}\n" for it in trades)
     file.write_text("id,time,price,quantity,side\n" + "".join(lines))
     name = f"{source.venue.replace('binance', 'binance.us')}:{source.symbol}"
-    command = ["cold", "import", str(file), "--source", name, "--unit", "us", "--side", "taker"]
-    # The manual's advice for an import that another fault interrupts is to run it again.
+    insist(stage, ["cold", "import", str(file), "--source", name, "--unit", "us", "--side", "taker"])
+
+
+def insist(stage: Stage, command: list[str]) -> None:
+    """Follows the manual's advice for an import or a fetch that another fault interrupts: to run it again."""
     for _ in range(10):
         with suppress(TimeoutExpired):
             if (done := stage.world.attempt(*command)).returncode == 0 or stage.stop.is_set():
                 return
-            stage.verdicts.say(f"the import exited with {done.returncode}: {done.stderr.strip()}")
+            stage.verdicts.say(f"the {command[1]} exited with {done.returncode}: {done.stderr.strip()}")
         stage.sleep(20)
-    raise Failure(f"{file} cannot be imported")
+    raise Failure(f"`{' '.join(command)}` keeps failing")
 
 
 def history(draw: Draw) -> Fault:

@@ -93,6 +93,16 @@ class Poller:
         read, rows = self.client.get("/v1/hot/streams")
         for row in rows:
             self.rules.hot_stream(read, row)
+        self.fetched()
+
+    def fetched(self) -> list[str]:
+        """Returns the fetched candles that are not complete yet."""
+        missing = []
+        for source, (since, until) in list(self.truth.fetched.items()):
+            query = {"interval": "1m", "since": rfc3339(since), "until": rfc3339(until), **only(source)}
+            read, response = self.client.get("/v1/data/candles", **query)
+            missing += [f"{source} {rfc3339(it)}" for it in self.rules.fetched(read, response, source, (since, until))]
+        return missing
 
     def of_one(self, source: Source, interval: str) -> None:
         self.candles(source, "1m", self.truth.began)
@@ -160,6 +170,7 @@ class Poller:
         for source, since in truth.imported.items():
             missing = self.rules.missing_candles(self.candles(source, "1h", since - HOUR), [source], "1h", minute)
             yield from (f"/v1/data/candles lacks the complete {it}" for it in missing)
+        yield from (f"/v1/data/candles lacks the fetched {it}" for it in self.fetched())
         for source in live:
             missing = self.rules.missing_candles(self.warm_candles(source), [source], "1m", minute)
             yield from (f"/v1/warm/candles lacks the complete {it}" for it in missing)

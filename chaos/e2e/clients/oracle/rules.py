@@ -15,7 +15,7 @@ from decimal import Decimal
 from functools import cache
 from typing import Any, NamedTuple
 
-from .truth import HOUR, HOURLY_FACTORS, MINUTE, RETURN_HOURS, Recording, Source, Trade, Truth, ceil, floor
+from .truth import HOUR, HOURLY_FACTORS, MINUTE, RETURN_HOURS, SOURCES, Recording, Source, Trade, Truth, ceil, floor
 
 Row = Mapping[str, Any]
 
@@ -89,6 +89,10 @@ def is_complete(row: Row) -> bool:
     return bool(row.get("complete")) or row.get("quality") == "proven"
 
 
+def is_fetched(candle: Row) -> bool:
+    return candle.get("origin") == "venue"
+
+
 @cache
 def hourly_factors(recording: Recording, end: int) -> dict[str, float]:
     return recording.hourly_factors(end)
@@ -103,9 +107,10 @@ class Rules:
             return
         source, start, interval = source_of(row), start_of(row), row.get("interval", "1m")
         true = self.truth[source].candle(start, INTERVALS[interval])
-        wrong = [
-            f"{name} {row[name]}, not {it}" for name, it in (true or {}).items() if Decimal(row.get(name, it)) != it
-        ]
+        # A venue's own candle may lack columns, and Binance counts fills.
+        unknown = ["trades", *["quote_volume"] * (row.get("quote_volume") is None)] if is_fetched(row) else []
+        expected = {name: it for name, it in (true or {}).items() if name not in unknown}
+        wrong = [f"{name} {row[name]}, not {it}" for name, it in expected.items() if Decimal(row.get(name, it)) != it]
         if wrong or not true:
             text = f"{source} {interval} {clock(start)} has {'; '.join(wrong) or 'no counterpart at the venue'}"
             self.verdicts.fail("a", read, "complete candle differs", text)
@@ -169,6 +174,16 @@ class Rules:
                     lacked = lacked or beyond[0]
             self.age(read, response, source, lacked)
 
+    def fetched(self, read: Read, response: Row, source: Source, span: tuple[int, int]) -> list[int]:
+        """Returns the minutes with trades that have no complete candle."""
+        for row in response["rows"]:
+            self.candle(read, row)
+        traded = {floor(it.time) for it in self.truth[source].between(*span)}
+        absent = traded - {start_of(it) for it in response["rows"]}
+        if absent and response.get("quality") == "proven":
+            self.verdicts.fail("a", read, "proven response lacks a candle", f"{source} {clock(min(absent))}")
+        return sorted(traded - {start_of(it) for it in response["rows"] if is_complete(it)})
+
     def trade_list(self, read: Read, response: Row, source: Source, since: float) -> None:
         ids = self.trades(read, source, response["rows"])
         self.age(
@@ -214,7 +229,8 @@ class Rules:
                 true[name] = row["price"] / float(earlier.price) - 1
             judged.append(name)
         # An hour that closed during the run may be provisional.
-        if is_complete(row) or hour <= self.truth.began or source not in self.truth.imported:
+        # A region has the last days of a pair that trades less often than the others, but not all 200 hours.
+        if source in SOURCES and (is_complete(row) or hour <= self.truth.began or source not in self.truth.imported):
             judged += HOURLY_FACTORS
             if any(row[it] is not None for it in HOURLY_FACTORS):
                 true |= hourly_factors(recording, hour)

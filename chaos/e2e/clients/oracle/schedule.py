@@ -6,6 +6,7 @@ from world import Failure
 
 from .faults import FAULTS, Draw, Fault
 from .truth import Source
+from .wrong_rest import REST_FAULTS, of_seed
 
 # The seconds in which faults happen.
 WINDOW, SHORT_WINDOW = 175, 85
@@ -18,19 +19,25 @@ DRAWS_MAX = 200
 
 def draw_schedule(seed: int, is_short: bool, forced: list[str] | None) -> list[Fault]:
     draw, names = Draw(seed, SHORT_WINDOW if is_short else WINDOW), list(FAULTS)
-    if unknown := set(forced or ()) - set(names):
-        raise Failure(f"unknown faults {sorted(unknown)}; known: {', '.join(names)}")
+    known, schedule = FAULTS | REST_FAULTS, list[Fault]()
+    if unknown := set(forced or ()) - set(known):
+        raise Failure(f"unknown faults {sorted(unknown)}; known: {', '.join(known)}")
     first = [names[(seed - 1 + it) % len(names)] for it in (0, 20)]
     drawn = [it for it in dict.fromkeys(first + draw.sample(names, len(names))) if not (is_short and it in SLOW)]
-    wanted, schedule = draw.randint(4, 6), list[Fault]()
-    for name in drawn if forced is None else forced:
-        candidates = (replace(FAULTS[name](draw), name=name) for _ in range(DRAWS_MAX))
+    wanted = draw.randint(4, 6)
+
+    def add(name: str) -> bool:
+        candidates = (replace(known[name](draw), name=name) for _ in range(DRAWS_MAX))
         if fault := next((it for it in candidates if not any(collide(it, other) for other in schedule)), None):
             schedule.append(fault)
-        elif forced:
-            raise Failure(f"{name} does not fit beside the other faults; try another seed")
-        if forced is None and len(schedule) == wanted:
+        return fault is not None
+
+    for name in drawn if forced is None else []:
+        if add(name) and len(schedule) == wanted:
             break
+    for name in of_seed(seed) if forced is None else forced:
+        if not add(name):
+            raise Failure(f"{name} does not fit beside the other faults; try another seed")
     return sorted(schedule, key=lambda it: it.start)
 
 

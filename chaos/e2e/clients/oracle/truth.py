@@ -121,7 +121,7 @@ class Recording:
         return self.by_id.get(stored_id)
 
     def last_before(self, at: float) -> Trade | None:
-        trades = self.between(at - MINUTE, at) or self.between(at - 3 * HOUR, at)
+        trades = self.between(at - MINUTE, at) or self.between(at - 3 * HOUR, at) or self.between(at - 30 * DAY, at)
         return trades[-1] if trades else None
 
     def candle(self, start: float, seconds: int) -> dict[str, Decimal] | None:
@@ -153,12 +153,14 @@ class Recording:
         steps = [(before["close"], bar) for before, bar in pairwise(bars)]
         gain = wilder([max(bar["close"] - close, 0) for close, bar in steps])
         loss = wilder([max(close - bar["close"], 0) for close, bar in steps])
-        return {
-            "rsi": 100 * gain / (gain + loss),
-            "atr": wilder([max(bar["high"], close) - min(bar["low"], close) for close, bar in steps]),
-            "vwap": math.fsum(it["quote_volume"] for it in bars[-24:]) / math.fsum(it["volume"] for it in bars[-24:]),
-            "relative_volume": 24 * bars[-1]["volume"] / math.fsum(it["volume"] for it in bars[-25:-1]),
+        volumes = [it["volume"] for it in bars]
+        quotients = {
+            "rsi": (100 * gain, gain + loss),
+            "atr": (wilder([max(bar["high"], close) - min(bar["low"], close) for close, bar in steps]), 1),
+            "vwap": (math.fsum(it["quote_volume"] for it in bars[-24:]), math.fsum(volumes[-24:])),
+            "relative_volume": (24 * math.fsum(volumes[-1:]), math.fsum(volumes[-25:-1])),
         }
+        return {name: part / whole for name, (part, whole) in quotients.items() if whole}
 
 
 def wilder(values: list[float]) -> float:
@@ -172,7 +174,8 @@ class Truth:
     """Everything that the rules compare with: the recordings, and the effects of the faults so far."""
 
     def __init__(self, control: str, launched: float) -> None:
-        self.recordings = {it: Recording(control, it, launched) for it in SOURCES}
+        self.control, self.launched = control, launched
+        self.recordings: dict[Source, Recording] = {}
         # Every region receives every trade from here on.
         self.began = time.time()
         # By venue: spans in which no region could reach it.
@@ -182,8 +185,12 @@ class Truth:
         # The start of each history that was imported without a gap, and the sources whose history has one.
         self.imported: dict[Source, int] = {}
         self.gapped: set[Source] = set()
+        # The spans whose candles have been requested from the venues.
+        self.fetched: dict[Source, tuple[int, int]] = {}
 
     def __getitem__(self, source: Source) -> Recording:
+        if source not in self.recordings:
+            self.recordings.setdefault(source, Recording(self.control, source, self.launched))
         return self.recordings[source]
 
     def may_lose(self, source: Source, since: float, until: float) -> bool:

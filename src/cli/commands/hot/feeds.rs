@@ -5,7 +5,7 @@ use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
-use cryptorun_core::wire::{HotFeed, HotFeedState};
+use cryptorun_core::wire::{HotFeed, HotFeedState, RestLimit};
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{NONE, list};
 use std::collections::BTreeMap;
@@ -28,6 +28,13 @@ pub async fn run(args: Feeds, context: &mut Context) -> CommandResult {
         if feeds.iter().any(|feed| !feed.set_aside.is_empty()) {
             text = format!("{text}\n{}", build_set_aside_table(feeds).draw(&screen.terminal));
         }
+        for feed in feeds.iter().filter(|feed| feed.unreadable_frames > 0) {
+            let HotFeed { venue, region, unreadable_frames, .. } = feed;
+            text += &format!(
+                "{region} could not read {unreadable_frames} frames of {venue}; its worker's data folder has the last \
+                 ones in unreadable-{venue}.jsonl\n"
+            );
+        }
         text
     })?;
     Ok(Exit::Done)
@@ -43,7 +50,13 @@ fn build_venue_table(feeds: &[HotFeed]) -> Table {
         };
         let paused = (feed.rest_paused > Millis::ZERO)
             .then(|| format!("rate limited: REST requests resume in {}", feed.rest_paused));
-        let notes: Vec<String> = feed.why.clone().into_iter().chain(paused).collect();
+        let tickers = match (&feed.ticker_problem, feed.proven_in_bulk) {
+            (Some(problem), _) => Some(format!("the tickers prove no pair: {problem}")),
+            (None, 0) => None,
+            (None, pairs) => Some(format!("the tickers prove {pairs} pairs")),
+        };
+        let notes = [feed.why.clone(), paused, describe_limit(feed), tickers];
+        let notes: Vec<String> = notes.into_iter().flatten().collect();
         table.row(&[
             &feed.venue,
             &feed.region,
@@ -54,6 +67,20 @@ fn build_venue_table(feeds: &[HotFeed]) -> Table {
         ]);
     }
     table
+}
+
+/// States a lowered pace with its effect.
+fn describe_limit(feed: &HotFeed) -> Option<String> {
+    let RestLimit { per_minute, built_in_per_minute } = feed.rest_limit?;
+    let (slowdown, singly) = (
+        f64::from(built_in_per_minute) / f64::from(per_minute),
+        feed.pairs.saturating_sub(feed.proven_in_bulk),
+    );
+    let round = Millis::secs((singly * 60).div_ceil(u64::from(per_minute.max(1))));
+    Some(format!(
+        "REST is limited to {per_minute} of {built_in_per_minute} requests a minute, so history takes \
+         {slowdown:.1} times as long, and confirming {singly} pairs singly takes {round}"
+    ))
 }
 
 /// Builds the table of pairs that are not being streamed: one row per pair and cause, with the affected regions.

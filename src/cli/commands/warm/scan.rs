@@ -13,6 +13,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataFactors;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::amount::Amount;
+use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::args::{Format, parse_span, parse_time_or_age};
 use cryptorun_view::client::query;
@@ -107,7 +108,18 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
             && factors.rows.len() == DEFAULT_LIMIT as usize;
         let more =
             if is_cut { "these are the first 20 pairs; for more, raise --limit\n" } else { "" };
-        origin_line(&factors.origin) + &body + more + progress.as_deref().unwrap_or_default()
+        let price_break = UnprovenReason::reason(Some(UnprovenReason::PriceBreak));
+        let breaks = match factors.rows.iter().any(|it| it.reason.contains(price_break)) {
+            true => {
+                "factors across a price break are null; decide it with: cryptorun data breaks\n"
+            }
+            false => "",
+        };
+        origin_line(&factors.origin)
+            + &body
+            + more
+            + breaks
+            + progress.as_deref().unwrap_or_default()
     })?;
     Ok(Exit::Done)
 }

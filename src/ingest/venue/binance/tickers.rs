@@ -1,8 +1,11 @@
 //! Binance's `ticker/24hr`, which states the turnover.
 
+use super::spec::binance_pair_name;
 use crate::fields::parse_json;
 use crate::model::{PairStatus, Symbol};
-use crate::tickers::{DAY_MS, TickerApi, Turnovers, number, regular_names, rows_by_field};
+use crate::tickers::{
+    CountApi, DAY_MS, TickerApi, TradeCount, Turnovers, number, regular_names, rows_by_field,
+};
 use crate::venue::Channel;
 use cryptorun_core::types::time::WallTime;
 use serde_json::Value;
@@ -14,6 +17,14 @@ pub(super) const API: TickerApi = TickerApi {
     rows: |body| Ok(rows_by_field(parse_json(Channel::Instrument, body)?, "symbol")),
     turnover,
     correct_statuses: Some(mark_lasting_breaks),
+    counts: Some(CountApi {
+        names: |symbol| vec![binance_pair_name(symbol)],
+        read: |row| {
+            TradeCount::read(&row["count"], &row["lastId"], [&row["lastPrice"], &row["lastQty"]])
+        },
+        restarts_daily: false,
+        counts_fills: true,
+    }),
 };
 
 fn turnover(row: &Value, now: WallTime) -> Option<f64> {

@@ -2,13 +2,14 @@
 //!
 //! A row is `[time, low, high, open, close, volume]`, with unquoted numbers.
 
-use crate::candles::{CandleApi, CandleList, CandleRequest, Row, parse_rows};
+use crate::candles::{CandleApi, CandleRequest, Row, VenueCandle, parse_rows};
 use crate::fields::format_dashed;
 use crate::model::Symbol;
 use crate::venue::DecodeError;
 use cryptorun_core::types::time::WallTime;
 
-pub(super) const API: CandleApi = CandleApi { path, decode };
+pub(super) const API: CandleApi =
+    CandleApi { path, rows: parse_rows, time_unit_us: 1_000_000, candle, finished_column: None };
 
 fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     // `end` is inclusive. For a single candle it is a second later, so that it differs from `start`.
@@ -19,8 +20,6 @@ fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     format!("/products/{product}/candles?granularity={seconds}&start={start}&end={end}")
 }
 
-fn decode(request: &CandleRequest, body: &[u8], _now_us: u64) -> Result<CandleList, DecodeError> {
-    let candle = |row: &Row<'_>| row.candle(1_000_000, [3, 2, 1, 4, 5]);
-    let rows = parse_rows(body)?.iter().map(candle).collect::<Result<_, _>>()?;
-    Ok(CandleList { rows, complete_us: request.times_us.clone() })
+fn candle(row: &Row<'_>) -> Result<VenueCandle, DecodeError> {
+    row.candle([3, 2, 1, 4, 5])
 }

@@ -12,6 +12,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     title: "Coinbase",
     ws_url: "wss://advanced-trade-ws.coinbase.com",
     rest_url: "https://api.exchange.coinbase.com",
+    dollar_quotes: &["USD"],
     book_depths: &[],
     time_tolerance_us: 0,
     priority: 3,
@@ -22,6 +23,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
         is_newest_only: false,
         // The venue marks no candle as unfinished, and a candle that is late looks like an interval without trades.
         settle_us: MINUTE_US,
+        lists_quiet_intervals: false,
     },
     connections: &[ConnectionKind { path: "", new_adapter: || Box::<Coinbase>::default() }],
     candle_api: candles::API,

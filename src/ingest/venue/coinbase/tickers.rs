@@ -11,4 +11,5 @@ pub(super) const API: TickerApi = TickerApi {
     rows: |body| Ok(parse_json::<BTreeMap<_, _>>(Channel::Instrument, body)?.into_iter().collect()),
     turnover: |row, _| product(&row["stats_24hour"]["volume"], &row["stats_24hour"]["last"]),
     correct_statuses: None,
+    counts: None,
 };

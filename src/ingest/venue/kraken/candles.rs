@@ -4,14 +4,14 @@
 //! derived from it.
 
 use super::rest::parse_rest_result;
-use super::spec::{SPEC, is_tokenized, rest_name};
-use crate::candles::{
-    CandleApi, CandleList, CandleRequest, Row, VenueCandle, malformed, parse_rows,
-};
+use super::spec::{is_tokenized, rest_name};
+use crate::candles::{CandleApi, CandleRequest, Row, VenueCandle, malformed, parse_rows};
 use crate::model::Symbol;
 use crate::venue::{Channel, DecodeError};
+use serde_json::value::RawValue;
 
-pub(super) const API: CandleApi = CandleApi { path, decode };
+pub(super) const API: CandleApi =
+    CandleApi { path, rows, time_unit_us: 1_000_000, candle, finished_column: None };
 
 fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     // `since` is exclusive.
@@ -21,25 +21,12 @@ fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     format!("/0/public/OHLC?pair={pair}&interval={minutes}&since={since}{class}")
 }
 
-fn decode(request: &CandleRequest, body: &[u8], now_us: u64) -> Result<CandleList, DecodeError> {
-    let result = parse_rest_result(Channel::Trade, body)?;
-    let (_, list) = result.iter().find(|(key, _)| *key != "last").ok_or_else(malformed)?;
-    let candle = |row: &Row<'_>| {
-        Ok(VenueCandle { trades: Some(row.integer(7)?), ..row.candle(1_000_000, [1, 2, 3, 4, 6])? })
-    };
-    let rows: Vec<VenueCandle> = parse_rows(list.get().as_bytes())?
-        .iter()
-        .map(candle)
-        .collect::<Result<_, DecodeError>>()?;
-    let opens = || rows.iter().map(|it| it.open_us);
-    let unfinished_us = opens().max().unwrap_or(request.floor(now_us));
-    // A list that is not full has every candle of the last 720 intervals, even if it begins later.
-    let window_us = unfinished_us
-        .max(request.floor(now_us))
-        .saturating_sub(SPEC.candle_offer.page_size * request.interval_us());
-    let from_us = match opens().min() {
-        Some(first_us) if rows.len() as u64 > SPEC.candle_offer.page_size => first_us,
-        first_us => first_us.unwrap_or(window_us).min(window_us),
-    };
-    Ok(CandleList { rows, complete_us: from_us..unfinished_us })
+fn rows(body: &[u8]) -> Result<Vec<&RawValue>, DecodeError> {
+    let mut result = parse_rest_result(Channel::Trade, body)?.into_iter();
+    let (_, list) = result.find(|(key, _)| key != "last").ok_or_else(malformed)?;
+    parse_rows(list.get().as_bytes())
+}
+
+fn candle(row: &Row<'_>) -> Result<VenueCandle, DecodeError> {
+    Ok(VenueCandle { trades: Some(row.integer(7)?), ..row.candle([1, 2, 3, 4, 6])? })
 }

@@ -6,13 +6,58 @@
 //! match.
 
 use crate::book::Book;
-use crate::model::BookLevel;
+use crate::decimal::{SCALE_MAX, parse_wide};
+use crate::model::{BookLevel, Symbol};
+use std::collections::BTreeMap;
 
 /// The number of levels per side that the checksum covers, regardless of the subscribed depth.
 const CHECKSUM_LEVELS: usize = 10;
 
 /// The maximum number of decimal digits of a 64-bit integer.
 const DIGITS_MAX: usize = 20;
+
+/// The most oversized levels that are remembered for one book.
+const LARGE_QUANTITIES_MAX: usize = 2_000;
+
+/// The quantities that do not fit a book's 64 bits, by pair and price. The checksum needs their digits.
+#[derive(Debug, Default)]
+pub(super) struct LargeQuantities(BTreeMap<Symbol, BTreeMap<i64, i128>>);
+
+impl LargeQuantities {
+    /// Takes the levels of a message, each with the text of its quantity.
+    pub fn update<'a>(
+        &mut self,
+        symbol: &Symbol,
+        qty_scale: u8,
+        is_snapshot: bool,
+        levels: impl Iterator<Item = (BookLevel, &'a str)>,
+    ) {
+        if is_snapshot {
+            self.0.remove(symbol);
+        }
+        for (level, text) in levels.filter(|(level, _)| !level.is_known()) {
+            let unit = 10_i128.pow(SCALE_MAX.saturating_sub(qty_scale).into());
+            let quantities = self.0.entry(symbol.clone()).or_default();
+            if quantities.len() >= LARGE_QUANTITIES_MAX {
+                quantities.pop_first();
+            }
+            quantities.extend(parse_wide(text).map(|wide| (level.price, wide / unit)));
+        }
+    }
+
+    pub fn checksum(&self, book: &Book, symbol: &Symbol) -> u32 {
+        let Some(large) = self.0.get(symbol) else { return book_checksum(book) };
+        let texts = |level: BookLevel| {
+            let qty = large.get(&level.price).filter(|_| !level.is_known());
+            [level.price.into(), qty.copied().unwrap_or(level.qty.into())].map(|it| it.to_string())
+        };
+        let asks: Vec<_> = book.asks().take(CHECKSUM_LEVELS).map(texts).collect();
+        let bids: Vec<_> = book.bids().take(CHECKSUM_LEVELS).map(texts).collect();
+        let [asks, bids] =
+            [&asks, &bids].map(|side| side.iter().map(|[price, qty]| (&**price, &**qty)));
+        text_checksum(asks, bids)
+    }
+}
 
 /// Computes the v2 checksum. It equals the v1 checksum if the book was parsed at the pair's precision.
 pub fn book_checksum(book: &Book) -> u32 {

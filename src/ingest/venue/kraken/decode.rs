@@ -12,8 +12,8 @@ use serde_json::error::Category;
 use serde_json::value::RawValue;
 
 use crate::decimal::SCALE_MAX;
-use crate::fields::FieldParser;
-use crate::model::{BookLevel, Instrument, Side, Symbol, Trade, VenueId};
+use crate::fields::{FieldParser, readable_rows};
+use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
 use crate::venue::{BookMessage, Channel, DecodeError, VenueEvent};
 use crate::venue_time::rfc3339_us;
 
@@ -68,7 +68,7 @@ struct AckResult<'a> {
 #[derive(Deserialize)]
 struct InstrumentData<'a> {
     #[serde(borrow, default)]
-    pairs: Vec<PairData<'a>>,
+    pairs: Vec<&'a RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -161,7 +161,7 @@ impl Kraken {
     ) -> Result<(), DecodeError> {
         let (snapshot, data): (_, InstrumentData<'_>) =
             parse_envelope_data(Channel::Instrument, envelope)?;
-        for pair in data.pairs {
+        for pair in readable_rows::<PairData<'_>>(data.pairs) {
             let (Some(price_scale), Some(qty_scale)) = (pair.price_precision, pair.qty_precision)
             else {
                 continue;
@@ -206,7 +206,7 @@ impl Kraken {
     }
 
     fn decode_book_frame(
-        &self,
+        &mut self,
         (snapshot, data): (bool, Vec<BookData<'_>>),
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
@@ -214,12 +214,16 @@ impl Kraken {
         for item in data {
             let symbol = symbol_of(channel, &item.symbol)?;
             let instrument = self.instrument(channel, &symbol)?;
-            let bids = parse_levels(instrument, &item.bids)?;
-            let asks = parse_levels(instrument, &item.asks)?;
             let fields = FieldParser { channel, instrument };
+            let bids = fields.levels(item.bids.iter().map(LevelData::texts), snapshot)?;
+            let asks = fields.levels(item.asks.iter().map(LevelData::texts), snapshot)?;
             let parse_time =
                 |text| rfc3339_us(text).ok_or_else(|| fields.malformed_field_error("timestamp"));
             let at_us = item.timestamp.as_deref().map(parse_time).transpose()?;
+            let qty_scale = instrument.qty_scale;
+            let quantities = item.bids.iter().chain(&item.asks).map(|it| it.qty.get());
+            let levels = bids.iter().chain(&asks).copied().zip(quantities);
+            self.large_quantities.update(&symbol, qty_scale, snapshot, levels);
             out.push(VenueEvent::Book(BookMessage {
                 symbol,
                 snapshot,
@@ -234,12 +238,10 @@ impl Kraken {
     }
 }
 
-fn parse_levels(
-    instrument: &Instrument,
-    data: &[LevelData<'_>],
-) -> Result<Vec<BookLevel>, DecodeError> {
-    let fields = FieldParser { channel: Channel::Book, instrument };
-    data.iter().map(|level| fields.level(level.price.get(), level.qty.get())).collect()
+impl<'a> LevelData<'a> {
+    fn texts(&self) -> (&'a str, &'a str) {
+        (self.price.get(), self.qty.get())
+    }
 }
 
 fn decode_response(
@@ -307,7 +309,8 @@ fn status(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), Deco
     let data: Vec<StatusData<'_>> =
         serde_json::from_str(raw).map_err(|source| DecodeError::NotJson { source })?;
     out.extend(data.iter().map(|item| {
-        let halted = (item.system != "online").then(|| item.system.chars().take(40).collect());
+        // The other statuses, such as `limit_only` and `cancel_only`, restrict orders while market data continues.
+        let halted = (item.system == "maintenance").then(|| item.system.to_string());
         VenueEvent::Status { halted }
     }));
     Ok(())

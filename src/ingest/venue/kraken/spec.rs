@@ -12,6 +12,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     title: "Kraken",
     ws_url: "wss://ws.kraken.com/v2",
     rest_url: "https://api.kraken.com",
+    dollar_quotes: &["USD"],
     book_depths: &[10, 25, 100, 500, 1_000],
     // Kraken keeps nanoseconds, and REST prints them as a binary double, which can round into the next microsecond.
     time_tolerance_us: 1,
@@ -22,6 +23,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
         page_size: 719,
         is_newest_only: true,
         settle_us: SETTLE_US,
+        lists_quiet_intervals: true,
     },
     connections: &[ConnectionKind { path: "", new_adapter: || Box::<Kraken>::default() }],
     candle_api: candles::API,
@@ -51,7 +53,7 @@ pub(super) fn capabilities() -> Capabilities {
         connect_every: Duration::from_secs(5),
         connect_burst: 10,
         message_every: None,
-        // The `Trades` endpoint is rate-limited per IP address and pair.
+        // Kraken documents a limit for each IP address and pair. If it counts all pairs together, the pace adapts.
         rest: RestLimits {
             is_throttled: rest::is_throttled,
             ..RestLimits::per_pair(Duration::from_secs(1))
@@ -59,14 +61,17 @@ pub(super) fn capabilities() -> Capabilities {
     }
 }
 
-/// Returns the pair's REST name, which uses the legacy codes `XBT` for BTC and `XDG` for DOGE.
 pub(super) fn rest_name(symbol: &Symbol) -> String {
-    let old = |asset: &str| match asset {
-        "BTC" => "XBT".to_owned(),
-        "DOGE" => "XDG".to_owned(),
-        other => other.to_owned(),
-    };
-    format!("{}{}", old(symbol.base()), old(symbol.quote()))
+    format!("{}{}", rest_asset(symbol.base()), rest_asset(symbol.quote()))
+}
+
+/// Returns an asset's REST name, which is the legacy code `XBT` for BTC and `XDG` for DOGE.
+pub(super) fn rest_asset(asset: &str) -> &str {
+    match asset {
+        "BTC" => "XBT",
+        "DOGE" => "XDG",
+        other => other,
+    }
 }
 
 /// Returns whether the pair's base asset is a tokenized share, such as `AAPLx`. REST lists such pairs only if their

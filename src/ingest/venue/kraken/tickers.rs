@@ -1,7 +1,9 @@
 //! Kraken's `Ticker`. The turnover is the volume times the volume-weighted average price.
 
 use super::rest::parse_rest_result;
-use crate::tickers::{PairNames, TickerApi, TickerRows, product};
+use super::spec::rest_asset;
+use crate::model::Symbol;
+use crate::tickers::{CountApi, PairNames, TickerApi, TickerRows, TradeCount, product};
 use crate::venue::{Channel, DecodeError};
 use serde::Deserialize;
 
@@ -12,7 +14,20 @@ pub(super) const API: TickerApi = TickerApi {
     // The first element of each list counts from midnight, and the second over 24 hours.
     turnover: |row, _| product(&row["v"][1], &row["p"][1]),
     correct_statuses: None,
+    counts: Some(CountApi {
+        names: possible_names,
+        read: |row| TradeCount::read(&row["t"][1], &row["t"][0], [&row["c"][0], &row["c"][1]]),
+        restarts_daily: true,
+        counts_fills: false,
+    }),
 };
+
+/// The oldest pairs have a prefix before each asset: `X` for a coin, and `Z` for a national currency.
+fn possible_names(symbol: &Symbol) -> Vec<String> {
+    let (base, quote) = (rest_asset(symbol.base()), rest_asset(symbol.quote()));
+    let prefixes = [("", ""), ("X", "Z"), ("X", "X"), ("Z", "Z"), ("", "Z")];
+    prefixes.map(|(first, second)| format!("{first}{base}{second}{quote}")).into()
+}
 
 /// Reads the names from the list of pairs, because they are irregular, such as `XXBTZUSD` and `USDTZUSD`.
 fn names(list: &[u8]) -> PairNames {

@@ -1,7 +1,7 @@
 //! The addresses, limits, page sizes and names of OKX.
 
 use super::{Okx, candles, tickers};
-use crate::candles::{CandleOffer, MINUTE_US, SETTLE_US};
+use crate::candles::{CandleOffer, SETTLE_US};
 use crate::model::VenueId;
 use crate::rest::RestLimits;
 use crate::venue::spec::{ConnectionKind, VenueSpec};
@@ -12,6 +12,8 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     title: "OKX",
     ws_url: "wss://wsus.okx.com/ws/v5",
     rest_url: "https://us.okx.com",
+    // The American entity has merged its USD books into its USDC books.
+    dollar_quotes: &["USDC", "USD"],
     book_depths: &[],
     time_tolerance_us: 0,
     priority: 1,
@@ -24,6 +26,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
         page_size: 300,
         is_newest_only: false,
         settle_us: SETTLE_US,
+        lists_quiet_intervals: true,
     },
     connections: &[
         ConnectionKind { path: "/business", new_adapter: || Box::new(Okx::new(Channel::Trade)) },
@@ -41,8 +44,6 @@ pub(super) const BOOK_LEVELS: usize = 400;
 pub(super) const CHECKSUM_LEVELS: usize = 25;
 /// The code of the notice that the venue sends a minute before it closes a connection.
 pub(super) const DISCONNECT_NOTICE_CODE: &str = "64008";
-/// A candle that is missing at the end of a list counts as late, not as empty, for this long.
-pub(super) const LIST_LAG_MAX_US: u64 = 2 * MINUTE_US;
 
 pub(super) fn capabilities(carried_channel: Channel) -> Capabilities {
     let carries_trades = carried_channel == Channel::Trade;

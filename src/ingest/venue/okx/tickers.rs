@@ -10,4 +10,5 @@ pub(super) const API: TickerApi = TickerApi {
     rows: |body| Ok(rows_by_field(parse_rest_response(Channel::Instrument, body)?, "instId")),
     turnover: |row, _| number(&row["volCcy24h"]),
     correct_statuses: None,
+    counts: None,
 };

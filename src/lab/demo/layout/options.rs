@@ -145,7 +145,7 @@ impl DemoOptions {
     /// Returns the symbols that workers ingest: those that at least one enabled venue trades.
     pub fn symbols(&self) -> Vec<&'static str> {
         let shape = match self.whole_market {
-            true => MarketShape::Whole { pairs: self.pairs.into() },
+            true => MarketShape::Whole { pairs: self.pairs.into(), realism: Default::default() },
             false => {
                 MarketShape::Realistic { pairs: self.pairs.into(), busy: self.trade_rate_factor }
             }

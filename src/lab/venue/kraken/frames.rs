@@ -9,10 +9,6 @@ use serde_json::{Value, json};
 
 pub const HEARTBEAT: &str = r#"{"channel":"heartbeat"}"#;
 
-pub fn system_status(is_in_maintenance: bool) -> &'static str {
-    if is_in_maintenance { "maintenance" } else { "online" }
-}
-
 pub fn pair_status(listing_status: PairListingStatus) -> &'static str {
     match listing_status {
         PairListingStatus::Trading => "online",
@@ -21,8 +17,7 @@ pub fn pair_status(listing_status: PairListingStatus) -> &'static str {
     }
 }
 
-pub fn status(connection: u64, is_in_maintenance: bool) -> String {
-    let system = system_status(is_in_maintenance);
+pub fn status(connection: u64, system: &str) -> String {
     format!(
         r#"{{"channel":"status","type":"update","data":[{{"version":"2.0.10","system":"{system}","api_version":"v2","connection_id":{connection}}}]}}"#
     )

@@ -1,6 +1,6 @@
 //! Simulates Kraken's public REST API.
 
-use super::frames::{pair_status, system_status};
+use super::frames::pair_status;
 use super::statistics;
 use crate::protocol::Exchange::Kraken;
 use crate::venue::book::PriceAndQuantity;
@@ -64,7 +64,7 @@ async fn time(State(shared): State<Arc<SimulatorState>>) -> Response {
 
 async fn get_system_status(State(shared): State<Arc<SimulatorState>>) -> Response {
     let now = rfc3339(shared.market(Kraken).now_us());
-    let status = system_status(shared.market(Kraken).is_in_maintenance());
+    let status = shared.kraken_status();
     success_response(format!(r#"{{"status":"{status}","timestamp":"{now}"}}"#))
 }
 

@@ -15,6 +15,8 @@ pub enum FaultError {
     NotTrading(String),
     #[error("the book of {0} is a recording; its tick is fixed")]
     RecordedBook(String),
+    #[error("the price of {0} is a recording, or has been multiplied already")]
+    FixedPrice(String),
     #[error("{0} is not an HTTP error status")]
     NotAnErrorStatus(u16),
     #[error(transparent)]
@@ -58,16 +60,31 @@ impl SimulatedMarket {
         let listed = find_trading_pair(&mut state, symbol)?;
         let until_us = end_us(now_us, ms);
         match fault {
-            PairFault::Suspend | PairFault::Delist => {
+            PairFault::Suspend
+            | PairFault::Delist
+            | PairFault::Redenominate
+            | PairFault::ReuseTicker => {
+                if matches!(fault, PairFault::Redenominate | PairFault::ReuseTicker) {
+                    if matches!(listed.source, BookSource::Recorded(_))
+                        || !listed.schedule.reprice(until_us)
+                    {
+                        return Err(FaultError::FixedPrice(symbol.to_owned()));
+                    }
+                    self.publish_book(listed.clear_book(now_us));
+                }
+                if fault == PairFault::ReuseTicker {
+                    listed.numbering.restart(listed.last_published_trade + 1);
+                }
                 pause(listed, now_us, ms);
                 listed.faults.halt = Some((listed.listing_status, until_us));
                 listed.listing_status = match fault {
-                    PairFault::Delist => PairListingStatus::Delisted,
+                    PairFault::Delist | PairFault::ReuseTicker => PairListingStatus::Delisted,
                     _ => PairListingStatus::Suspended,
                 };
                 self.publish(MarketEvent::Listing(listed.pair, listed.listing_status));
             }
             PairFault::Refuse => listed.faults.refused_until_us = until_us,
+            PairFault::FarBid => listed.faults.far_bid_until_us = until_us,
             PairFault::BadBook => listed.faults.bad_book_until_us = until_us,
             PairFault::BadRow => {
                 listed.faults.bad_rows.insert(listed.last_published_trade + 1);

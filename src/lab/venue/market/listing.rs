@@ -75,6 +75,7 @@ pub struct PairFaults {
     pub halt: Option<(PairListingStatus, u64)>,
     pub refused_until_us: u64,
     pub bad_book_until_us: u64,
+    pub far_bid_until_us: u64,
     pub large_tick_until_us: u64,
     /// The period, in microseconds, whose trades are omitted from all streams.
     pub silent_period_us: Range<u64>,
@@ -173,7 +174,7 @@ impl ListedPair {
             listing_status: self.listing_status,
             now_us,
             best,
-            last_id: self.numbering.id(self.last_published_trade).1,
+            last_id: self.numbering.id(self.schedule.last_trade_at(now_us)).1,
             schedule: self.schedule.clone(),
             cache: self.sums.clone(),
         }

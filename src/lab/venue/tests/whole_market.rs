@@ -23,8 +23,10 @@ pub(super) struct Paused {
 
 impl Paused {
     pub async fn start(pairs: usize, now_ms: u64) -> Self {
-        let (shape, clock) =
-            (MarketShape::Whole { pairs }, Arc::new(ManualClock::new(WallTime(now_ms))));
+        let (shape, clock) = (
+            MarketShape::Whole { pairs, realism: crate::venue::Realism::default() },
+            Arc::new(ManualClock::new(WallTime(now_ms))),
+        );
         let ports = (ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT);
         Self { venue: start_with_clock(ports, shape, None, clock.clone()).await, clock, shape }
     }

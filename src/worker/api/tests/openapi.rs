@@ -4,6 +4,8 @@
 
 use crate::api::routes::Route;
 use crate::api::{OPENAPI, routes};
+use cryptorun_archive::break_decisions::BreakDecision;
+use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::fetch::{FetchRequest, FetchStatus};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{
@@ -62,6 +64,8 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
         export_content::<DataFactors>, "The latest factors, or those of past times; filters, `sort` and `limit` apply to each time"),
     ("get", "/v1/data/trades", "symbols venues since until at format numbers group", export_content::<DataTrades>,
         "Trades by time; without `since`, the last hour"),
+    ("get", "/v1/data/breaks", "symbols venues since group", json_array_content::<PriceBreak>,
+        "Price breaks and the decisions about them; without `since`, those of the last 40 days"),
     ("get", "/v1/data/stream", "symbols venues interval events after group", EVENTS,
         "Events `trade`, `candle` and `reset` of many symbols; resumes with `Last-Event-ID` or `after`"),
     ("get", "/v1/data/coverage", "format", |all| with_other_formats(json_array_content::<SourceCoverage>(all)), "Which trades each scope has"),
@@ -96,6 +100,7 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("get", "/v1/cold/imports", "cold_scope! id", json_array_content::<ImportStatus>, "Imports, newest first"),
     ("post", "/v1/cold/imports/finish", "cold_scope! id stopped", json_content::<ImportProgress>, "End an import, and rebuild the candles of imported trades"),
     ("post", "/v1/cold/imports/revert", "cold_scope! id!", json_content::<ImportProgress>, "Remove an import's rows"),
+    ("post", "/v1/cold/breaks", "cold_scope!", json_content::<BreakDecision>, "Confirm or dismiss a price break"),
     ("post", "/v1/cold/rollback", "cold_scope! dry_run", OBJECT, "Discard table versions that the worker's state lacks"),
     ("get", "/v1/slo", "", json_array_content::<SloSample>, "This region's service levels"),
     ("get", "/v1/journal", "scope group", json_content::<Journal>, "The tokens that this copy accepted and rejected"),
@@ -217,6 +222,8 @@ fn document() -> Value {
     paths["/v1/cold/import/candles"]["post"]["requestBody"] = batch;
     paths["/v1/cold/fetches"]["post"]["requestBody"] =
         json!({ "required": true, "content": json_content::<FetchRequest>(&mut schemas) });
+    paths["/v1/cold/breaks"]["post"]["requestBody"] =
+        json!({ "required": true, "content": json_content::<BreakDecision>(&mut schemas) });
     json!({
         "openapi": "3.1.0",
         "info": {

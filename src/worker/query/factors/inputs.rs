@@ -1,5 +1,7 @@
 //! Reads the candles that a batch of factor rows needs, with few reads.
 
+use super::Memberships;
+use super::breaks::BreakFinder;
 use crate::query::QueryError;
 use crate::query::candles::{CandleReader, SourceView, selection_of};
 use cryptorun_archive::factors::{self, FactorInput, NearbyCandles, WINDOW_HOURS};
@@ -46,6 +48,7 @@ struct FineCandles<'a> {
 /// sources times the hours from the first request to the last.
 pub fn compute(
     reader: &CandleReader,
+    members: &Memberships<'_>,
     requests: &[FactorRequest<'_>],
 ) -> Result<Vec<Option<FactorRow>>, QueryError> {
     let ends = requests.iter().map(|it| Interval::Hour.floor(it.as_of_us));
@@ -97,23 +100,35 @@ pub fn compute(
     }
     fine.read(reader)?;
 
-    let row = |(request, (references, last_hour)): (
+    let mut finder = BreakFinder::new(reader, members);
+    let mut row = |(request, (references, last_hour)): (
         &FactorRequest<'_>,
         &(Vec<Lookup>, Option<Lookup>),
     )| {
         let (FactorRequest { source, as_of_us }, (hours, earlier_candle)) =
             (*request, hours_of(*request));
-        let nearby = std::array::from_fn(|n| fine.get(source, &references[n]));
+        let nearby: [NearbyCandles<'_>; 6] =
+            std::array::from_fn(|n| fine.get(source, &references[n]));
+        let NearbyCandles { interval, candles } = nearby[0];
+        let ended = &candles
+            [..candles.partition_point(|it| it.candle.open_us + interval.micros() <= as_of_us)];
+        let oldest_us = Interval::Hour.floor(factors::reference_times(as_of_us).min().unwrap_or(0));
+        let breaks = match earlier_candle
+            .filter(|_| hours.first().is_none_or(|it| it.candle.open_us >= oldest_us))
+        {
+            _ if interval > Interval::Hour => finder.last_breaks(source, ended, None, as_of_us)?,
+            Some(earlier) => {
+                let hours = [std::slice::from_ref(earlier), hours].concat();
+                finder.last_breaks(source, &hours, ended.last(), as_of_us)?
+            }
+            None => finder.last_breaks(source, hours, ended.last(), as_of_us)?,
+        };
         let gap_unproven_reason = &|interval, times, is_linked| {
             source.timeline.unproven_reason_at(interval, times, is_linked)
         };
-        let mut row = factors::compute(&FactorInput {
-            as_of_us,
-            hours,
-            earlier_candle,
-            nearby,
-            gap_unproven_reason,
-        })?;
+        let input =
+            FactorInput { as_of_us, hours, earlier_candle, nearby, gap_unproven_reason, breaks };
+        let Some(mut row) = factors::compute(&input) else { return Ok(None) };
         if let Some((lookup, hour)) = last_hour.as_ref().zip(hours.last().or(earlier_candle)) {
             let candles = fine.get(source, lookup).candles;
             let in_hour = &candles
@@ -121,9 +136,9 @@ pub fn compute(
             row.last_trade =
                 row.last_trade.max(in_hour.last().map(|it| WallTime(it.candle.open_us / 1000)));
         }
-        Some(row)
+        Ok(Some(row))
     };
-    Ok(requests.iter().zip(&lookups).map(row).collect())
+    requests.iter().zip(&lookups).map(&mut row).collect()
 }
 
 /// Returns the shortest interval whose candles show the source's price before `at_us`.

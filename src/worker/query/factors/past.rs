@@ -101,7 +101,7 @@ impl PastFactors {
             stored.iter().flatten().map(|(name, it)| ((name.as_str(), it.at_us), it)).collect();
         let members = Memberships::new(&self.spans);
         let mut chunk: Vec<_> = times.iter().map(|it| (WallTime(it / 1000), Vec::new())).collect();
-        let rows = inputs::compute(&self.reader, &requests)?;
+        let rows = inputs::compute(&self.reader, &members, &requests)?;
         for ((FactorRequest { source, as_of_us }, index), row) in
             requests.into_iter().zip(indexes).zip(rows)
         {

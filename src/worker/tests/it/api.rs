@@ -1,5 +1,6 @@
 //! Tests of the data API.
 
+mod breaks;
 mod factors;
 mod fetches;
 mod imports;

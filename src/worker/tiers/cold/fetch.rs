@@ -1,14 +1,16 @@
 //! Fetches history from the venues: a scope's look-back, and the candles and trades that users request.
 //!
 //! Each fetch is an import, and its request is a note in a table version. The holder works in rounds (`holder`): it
-//! reads what the tables have (`survey`), derives what is left (`progress`, `needs`), asks the venues (`requests`), and
+//! reads what the tables have (`survey`), derives what is left (`progress`, `needs`, `ranks`), asks the venues (`requests`), and
 //! stores the responses in as few batches as possible.
 //!
 //! Invariant: only the tables say what is done. A restart or a failover therefore loses at most one round.
 
+mod doubts;
 mod holder;
 mod needs;
 mod progress;
+mod ranks;
 mod requests;
 mod survey;
 

@@ -6,7 +6,10 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
 use crate::ingest::sequence::TradeIdAndTime;
 use crate::ingest::series;
+use cryptorun_archive::breaks::{BreakCause, Interruption};
 use serde::{Deserialize, Serialize};
+
+const INTERRUPTIONS_MAX: usize = 64;
 
 /// Information from the venue about one source: its latest trade, skipped ids and restarts of the trade numbering.
 /// Changes are numbered, so that another region can request only newer ones.
@@ -18,6 +21,9 @@ pub(crate) struct SourceVenueFacts {
     pub not_recorded: IdSet,
     /// The first trade after the venue last restarted its trade numbering, or `None` if it never did.
     pub series: Option<TradeIdAndTime>,
+    /// The most recent halts and restarts of the numbering, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    interruptions: Vec<Interruption>,
     #[serde(skip)]
     pub latest: Option<Latest>,
     #[serde(skip)]
@@ -40,6 +46,11 @@ impl SourceVenueFacts {
     pub fn apply(&mut self, fact: Fact, change: u64) -> bool {
         match fact {
             Fact::Latest(latest) if Some(latest) > self.latest => {
+                if latest.is_halted && latest.last_id.is_some() {
+                    let continues =
+                        self.latest.is_some_and(|it| it.is_halted && it.last_id == latest.last_id);
+                    self.note_interruption(BreakCause::Halt, latest.to_us, continues);
+                }
                 (self.latest, self.latest_change) = (Some(latest), change);
                 return true;
             }
@@ -55,12 +66,28 @@ impl SourceVenueFacts {
             Fact::SeriesBegan(first)
                 if self.series.is_none_or(|known| series_rank(first) > series_rank(known)) =>
             {
-                self.series = Some(first);
+                if let Some(earlier) = self.series.replace(first) {
+                    self.note_interruption(BreakCause::NewIds, earlier.at_us, false);
+                }
             }
             _ => return false,
         }
         self.numbering_change = change;
         true
+    }
+
+    /// Returns the halts and the restarts of the numbering that this region knows of.
+    pub fn interruptions(&self) -> impl Iterator<Item = Interruption> {
+        let renumbered = self.series.map(|first| Interruption::at(BreakCause::NewIds, first.at_us));
+        self.interruptions.iter().cloned().chain(renumbered)
+    }
+
+    fn note_interruption(&mut self, cause: BreakCause, at_us: u64, continues: bool) {
+        match self.interruptions.last_mut().filter(|last| continues && last.cause == cause) {
+            Some(last) => last.times_us.end = at_us.saturating_add(1),
+            None => self.interruptions.push(Interruption::at(cause, at_us)),
+        }
+        self.interruptions.drain(..self.interruptions.len().saturating_sub(INTERRUPTIONS_MAX));
     }
 
     /// Returns the latest trade, skipped ids and numbering restart that changed after change number `change`. Returns

@@ -92,8 +92,10 @@ impl RegionView {
 impl<'a> Observer<'a> {
     /// Waits until every region has a quote and factors for each pair that trades at all venues.
     pub async fn begin(world: &'a World) -> Result<Self> {
-        let (shape, selected) =
-            (MarketShape::Whole { pairs: world.options.pairs.into() }, world.options.symbols());
+        let (shape, selected) = (
+            MarketShape::Whole { pairs: world.options.pairs.into(), realism: Default::default() },
+            world.options.symbols(),
+        );
         let is_everywhere = |rank: &usize| {
             Exchange::ALL
                 .iter()

@@ -30,6 +30,7 @@ impl Market {
     pub async fn start() -> Self {
         let lab = TestWorkers::new();
         lab.state().scrub_every = Some("1h");
+        lab.state().opens_sessions = true;
         tokio::time::sleep(Duration::from_secs(57 * 60 + 25)).await;
         [EAST, WEST].into_iter().for_each(|region| lab.start(region, BTC));
         [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));

@@ -6,7 +6,6 @@ use super::survey::Survey;
 use super::{FetchScope, LOOKBACK, lookback_record, note_of, stopped_state};
 use crate::ingest::history::TradeHistory;
 use crate::ingest::model::VenueId;
-use crate::ingest::rest::Priority;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
 use crate::tiers::cold::writer::WriterError;
 use cryptorun_archive::delta::version::ImportNote;
@@ -18,7 +17,7 @@ use cryptorun_client::session::client::SessionClient;
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::token::Token;
-use cryptorun_core::wire::ImportedRows;
+use cryptorun_core::wire::{ImportedRows, RestLimit};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::lock;
 use cryptorun_platform::random::Random;
@@ -126,7 +125,8 @@ impl Holder {
             }
             let mut outlook = progress.outlook(&fetch.plan, &survey);
             let tasks = outlook.tasks_by_venue();
-            let status = outlook.status;
+            let mut status = outlook.status;
+            status.problem = status.problem.or_else(|| self.describe_limit(tasks.keys()));
             let before = lock(board).insert(fetch.key.clone(), status.clone());
             is_waiting |= status.state == FetchState::Running;
             self.log_omissions(before.as_ref(), &status);
@@ -148,9 +148,8 @@ impl Holder {
         state.rounds = state.rounds.saturating_add(1);
         let send = |(index, tasks): (usize, Vec<Task>)| {
             let fetch = &fetches[index];
-            let priority = if fetch.key == LOOKBACK { Priority::LookBack } else { Priority::Bulk };
             state.progress.entry(fetch.key.clone()).or_default().problem = None;
-            async move { (fetch, Round::run(&*self.history, tasks, priority, deadline).await) }
+            async move { (fetch, Round::run(&*self.history, tasks, deadline).await) }
         };
         let mut batches: Vec<(&OpenFetch, Round)> = Vec::new();
         for (fetch, round) in join_all(lanes.into_values().map(send).collect::<Vec<_>>()).await {
@@ -168,6 +167,19 @@ impl Holder {
             }
         }
         Ok(if has_responses { Duration::ZERO } else { ROUND_FIRST })
+    }
+
+    /// Names the first of these venues that has lowered the pace of requests by more than half.
+    fn describe_limit<'a>(&self, mut venues: impl Iterator<Item = &'a VenueId>) -> Option<String> {
+        venues.find_map(|venue| {
+            let RestLimit { per_minute, built_in_per_minute } = self.history.rest_limit(*venue)?;
+            (per_minute < built_in_per_minute / 2).then(|| {
+                format!(
+                    "{venue} accepts only about {per_minute} of {built_in_per_minute} requests a minute; \
+                     the candles for the scan come first"
+                )
+            })
+        })
     }
 
     /// Returns the look-back, and then the requested fetches, oldest first.

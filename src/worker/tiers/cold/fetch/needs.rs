@@ -62,6 +62,12 @@ impl Supply {
         needs
     }
 
+    /// Returns whether candles of one of these intervals are stored for all of the `wanted` minutes.
+    pub fn has(&self, wanted: &IdSet, intervals: &[Interval]) -> bool {
+        let stored = intervals.iter().filter_map(|it| self.stored.get(it));
+        stored.fold(wanted.clone(), |rest, it| rest.without(it)).is_empty()
+    }
+
     /// Returns whether some of the `wanted` minutes are neither stored nor offered in `interval`.
     pub fn falls_short(&self, wanted: &IdSet, interval: Interval) -> bool {
         let early = wanted.within(&minutes(self.kept_from..self.offered_from(interval)));
@@ -99,12 +105,24 @@ pub(super) fn base_interval(offer: &CandleOffer, interval: Interval) -> Interval
     FINE.into_iter().chain(COARSE).rfind(fits).unwrap_or(Interval::Minute)
 }
 
-/// Divides a set of minutes into spans of at most `size` minutes, newest first.
-pub(super) fn pages(set: &IdSet, size: u64) -> impl Iterator<Item = Range<u64>> + '_ {
+/// Divides the minutes of an interval's candles into pages, newest first. At a venue that omits quiet intervals, a page
+/// has room for the whole longer intervals that it is checked against.
+pub(super) fn pages<'a>(
+    set: &'a IdSet,
+    offer: &CandleOffer,
+    interval: Interval,
+) -> impl Iterator<Item = Range<u64>> + use<'a> {
+    let longer = CandleOffer::checking_interval(interval.minutes());
+    let step = longer.filter(|_| !offer.lists_quiet_intervals).unwrap_or(1);
+    spans(set, offer.page_size * interval.minutes() / step * step, step)
+}
+
+/// Divides a set of minutes into spans that take at most `size` minutes when they are widened to multiples of `step`.
+fn spans(set: &IdSet, size: u64, step: u64) -> impl Iterator<Item = Range<u64>> + '_ {
     let (mut ranges, mut below) = (set.ranges().rev().peekable(), u64::MAX);
     std::iter::from_fn(move || {
         let end = below.min(ranges.peek()?.last + 1);
-        below = end.saturating_sub(size);
+        below = end.next_multiple_of(step).saturating_sub(size);
         let mut start = end;
         while let Some(range) = ranges.next_if(|it| it.first >= below) {
             start = range.first;
@@ -180,6 +198,7 @@ mod tests {
     fn pages_share_near_spans_and_divide_long_ones() {
         let mut set = minutes(0..25);
         [100..101, 104..106, 108..112].into_iter().for_each(|it| set.insert_all(&minutes(it)));
-        assert_eq!(Vec::from_iter(pages(&set, 10)), [104..112, 100..101, 15..25, 5..15, 0..5]);
+        assert_eq!(Vec::from_iter(spans(&set, 10, 1)), [104..112, 100..101, 15..25, 5..15, 0..5]);
+        assert_eq!(Vec::from_iter(spans(&set, 10, 5)), [105..112, 100..105, 15..25, 5..15, 0..5]);
     }
 }

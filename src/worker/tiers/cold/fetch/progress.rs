@@ -2,7 +2,9 @@
 //!
 //! Nothing here is durable. A new holder learns it again with a few requests.
 
+use super::doubts::{Doubt, Doubts};
 use super::needs::{COARSE, FINE, MINUTE_US, Need, Supply, base_interval, minutes, pages};
+use super::ranks::{Rank, ScanNeeds};
 use super::requests::{Response, Task, Work};
 use super::survey::{END_OF_TIME, Survey};
 use crate::ingest::history::{HistoryError, TradeWalk};
@@ -25,18 +27,14 @@ const LOOKBACK_MARGIN: Millis = Millis::mins(120);
 const FACTOR_SPAN: Millis = Millis::days(7);
 /// How often the candles of a pair without any live trade are brought up to date. All such pairs share a batch.
 const UNTRADED_REFRESH_MINUTES: u64 = 2;
-/// A shorter page of a pair without any live trade only brings it up to date, which can wait.
-const REFRESH_MINUTES_MAX: u64 = 15;
 /// The pages of one source and interval that one round may request.
 const PAGES_PER_ROUND_MAX: usize = 32;
-/// The rank of all pages that no factor needs.
-const OLDER: u8 = 4;
 
 /// A request that the venue cannot serve is reported as an omission after this many attempts.
-const ATTEMPTS_MAX: u32 = 3;
-const RETRY_FIRST: Duration = Duration::from_secs(2);
+pub(super) const ATTEMPTS_MAX: u32 = 3;
+pub(super) const RETRY_FIRST: Duration = Duration::from_secs(2);
 const OUTAGE_RETRY_MAX: Duration = Duration::from_secs(60);
-const REFUSAL_RETRY_MAX: Duration = Duration::from_secs(3_600);
+pub(super) const REFUSAL_RETRY_MAX: Duration = Duration::from_secs(3_600);
 /// The number of distinct reasons in a report, which is stored with a table version.
 const OMISSIONS_MAX: usize = 20;
 /// The number of sources that an omission names.
@@ -52,6 +50,7 @@ pub(super) struct Progress {
     listed_from: BTreeMap<Source, BTreeMap<Interval, u64>>,
     /// The requests that have failed last time. The interval is `None` for trades.
     setbacks: BTreeMap<(Source, Option<Interval>), Setback>,
+    doubts: BTreeMap<(Source, Interval), Doubts>,
     walks: BTreeMap<Source, TradeWalk>,
     /// When this holder began the remaining work, and the number of steps that were left.
     began: Option<(Instant, u64)>,
@@ -66,8 +65,6 @@ struct Setback {
 enum Cause {
     Outage,
     Refusal(String),
-    /// The response covered nothing, because the venue's list ends earlier.
-    NotListedYet,
 }
 
 /// The remaining work of a fetch.
@@ -75,7 +72,7 @@ enum Cause {
 pub(super) struct Outlook {
     pub status: FetchStatus,
     /// The requests that may be sent now, each with its rank and its position among its source's pages.
-    tasks: Vec<((u8, usize), Task)>,
+    tasks: Vec<((Rank, usize), Task)>,
     /// The number of steps that wait for the end of a minute, and the longest of these waits.
     waiting: (u64, Millis),
     /// The sources and reasons that the omissions already count.
@@ -127,13 +124,16 @@ impl Progress {
                 self.walks.insert(task.source, walk);
                 None
             }
-            (Work::Candles { interval, .. }, Ok(Response { listed_from: Some(from), .. })) => {
-                let known = self.listed_from.entry(task.source).or_default();
+            (Work::Candles { interval, wanted }, Ok(response)) => {
+                let from = response.listed_from.unwrap_or(0);
+                let known = self.listed_from.entry(task.source.clone()).or_default();
                 let known = known.entry(interval).or_default();
                 *known = from.max(*known);
+                let unproven = wanted.without(&response.covers).without(&minutes(0..from));
+                let doubts = self.doubts.entry((task.source, interval)).or_default();
+                doubts.record(&wanted, unproven, response.unusable);
                 None
             }
-            (_, Ok(response)) => response.covers.is_empty().then_some(Cause::NotListedYet),
             (_, Err(error)) if error.is_temporary() => {
                 self.problem = Some(format!("{}: {error}", task.source.venue));
                 Some(Cause::Outage)
@@ -153,6 +153,7 @@ impl Progress {
     /// Forgets the sources that have left the scope, which bounds the look-back's memory.
     pub fn retain_sources(&mut self, keep: impl Fn(&Source) -> bool) {
         self.listed_from.retain(|source, _| keep(source));
+        self.doubts.retain(|(source, _), _| keep(source));
         self.setbacks.retain(|(source, _), _| keep(source));
     }
 
@@ -181,20 +182,23 @@ impl Progress {
             outlook.status.steps += 1;
             outlook.status.steps_left += 1;
         }
-        for need in supply.needs(&wanted, &COARSE).into_iter().chain(supply.needs(&recent, &FINE)) {
-            let rank = |page: &Range<u64>| match need.interval {
-                // A single hour is the one in which recording began. Its minutes already give its candle.
-                Interval::Hour if page.end > recent_from && page.end - page.start > 60 => 0,
-                Interval::Minute if is_untraded && page.end - page.start < REFRESH_MINUTES_MAX => {
-                    OLDER
-                }
-                Interval::Minute => 1,
-                Interval::QuarterHour => 2,
-                Interval::FiveMinutes => 3,
-                _ => OLDER,
-            };
-            let first = self.add_need(source, (&supply, &need), true, rank, outlook);
-            is_ready &= first.is_none_or(|rank| rank == OLDER);
+        let factor_times = survey.known_to(source).unwrap_or(now).min(now)..now + 1;
+        let scan = ScanNeeds::new(&supply, (&recent, recent_from), factor_times, is_untraded);
+        let mut needs = supply.needs(&recent, &FINE);
+        if scan.prefers_five_minutes()
+            && let Some(need) = needs.iter_mut().find(|it| it.interval == Interval::FiveMinutes)
+        {
+            // The same page then also has the times that minutes are to cover later.
+            let later = minutes(scan.lacking_minutes().first().unwrap_or(now)..end);
+            for more in supply.needs(&recent.within(&later), &[Interval::FiveMinutes]) {
+                need.all.insert_all(&more.all);
+                need.missing.insert_all(&more.missing);
+            }
+        }
+        for need in supply.needs(&wanted, &COARSE).into_iter().chain(needs) {
+            let first =
+                self.add_need(source, (&supply, &need), true, |it| scan.rank(&need, it), outlook);
+            is_ready &= first.is_none_or(|rank| rank == Rank::Older);
         }
         is_ready
     }
@@ -220,8 +224,9 @@ impl Progress {
         }
         let mut is_ready = true;
         for need in supply.needs(&wanted, &intervals) {
-            is_ready &=
-                self.add_need(source, (&supply, &need), false, |_| OLDER, outlook).is_none();
+            is_ready &= self
+                .add_need(source, (&supply, &need), false, |_| Rank::Requested, outlook)
+                .is_none();
         }
         is_ready
     }
@@ -233,24 +238,43 @@ impl Progress {
         source: &Source,
         (supply, need): (&Supply, &Need),
         insists: bool,
-        rank: impl Fn(&Range<u64>) -> u8,
+        rank: impl Fn(&Range<u64>) -> Rank,
         outlook: &mut Outlook,
-    ) -> Option<u8> {
-        let (interval, size) = (need.interval, supply.offer.page_size * need.interval.minutes());
-        let left = pages(&need.missing, size).count() as u64;
-        outlook.status.steps += left.max(pages(&need.all, size).count() as u64);
-        let next = || pages(&need.missing, size).take(PAGES_PER_ROUND_MAX);
-        let best = next().map(|page| rank(&page)).min()?;
+    ) -> Option<Rank> {
+        let (offer, interval) = (&supply.offer, need.interval);
+        let (mut open, mut due) = (need.missing.clone(), need.missing.clone());
+        let doubts =
+            self.doubts.get(&(source.clone(), interval)).into_iter().flat_map(Doubts::iter);
+        for doubt in doubts.filter(|it| !it.minutes.within(&need.missing).is_empty()) {
+            if doubt.is_abandoned() {
+                open = open.without(&doubt.minutes);
+                outlook.omit(source, doubt.unusable.is_some(), describe_doubt(source.venue, doubt));
+            }
+            if !doubt.is_due() || doubt.is_abandoned() && !insists {
+                due = due.without(&doubt.minutes);
+            }
+        }
+        let left = pages(&open, offer, interval).count() as u64;
+        outlook.status.steps += left.max(pages(&need.all, offer, interval).count() as u64);
+        if need.missing.is_empty() {
+            return None;
+        }
         let (is_due, is_abandoned) = self.check_setback(source, Some(interval), outlook);
         if is_due && (insists || !is_abandoned) {
-            for (depth, page) in next().enumerate() {
+            for (depth, page) in pages(&due, offer, interval).take(PAGES_PER_ROUND_MAX).enumerate()
+            {
                 let order = (rank(&page), depth);
-                let work = Work::Candles { interval, wanted: need.missing.within(&minutes(page)) };
-                outlook.tasks.push((order, Task { source: source.clone(), work }));
+                outlook.add_task(
+                    order,
+                    source,
+                    Work::Candles { interval, wanted: due.within(&minutes(page)) },
+                );
             }
         }
         outlook.status.steps_left += if is_abandoned { 0 } else { left };
-        (!is_abandoned).then_some(best)
+        let best =
+            pages(&open, offer, interval).take(PAGES_PER_ROUND_MAX).map(|it| rank(&it)).min();
+        best.filter(|_| !is_abandoned)
     }
 
     /// Adds a source's requested trades, and returns whether none is left.
@@ -289,8 +313,7 @@ impl Progress {
         }
         outlook.status.steps_left += walk.thousandths_left();
         if is_due {
-            let task = Task { source: source.clone(), work: Work::Trades { walk, stored } };
-            outlook.tasks.push(((OLDER, 0), task));
+            outlook.add_task((Rank::Requested, 0), source, Work::Trades { walk, stored });
         }
         false
     }
@@ -307,15 +330,12 @@ impl Progress {
         };
         let omission = match &setback.cause {
             Cause::Outage => None,
-            Cause::Refusal(cause) => Some((true, format!("{}: {cause}", source.venue))),
-            Cause::NotListedYet => {
-                Some((false, format!("{} has not listed its newest candles yet", source.venue)))
-            }
+            Cause::Refusal(cause) => Some(format!("{}: {cause}", source.venue)),
         };
         let omission = omission.filter(|_| setback.attempts >= ATTEMPTS_MAX);
         let is_abandoned = omission.is_some();
-        if let Some((is_failure, reason)) = omission {
-            outlook.omit(source, is_failure, reason);
+        if let Some(reason) = omission {
+            outlook.omit(source, true, reason);
         }
         (setback.retry_at <= Instant::now(), is_abandoned)
     }
@@ -334,6 +354,11 @@ impl Outlook {
             by_venue.entry(task.source.venue).or_default().push(task);
         }
         by_venue
+    }
+
+    fn add_task(&mut self, order: (Rank, usize), source: &Source, work: Work) {
+        self.tasks
+            .push((order, Task { source: source.clone(), work, priority: order.0.priority() }));
     }
 
     /// Adds a source to the omission with this reason.
@@ -358,6 +383,15 @@ impl Outlook {
             }
             None => all.push(Omission { sources: vec![name], count: 1, is_failure, reason }),
         }
+    }
+}
+
+fn describe_doubt(venue: VenueId, doubt: &Doubt) -> String {
+    match doubt.unusable {
+        Some(candle) => format!("{venue}: {candle}"),
+        None => format!(
+            "{venue} has not listed the candles of some times, and nothing shows that they had no trades"
+        ),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Sends one round of requests to a venue, and gathers the responses into batches for the tables.
 
 use super::needs::{MINUTE_US, minutes};
-use crate::ingest::candles::{CandleRequest, VenueCandle};
+use crate::ingest::candles::{CandleRequest, UnusableCandle, VenueCandle};
 use crate::ingest::history::{HistoryError, TradeHistory, TradeWalk};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
@@ -35,6 +35,7 @@ const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct Task {
     pub source: Source,
     pub work: Work,
+    pub priority: Priority,
 }
 
 #[derive(Clone)]
@@ -51,6 +52,8 @@ pub(super) struct Response {
     pub covers: IdSet,
     /// The minute before which the venue has no candle, if some wanted minutes are earlier.
     pub listed_from: Option<u64>,
+    /// The first wanted candle that was left out as unusable.
+    pub unusable: Option<UnusableCandle>,
     candles: Vec<TableCandle>,
     trades: Vec<Trade>,
 }
@@ -66,14 +69,10 @@ impl Task {
         }
     }
 
-    async fn send(
-        mut self,
-        history: &dyn TradeHistory,
-        priority: Priority,
-    ) -> (Self, Result<Response, HistoryError>) {
+    async fn send(mut self, history: &dyn TradeHistory) -> (Self, Result<Response, HistoryError>) {
         let result = match &mut self.work {
             Work::Candles { interval, wanted } => {
-                fetch_candles(history, &self.source, (*interval, wanted), priority).await
+                fetch_candles(history, &self.source, (*interval, wanted), self.priority).await
             }
             Work::Trades { walk, stored } => {
                 let trades = history.walk_trades(&self.source, walk, stored).await;
@@ -92,12 +91,7 @@ impl Response {
 
 impl Round {
     /// Sends `tasks` in order until `deadline`, one at a time for each source.
-    pub async fn run(
-        history: &dyn TradeHistory,
-        tasks: Vec<Task>,
-        priority: Priority,
-        deadline: Instant,
-    ) -> Self {
+    pub async fn run(history: &dyn TradeHistory, tasks: Vec<Task>, deadline: Instant) -> Self {
         let (mut queue, mut in_flight) = (VecDeque::from(tasks), FuturesUnordered::new());
         let (mut busy, mut finished) = (BTreeSet::new(), Vec::new());
         let (mut rows, mut outages) = (0, 0);
@@ -110,7 +104,7 @@ impl Round {
                 && let Some(task) = queue.remove(at)
             {
                 busy.insert(task.source.clone());
-                in_flight.push(task.send(history, priority));
+                in_flight.push(task.send(history));
             }
             let next = timeout_at(deadline + LAST_RESPONSES_TIMEOUT, in_flight.next()).await;
             let Ok(Some((task, result))) = next else { return Self(finished) };
@@ -197,17 +191,19 @@ async fn fetch_candles(
     let times_us = first * MINUTE_US..(last + 1) * MINUTE_US;
     let request = CandleRequest { minutes: interval.minutes(), times_us };
     let page = history.candles(source, request, priority).await?;
-    let covers =
-        wanted.within(&minutes(page.covers_us.start / MINUTE_US..page.covers_us.end / MINUTE_US));
-    let candles = page.candles.into_iter().filter(|it| covers.contains(it.open_us / MINUTE_US));
-    let candles: Vec<TableCandle> = candles.map(|it| to_table_candle(source, it)).collect();
+    let (mut covers, mut unusable) = (wanted.within(&page.covered_minutes), page.unusable);
+    let mut candles: Vec<_> =
+        page.candles.into_iter().map(|it| to_table_candle(source, it)).collect();
+    candles.retain(|it| covers.contains(it.open_us / MINUTE_US));
     // A candle that the table refuses would fail the batch of all other pairs too.
-    if let Some(bad) = candles.iter().find(|it| check_candle(it, interval, u64::MAX).is_err()) {
+    for bad in candles.extract_if(.., |it| check_candle(it, interval, u64::MAX).is_err()) {
+        let first = bad.open_us / MINUTE_US;
+        covers = covers.without(&minutes(first..first + interval.minutes()));
         let (at, fault) = (WallTime(bad.open_us / 1000), "its numbers do not fit the table");
-        return Err(HistoryError::InvalidCandle { at, fault });
+        unusable.get_or_insert(UnusableCandle { at, fault });
     }
     let listed_from = page.offered_from_us.map(|at_us| at_us / MINUTE_US);
-    Ok(Response { covers, listed_from, candles, trades: Vec::new() })
+    Ok(Response { covers, listed_from, unusable, candles, trades: Vec::new() })
 }
 
 fn to_table_candle(source: &Source, candle: VenueCandle) -> TableCandle {

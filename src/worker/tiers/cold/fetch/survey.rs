@@ -111,6 +111,13 @@ impl Survey {
         spans_us.into_iter().map(whole).collect()
     }
 
+    /// Returns the minute up to which a source's live trades are known, which is about the time of its factors.
+    pub fn known_to(&self, source: &Source) -> Option<u64> {
+        let evidence = self.ledger.id_evidence(source);
+        let traded_us = evidence.times_us.last_key_value().map(|(_, at_us)| *at_us);
+        traded_us.max(evidence.venue_latest.map(|it| it.to_us)).map(|at_us| at_us / MINUTE_US)
+    }
+
     /// Returns the ids of a source's trades that the table has or is about to get from the live feed.
     pub fn trade_ids(&self, source: &Source) -> IdSet {
         let mut ids = self.trade_ids.get(&source.to_string()).cloned().unwrap_or_default();

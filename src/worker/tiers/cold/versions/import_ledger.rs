@@ -9,6 +9,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::EXTERNAL;
+use cryptorun_archive::break_decisions::BreakDecision;
 use cryptorun_archive::delta::external_spans::{ExternalSpans, SpanHistory, SpanKey};
 use cryptorun_archive::fetch::FetchPlan;
 use cryptorun_archive::imports::{
@@ -37,6 +38,9 @@ pub struct ImportRecord {
     changed_minutes: BTreeMap<String, IdRange>,
 }
 
+/// The decisions about price breaks by source, oldest first, each with its user.
+pub type BreakDecisions = BTreeMap<String, Vec<(BreakDecision, String)>>;
+
 #[derive(Default)]
 pub(super) struct ImportLedger {
     /// False if the store may have versions that the summary lacks.
@@ -46,6 +50,7 @@ pub(super) struct ImportLedger {
     candle_versions: u64,
     records: BTreeMap<String, ImportRecord>,
     changed_at: Arc<BTreeMap<String, WallTime>>,
+    break_decisions: Arc<BreakDecisions>,
     spans: SpanHistory,
     /// Recent results of [`VersionStore::external_spans`], with their numbers of versions.
     cached_spans: VecDeque<(u64, Arc<ExternalSpans>)>,
@@ -74,6 +79,10 @@ impl VersionStore {
     /// Returns, by source, when an import or a revert last changed its rows or spans.
     pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, WallTime>>, StoreError> {
         self.read_ledger(|ledger| Arc::clone(&ledger.changed_at))
+    }
+
+    pub fn break_decisions(&self) -> Result<Arc<BreakDecisions>, StoreError> {
+        self.read_ledger(|ledger| Arc::clone(&ledger.break_decisions))
     }
 
     /// Returns an import's record, with an empty `status.state`.
@@ -149,6 +158,15 @@ impl VersionStore {
 impl ImportLedger {
     fn add(&mut self, VersionEntry { table, version, .. }: &VersionEntry) {
         let Some(note) = &version.notes.import else { return };
+        if let Some(decision) = &note.price_break {
+            let all =
+                Arc::make_mut(&mut self.break_decisions).entry(decision.source()).or_default();
+            all.retain(|(earlier, _)| !earlier.is_about(decision.time.0.saturating_mul(1000)));
+            all.push((decision.clone(), note.by.clone()));
+            // Factors of earlier times change with the decision.
+            Arc::make_mut(&mut self.changed_at).insert(decision.source(), version.at);
+            return;
+        }
         for key in version.ids.keys().chain(version.notes.released.keys()).chain(note.rows.keys()) {
             let source = SpanKey::parse(key).map_or_else(|| key.clone(), |it| it.source);
             let at = Arc::make_mut(&mut self.changed_at).entry(source).or_default();

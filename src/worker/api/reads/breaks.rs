@@ -1,0 +1,40 @@
+//! `GET /v1/data/breaks`: the price breaks in a group's candles.
+
+use super::{ApiCall, ApiResult, Params, parameters};
+use crate::query::factors::Memberships;
+use crate::query::factors::breaks::BreakFinder;
+use axum::Json;
+use cryptorun_archive::breaks::PriceBreak;
+use cryptorun_core::types::time::Millis;
+use serde::Deserialize;
+
+/// The default reach of a listing, which includes every break that affects the latest factors.
+const DEFAULT_SPAN: Millis = Millis::days(40);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BreaksQuery {
+    group: Option<String>,
+    #[serde(alias = "symbol")]
+    symbols: Option<String>,
+    #[serde(alias = "venue")]
+    venues: Option<String>,
+    since: Option<String>,
+}
+
+pub(in crate::api) async fn breaks(
+    ApiCall { api, peer }: ApiCall,
+    Params(q): Params<BreaksQuery>,
+) -> ApiResult<Json<Vec<PriceBreak>>> {
+    let now = api.session.reader_time();
+    let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), true)?;
+    let since = parameters::time(q.since.as_deref(), now)?.unwrap_or(now - DEFAULT_SPAN);
+    let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let selection = selection.during(since.0.saturating_mul(1000)..u64::MAX);
+    let (reader, history) = api.candle_reader(&scopes, &selection, None).await?;
+    let live = reader.live_sources.iter().map(|it| it.source.to_string());
+    parameters::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
+    let spans = scopes.main.sources.spans();
+    let list = move || BreakFinder::new(&reader, &Memberships::new(&spans)).list(&selection);
+    Ok(Json(api.run_on_read_pool(list).await?))
+}

@@ -1,0 +1,227 @@
+//! Finds a source's price breaks in its candles, and applies the users' decisions to them.
+//!
+//! Long candles show where a large step may be. Only there are the minutes read, which tell a step from a fast move.
+
+use super::Memberships;
+use crate::query::QueryError;
+use crate::query::candles::{CandleReader, SourceView, selection_of};
+use cryptorun_archive::break_decisions::{BreakDecision, BreakVerdict};
+use cryptorun_archive::breaks::{BreakEvidence, FoundBreak, Interruption, PriceBreak};
+use cryptorun_archive::factors::{LastBreaks, to_f64};
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::series::IntervalCandle;
+use cryptorun_core::types::quality::{UnprovenReason, is_large_step};
+use cryptorun_core::types::time::WallTime;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
+
+const HOUR_US: u64 = 3_600_000_000;
+/// Roughly the most hourly candles that a listing holds in memory.
+const LISTED_HOURS_MAX: u64 = 200_000;
+
+pub struct BreakFinder<'a> {
+    reader: &'a CandleReader,
+    members: &'a Memberships<'a>,
+    /// The minutes around each suspicious hour, by source and by the hour's start.
+    minutes: BTreeMap<(String, u64), Vec<IntervalCandle>>,
+}
+
+impl<'a> BreakFinder<'a> {
+    pub fn new(reader: &'a CandleReader, members: &'a Memberships<'a>) -> Self {
+        Self { reader, members, minutes: BTreeMap::new() }
+    }
+
+    /// Returns the last breaks before `as_of_us`. `closed` are the source's candles of an hour or more up to that time,
+    /// and `latest` is its last shorter one.
+    pub fn last_breaks(
+        &mut self,
+        source: SourceView<'_>,
+        closed: &[IntervalCandle],
+        latest: Option<&IntervalCandle>,
+        as_of_us: u64,
+    ) -> Result<LastBreaks, QueryError> {
+        let mut found = self.find(source, closed)?;
+        if let Some(latest) =
+            latest.filter(|it| it.candle.open_us >= Interval::Hour.floor(as_of_us))
+            && closed.last().is_none_or(|it| may_have_step(it.candle.close, latest.candle.close))
+        {
+            let hour_us = Interval::Hour.floor(latest.candle.open_us);
+            let in_hour = self.find_in_minutes(source, closed.last(), hour_us)?;
+            found.extend(in_hour.into_iter().filter(|it| it.times_us.end <= as_of_us));
+        }
+        let decisions = decisions_of(self.reader, source);
+        let is_undecided =
+            |it: &&FoundBreak| !decisions.iter().any(|(of, _)| of.is_about(it.times_us.start));
+        let confirmed = decisions.iter().filter(|(it, _)| it.verdict == BreakVerdict::Confirmed);
+        let end_of = |(decision, _): &(BreakDecision, String)| {
+            let own = found.iter().filter(|it| decision.is_about(it.times_us.start));
+            let stated_us = decision.time.0.saturating_mul(1000) + Interval::Minute.micros();
+            own.map(|it| it.times_us.end).max().unwrap_or(stated_us)
+        };
+        Ok(LastBreaks {
+            confirmed_us: confirmed.map(end_of).filter(|it| *it <= as_of_us).max().unwrap_or(0),
+            undecided_us: found
+                .iter()
+                .filter(is_undecided)
+                .map(|it| it.times_us.end)
+                .max()
+                .unwrap_or(0),
+        })
+    }
+
+    /// Lists the breaks of the selected sources and times, by source and time.
+    pub fn list(&mut self, selection: &Selection) -> Result<Vec<PriceBreak>, QueryError> {
+        let (reader, mut all) = (self.reader, Vec::new());
+        let sources: Vec<_> = reader.sources(selection).collect();
+        let first_us = reader.first_times(selection).into_values().min().unwrap_or(u64::MAX);
+        let end_us = Interval::Day.ceil(reader.now_us() + 1);
+        let times = Interval::Day.floor(selection.times.start.max(first_us).min(end_us))..end_us;
+        let batch_size = (LISTED_HOURS_MAX / ((times.end - times.start) / HOUR_US).max(1)).max(1);
+        for batch in sources.chunks(usize::try_from(batch_size).unwrap_or(1)) {
+            let selection = selection_of(batch.iter().copied(), times.clone());
+            let hours = reader.read(Interval::Hour, &selection)?;
+            for source in batch {
+                let mut found = self.find(*source, source.rows_in(&hours, |it| &it.candle))?;
+                found.extend(self.find_in_days(*source, &times)?);
+                all.extend(describe(*source, &found, decisions_of(reader, *source)));
+                self.minutes.clear();
+            }
+        }
+        all.retain(|it| it.time.0.saturating_mul(1000) >= selection.times.start);
+        Ok(all)
+    }
+
+    /// Returns the breaks in the part of a source's history that has no hourly candles.
+    fn find_in_days(
+        &mut self,
+        source: SourceView<'_>,
+        times: &Range<u64>,
+    ) -> Result<Vec<FoundBreak>, QueryError> {
+        let Some(cover) = source.timeline.external() else { return Ok(Vec::new()) };
+        let mut found = Vec::new();
+        for (interval, finer) in
+            [(Interval::FourHours, Interval::Hour), (Interval::Day, Interval::FourHours)]
+        {
+            if cover.minutes(None, interval) != cover.minutes(None, finer) {
+                let candles = self.reader.read(interval, &selection_of([source], times.clone()))?;
+                let coarse = self.find(source, &candles)?.into_iter();
+                found.extend(coarse.filter(|it| !cover.overlaps(None, finer, &it.times_us)));
+            }
+        }
+        Ok(found)
+    }
+
+    fn find(
+        &mut self,
+        source: SourceView<'_>,
+        candles: &[IntervalCandle],
+    ) -> Result<Vec<FoundBreak>, QueryError> {
+        let mut found = Vec::new();
+        for (index, it) in candles.iter().enumerate() {
+            let previous = index.checked_sub(1).map(|before| &candles[before]);
+            let has_step =
+                previous.is_some_and(|before| is_large_step(before.candle.close, it.candle.open));
+            if !has_step && !is_large_step(it.candle.low, it.candle.high) {
+                continue;
+            }
+            let times = it.candle.open_us..it.candle.open_us + it.interval.micros();
+            let in_minutes = match it.interval {
+                Interval::Hour => self.find_in_minutes(source, previous, times.start)?,
+                _ => Vec::new(),
+            };
+            let doubt = source.timeline.unproven_reason_at(Interval::Minute, times, false);
+            let lacks_minutes =
+                it.interval > Interval::Hour || doubt.is_some_and(UnprovenReason::voids_values);
+            if in_minutes.is_empty() {
+                self.with_evidence(source, |evidence| {
+                    found.extend(evidence.before(candles, index));
+                    found.extend(evidence.within(it).filter(|_| lacks_minutes));
+                });
+            }
+            found.extend(in_minutes);
+        }
+        Ok(found)
+    }
+
+    /// Returns the breaks in the minutes of the hour at `hour_us`. `previous` is the last hour with trades before it.
+    fn find_in_minutes(
+        &mut self,
+        source: SourceView<'_>,
+        previous: Option<&IntervalCandle>,
+        hour_us: u64,
+    ) -> Result<Vec<FoundBreak>, QueryError> {
+        let key = (source.name(), hour_us);
+        if let Entry::Vacant(entry) = self.minutes.entry(key.clone()) {
+            let from_us = previous.map_or(hour_us, |it| it.candle.open_us).saturating_sub(HOUR_US);
+            let selection = selection_of([source], from_us..hour_us + HOUR_US);
+            entry.insert(self.reader.read(Interval::Minute, &selection)?);
+        }
+        let minutes = &self.minutes[&key];
+        let own = minutes.partition_point(|it| it.candle.open_us < hour_us)..minutes.len();
+        Ok(self.with_evidence(source, |evidence| {
+            let at = |index| {
+                evidence.before(minutes, index).into_iter().chain(evidence.within(&minutes[index]))
+            };
+            own.flat_map(at).collect()
+        }))
+    }
+
+    fn with_evidence<T>(
+        &self,
+        source: SourceView<'_>,
+        find: impl FnOnce(&BreakEvidence<'_>) -> T,
+    ) -> T {
+        let recorded = source.live.iter().flat_map(|it| it.interruptions.iter().cloned());
+        let interruptions: Vec<Interruption> =
+            recorded.chain(self.members.delistings(source)).collect();
+        find(&BreakEvidence {
+            interruptions: &interruptions,
+            live_from_us: source.timeline.live_from_us(),
+            gap_unproven_reason: &|interval, times, is_linked| {
+                source.timeline.unproven_reason_at(interval, times, is_linked)
+            },
+        })
+    }
+}
+
+pub(super) fn decisions_of<'a>(
+    reader: &'a CandleReader,
+    source: SourceView<'_>,
+) -> &'a [(BreakDecision, String)] {
+    let all = reader.history.as_ref().map(|it| &it.break_decisions).filter(|it| !it.is_empty());
+    all.and_then(|it| it.get(&source.name())).map_or(&[], Vec::as_slice)
+}
+
+/// Returns whether the prices are far enough apart for a large step between them, even if the price has since turned.
+fn may_have_step(a: i128, b: i128) -> bool {
+    a.max(b) / 5 >= a.min(b) / 4
+}
+
+fn describe(
+    source: SourceView<'_>,
+    found: &[FoundBreak],
+    decisions: &[(BreakDecision, String)],
+) -> Vec<PriceBreak> {
+    let row = |at_us: u64, found: Option<&FoundBreak>| {
+        let decision = decisions.iter().find(|(it, _)| it.is_about(at_us));
+        PriceBreak {
+            venue: source.venue.to_owned(),
+            symbol: source.symbol.to_string(),
+            time: WallTime(at_us / 1000),
+            cause: found.map(|it| it.cause),
+            price_before: found.map(|it| to_f64(it.prices[0])),
+            price_after: found.map(|it| to_f64(it.prices[1])),
+            verdict: decision.map(|(it, _)| it.verdict),
+            decided_by: decision.map(|(_, by)| by.clone()),
+        }
+    };
+    let declared =
+        decisions.iter().filter(|(it, _)| !found.iter().any(|own| it.is_about(own.times_us.start)));
+    let declared = declared.map(|(it, _)| row(it.time.0.saturating_mul(1000), None));
+    let mut rows: Vec<_> =
+        found.iter().map(|it| row(it.times_us.start, Some(it))).chain(declared).collect();
+    rows.sort_by_key(|it| it.time);
+    rows
+}
