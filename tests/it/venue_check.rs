@@ -1,6 +1,6 @@
 //! Tests of `cryptorun venue check`, and of the checks of `cryptorun start`, at the simulated venues.
 
-use crate::program::{ProgramOutput, run};
+use crate::program::{ProgramOutput, run, write_file};
 use cryptorun_lab::venue::{MarketShape, Realism, Replay, VenueSimulator, VenueSimulatorSettings};
 use cryptorun_platform::clock::SystemClock;
 use serde_json::{Value, json};
@@ -134,6 +134,33 @@ fn each_deviation_is_named() {
             });
         }
     });
+}
+
+#[test]
+fn a_redenomination_and_a_reused_name_are_named() {
+    let (folder, at_ms) = (tempfile::tempdir().unwrap(), 1_783_641_600_000_u64);
+    let trade = |id: u64, price: u64| {
+        let data = json!([{ "symbol": "LUNA/USD", "side": "buy", "price": price, "qty": 1, "trade_id": id,
+            "timestamp": format!("2026-07-10T00:00:00.{price:06}Z") }]);
+        let text = json!({ "channel": "trade", "type": "update", "data": data }).to_string();
+        json!({ "at_ms": at_ms, "event": "received", "stream": "", "text": text })
+    };
+    for (id, price, is_named) in [(501, 3, false), (501, 1_000, true), (1, 2, true)] {
+        let lines = [
+            json!({ "recording": 1, "venue": "kraken" }),
+            json!({ "at_ms": at_ms, "event": "pair", "symbol": "LUNA/USD", "price_scale": 0, "qty_scale": 0 }),
+            trade(500, 1),
+            trade(id, price),
+        ];
+        let file = write_file(folder.path(), "r.jsonl", &lines.map(|it| it.to_string()).join("\n"));
+        let output = run(&["venue", "check", "-o", "json", "--replay", &file]);
+        let verdict = if is_named { "differs" } else { "holds" };
+        assert!(
+            with_verdict(&output, verdict).contains(&"identity of pairs".to_owned()),
+            "{}",
+            output.stdout
+        );
+    }
 }
 
 #[test]

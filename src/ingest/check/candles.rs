@@ -6,18 +6,24 @@ use crate::candles::{CandleList, CandleOffer, MINUTE_US, VenueCandle, is_same_vo
 use crate::model::{Symbol, Trade};
 use cryptorun_core::types::quality::is_large_step;
 use cryptorun_core::types::time::WallTime;
+use std::ops::Range;
 
 /// A shorter time without trades does not suggest a halt.
 const HALT_MIN_US: u64 = 10 * MINUTE_US;
+/// A step by this factor is no market's move, however short the pause before it.
+const SUDDEN_FACTOR_MIN: i128 = 100;
 
 pub(super) fn findings(seen: &Observations) -> [Finding; 4] {
     let offer = CandleOffer::of(seen.venue);
     let (mut rows, mut sums, mut steps, mut lag_us) = Default::default();
     for (symbol, pair) in &seen.pairs {
         let trades: Vec<&Trade> = pair.known_trades().into_values().collect();
+        let prices: Vec<_> =
+            trades.iter().map(|it| (it.at_us..it.at_us, it.wide_price())).collect();
+        check_steps(symbol, &prices, &mut steps);
         for list in &pair.candles {
             check_rows(symbol, list, &offer, &mut rows);
-            check_steps(symbol, list, &mut steps);
+            check_steps(symbol, &opens_and_closes(list), &mut steps);
             if list.request.minutes == 1 {
                 lag_us = compare_with_trades(symbol, list, &trades, &mut sums).max(lag_us);
             }
@@ -74,17 +80,28 @@ fn check_rows(symbol: &Symbol, list: &CandleList, offer: &CandleOffer, rows: &mu
     }
 }
 
-fn check_steps(symbol: &Symbol, list: &CandleList, steps: &mut Comparisons) {
-    let all = list.finished.values().chain(list.unfinished.values());
-    let traded: Vec<&VenueCandle> = all.filter(|it| it.volume > 0).collect();
-    for two in traded.windows(2) {
-        let pause_us = two[1].open_us.saturating_sub(two[0].open_us + list.request.interval_us());
-        let is_break = pause_us >= HALT_MIN_US && is_large_step(two[0].close, two[1].open);
+/// Checks the steps between consecutive prices, each with the span of time that it is known to lie in.
+fn check_steps(symbol: &Symbol, prices: &[(Range<u64>, i128)], steps: &mut Comparisons) {
+    for two in prices.windows(2) {
+        let [(earlier_us, before), (later_us, after)] = two else { continue };
+        let is_break = match later_us.start.saturating_sub(earlier_us.end) {
+            HALT_MIN_US.. => is_large_step(*before, *after),
+            _ => before.max(after) / SUDDEN_FACTOR_MIN >= *before.min(after),
+        };
         steps.add(is_break.then(|| {
-            let (factor, at) = (two[1].open as f64 / two[0].close as f64, two[1].open_us / 1_000);
-            format!("{symbol} resumes at {factor:.4} times its price at {}", WallTime(at))
+            let (factor, at) = (*after as f64 / *before as f64, WallTime(later_us.start / 1_000));
+            format!("{symbol} resumes at {factor:.4} times its price at {at}")
         }));
     }
+}
+
+fn opens_and_closes(list: &CandleList) -> Vec<(Range<u64>, i128)> {
+    let all = list.finished.values().chain(list.unfinished.values());
+    let prices = |it: &VenueCandle| {
+        [it.open, it.close]
+            .map(|price| (it.open_us..it.open_us + list.request.interval_us(), price))
+    };
+    all.filter(|it| it.volume > 0).flat_map(prices).collect()
 }
 
 /// Compares each settled minute that has known trades. Returns how late the list is, or `None` without such a minute.

@@ -272,3 +272,27 @@ fn the_deepest_binance_snapshot_follows_the_price() {
     let (_, unmoved) = run_binance(None, 1, 0);
     assert!(last.asks.sums[2] > unmoved.asks.sums[2], "all 1000 levels are known again");
 }
+
+#[test]
+fn an_oversized_level_costs_only_the_bands_around_it() {
+    let mut kraken = KrakenMock::open(None, &[("BTC/USD", ladder(2, 10))]);
+    kraken.run(1);
+    for (price, complete) in [(1, [true; 3]), (98_500, [true, true, false])] {
+        let data =
+            json!([{ "symbol": "BTC/USD", "bids": [{ "price": price, "qty": 1e20 }], "asks": [] }]);
+        kraken.harness.receive_frame(json!({ "channel": "book", "type": "update", "data": data }));
+        kraken.run(1);
+        let measured = kraken.liquidity("BTC/USD").unwrap();
+        assert_eq!((measured.bids.complete, measured.asks.complete), (complete, [true; 3]));
+        assert_eq!((measured.bids.sums[0], measured.spread), (199_970, 2_000_000));
+    }
+}
+
+#[test]
+fn a_restriction_of_orders_is_no_outage() {
+    let mut kraken = KrakenMock::open(None, &[("BTC/USD", ladder(2, 10))]);
+    kraken.run(1);
+    kraken.harness.receive_frame(r#"{"channel":"status","data":[{"system":"limit_only"}]}"#);
+    kraken.run(1);
+    assert!(kraken.harness.report().live && kraken.liquidity("BTC/USD").is_some());
+}

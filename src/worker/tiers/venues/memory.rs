@@ -85,3 +85,43 @@ impl VenueMemory {
 fn pace_file(venue: VenueId) -> PathBuf {
     format!("pace-{venue}.json").into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingest::check::{Verdict, assess};
+    use crate::ingest::feed::UnreadableFrame;
+    use crate::ingest::settings::VenueSettings;
+    use cryptorun_platform::web::WebClient;
+
+    #[tokio::test]
+    async fn the_pace_and_unreadable_frames_outlast_the_process() {
+        let (folder, venue) = (tempfile::tempdir().unwrap(), VenueId::Kraken);
+        let platform = Platform::real(folder.path().to_owned());
+        let text = r#"{"channel":"trade","type":"update","data":7}"#.to_owned();
+        let frame = UnreadableFrame { at: platform.clock.wall(), text, instrument: None };
+        let unreadable_frames = [Arc::new(frame)].into();
+        let report =
+            FeedReport { undecodable_frames: 1, unreadable_frames, ..FeedReport::default() };
+        let (_sender, report) = watch::channel(Arc::new(report));
+        let start = || {
+            let limits = VenueSettings::of(venue).adapter().capabilities().rest;
+            let (clock, web) = (platform.clock.clone(), Arc::new(WebClient::new().unwrap()));
+            let rest = RestClient::new(clock, web, "http://127.0.0.1:1", limits).unwrap();
+            VenueMemory::restore(platform.clone(), venue, Arc::new(rest), report.clone())
+        };
+        let (memory, stop) = (start(), CancellationToken::new());
+        memory.rest.restore_slowdown(8.0);
+        stop.cancel();
+        memory.keep(stop).await;
+        assert_eq!(start().rest.slowdown(), 8.0);
+
+        let saved = std::fs::read_to_string(folder.path().join("unreadable-kraken.jsonl")).unwrap();
+        let findings = assess(&Recording::parse(&saved).unwrap());
+        let differing = findings.iter().filter(|it| it.verdict == Verdict::Differs);
+        assert_eq!(Vec::from_iter(differing.map(|it| it.name)), ["frames"]);
+
+        std::fs::write(folder.path().join("pace-kraken.json"), "{").unwrap();
+        assert_eq!(start().rest.slowdown(), 1.0);
+    }
+}
