@@ -139,9 +139,9 @@ fn each_deviation_is_named() {
 #[test]
 fn a_redenomination_and_a_reused_name_are_named() {
     let (folder, at_ms) = (tempfile::tempdir().unwrap(), 1_783_641_600_000_u64);
-    let trade = |id: u64, price: u64| {
+    let trade = |id: u64, price: u64, second: u64| {
         let data = json!([{ "symbol": "LUNA/USD", "side": "buy", "price": price, "qty": 1, "trade_id": id,
-            "timestamp": format!("2026-07-10T00:00:00.{price:06}Z") }]);
+            "timestamp": format!("2026-07-10T00:00:{second:02}Z") }]);
         let text = json!({ "channel": "trade", "type": "update", "data": data }).to_string();
         json!({ "at_ms": at_ms, "event": "received", "stream": "", "text": text })
     };
@@ -149,8 +149,8 @@ fn a_redenomination_and_a_reused_name_are_named() {
         let lines = [
             json!({ "recording": 1, "venue": "kraken" }),
             json!({ "at_ms": at_ms, "event": "pair", "symbol": "LUNA/USD", "price_scale": 0, "qty_scale": 0 }),
-            trade(500, 1),
-            trade(id, price),
+            trade(500, 1, 0),
+            trade(id, price, 10),
         ];
         let file = write_file(folder.path(), "r.jsonl", &lines.map(|it| it.to_string()).join("\n"));
         let output = run(&["venue", "check", "-o", "json", "--replay", &file]);
