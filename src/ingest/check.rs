@@ -21,7 +21,7 @@ pub struct Finding {
     pub assumed: String,
     pub measured: String,
     pub verdict: Verdict,
-    /// What a worker does about a deviation.
+    /// A worker's response to a deviation.
     pub effect: Option<&'static str>,
 }
 

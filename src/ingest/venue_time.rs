@@ -2,7 +2,7 @@
 
 use cryptorun_core::types::time::days_since_epoch;
 
-const DAY_US: u64 = 86_400_000_000;
+pub(crate) const DAY_US: u64 = 86_400_000_000;
 
 /// Parses an RFC 3339 time in UTC with any number of decimals, such as `2023-09-24T14:10:23.799685Z`.
 pub fn rfc3339_us(text: &str) -> Option<u64> {

@@ -5,6 +5,7 @@
 //! count in the tickers of all pairs (`intake/bulk_proof.rs`).
 
 use super::{Reading, Stream, TickerTimes};
+use crate::candles::MINUTE_US;
 use crate::feed::{Fact, Latest, Via};
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{PairStatus, Trade};
@@ -41,7 +42,6 @@ const HISTORY_MIN_US: u64 = 24 * 3_600_000_000;
 /// The wait between resubscriptions of a subscription that stays silent; doubled each time.
 const RESUBSCRIBE_DELAY_FIRST: Duration = Duration::from_secs(15);
 const RESUBSCRIBE_DELAY_MAX: Duration = Duration::from_secs(300);
-const MINUTE_US: u64 = 60_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {

@@ -6,10 +6,10 @@
 //! and quantity are the ticker's.
 
 use crate::model::Trade;
-use crate::tickers::{DAY_MS, TradeCount};
+use crate::tickers::TradeCount;
+use crate::venue_time::DAY_US;
 use std::collections::VecDeque;
 
-const DAY_US: u64 = DAY_MS * 1_000;
 /// Trades are remembered for this long after a newer one, and up to this number.
 const REMEMBERED_US: u64 = 120_000_000;
 const TRADES_MAX: usize = 128;

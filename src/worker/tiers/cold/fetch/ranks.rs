@@ -28,7 +28,7 @@ pub(super) enum Rank {
     Requested,
 }
 
-/// What one source's factors still lack.
+/// The candles that one source's factors still lack.
 pub(super) struct ScanNeeds {
     /// The first minute that any factor needs.
     recent_from: u64,
