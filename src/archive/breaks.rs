@@ -6,7 +6,7 @@
 use crate::break_decisions::BreakVerdict;
 use crate::interval::Interval;
 use crate::series::IntervalCandle;
-use cryptorun_core::types::quality::{UnprovenReason, is_large_step};
+use cryptorun_core::types::quality::{Verdict, is_large_step};
 use cryptorun_core::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -73,7 +73,7 @@ pub struct BreakEvidence<'a> {
     /// The time from which the source was recorded live.
     pub live_from_us: u64,
     /// As in [`crate::factors::FactorInput`].
-    pub gap_unproven_reason: &'a dyn Fn(Interval, Range<u64>, bool) -> Option<UnprovenReason>,
+    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> Verdict,
 }
 
 impl Interruption {
@@ -106,8 +106,7 @@ impl BreakEvidence<'_> {
         let cause =
             self.interruption_within(earlier.candle.open_us..times_us.end).or_else(|| {
                 let is_linked = earlier.links_gaps() || later.links_gaps();
-                let doubt = (self.gap_unproven_reason)(later.interval, pause.clone(), is_linked);
-                match doubt.is_some_and(UnprovenReason::voids_values) {
+                match (self.gap_verdict)(later.interval, pause.clone(), is_linked).voids_values() {
                     _ if pause.end.saturating_sub(pause.start) < HALT_MIN_US => None,
                     true => {
                         let is_extreme =

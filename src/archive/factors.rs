@@ -6,7 +6,8 @@
 use crate::interval::Interval;
 use crate::responses::FactorRow;
 use crate::series::IntervalCandle;
-use cryptorun_core::types::quality::{Quality, UnprovenReason};
+use crate::tables::candles::CandleOrigin;
+use cryptorun_core::types::quality::{UnprovenReason, Verdict};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,6 +23,8 @@ const SMOOTHING_PERIOD: usize = 14;
 const PERIOD_PER_CANDLE_MIN: u64 = 24;
 /// The window of VWAP and of the average volume, in hours.
 const DAY_HOURS: usize = 24;
+/// Allows for rounded prices in an imported file.
+const FILE_PRICE_MARGIN: f64 = 1e-4;
 
 /// The candles of one source that its factors are computed from.
 pub struct FactorInput<'a> {
@@ -34,9 +37,9 @@ pub struct FactorInput<'a> {
     pub earlier_candle: Option<&'a IntervalCandle>,
     /// For each of the [`reference_times`], the finest candles around that time.
     pub nearby: [NearbyCandles<'a>; 6],
-    /// Returns why a time span without candles of an interval may be missing trades, or `None` if the span is known to
-    /// have had no trades. The `bool` argument says whether trade ids link the span to a complete candle next to it.
-    pub gap_unproven_reason: &'a dyn Fn(Interval, Range<u64>, bool) -> Option<UnprovenReason>,
+    /// Returns whether a time span without candles of an interval is known to have had no trades. The `bool` argument
+    /// says whether trade ids link the span to a complete candle next to it.
+    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> Verdict,
     pub breaks: LastBreaks,
 }
 
@@ -62,7 +65,7 @@ pub struct NearbyCandles<'a> {
 #[derive(Clone, Copy)]
 struct Reference<'a> {
     candle: &'a IntervalCandle,
-    unproven_reason: Option<UnprovenReason>,
+    verdict: Verdict,
 }
 
 /// Returns the times at which prices are compared: `as_of_us`, then the start of each period in [`RETURN_HOURS`].
@@ -82,14 +85,14 @@ struct Bar {
     quote_volume: f64,
     /// Whether the candle had no quote volume, so that its typical price was used.
     is_quote_volume_estimated: bool,
-    unproven_reason: Option<UnprovenReason>,
+    verdict: Verdict,
 }
 
-/// Collects the reasons why factors are null or may be based on incomplete data.
-#[derive(Default)]
-struct Reasons {
-    factors_by_unproven_reason: BTreeMap<UnprovenReason, Vec<&'static str>>,
-    factors_with_short_history: Vec<&'static str>,
+/// Collects the verdict of each factor.
+struct Verdicts {
+    factors: BTreeMap<Verdict, Vec<&'static str>>,
+    /// The verdict of a factor that needs earlier candles than there are.
+    without_history: Verdict,
 }
 
 /// Computes a source's factors, or returns `None` if the source has no known price. The caller fills in the fields that
@@ -99,19 +102,23 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
         .zip(input.nearby)
         .map(|(at_us, nearby)| input.last_price_before(at_us, input.as_of_us - at_us, nearby))
         .collect();
-    let Reference { candle: latest, unproven_reason: price_doubt } = references[0]?;
+    let Reference { candle: latest, verdict: price_verdict } = references[0]?;
     let price = to_f64(latest.candle.close);
-    let mut reasons = Reasons::default();
-    reasons.record("price", Some((Some(price), price_doubt)));
+    let lead = input.doubt_before_first_hour();
+    let without_history =
+        lead.filter(|it| it.voids_values()).unwrap_or(UnprovenReason::ShortHistory);
+    let mut verdicts =
+        Verdicts { factors: BTreeMap::new(), without_history: without_history.into() };
+    verdicts.record("price", Some((Some(price), price_verdict)));
     let LastBreaks { confirmed_us, undecided_us } = input.breaks;
     let mut change = |name, n: usize| {
         let end_us = |it: &Reference<'_>| it.candle.candle.open_us + it.candle.interval.micros();
         let change = |earlier: Reference<'_>| {
             let change = ratio(price, to_f64(earlier.candle.candle.close)).map(|it| it - 1.0);
             let across = (end_us(&earlier) < undecided_us).then_some(UnprovenReason::PriceBreak);
-            (change, price_doubt.max(earlier.unproven_reason).max(across))
+            (change, price_verdict.max(earlier.verdict).with_doubt(across))
         };
-        reasons.record(name, references[n].filter(|it| end_us(it) >= confirmed_us).map(change))
+        verdicts.record(name, references[n].filter(|it| end_us(it) >= confirmed_us).map(change))
     };
     let inputs = references.iter().flatten().map(|it| it.candle).chain(input.hours);
     let mut row = FactorRow {
@@ -130,7 +137,7 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     };
     let bars = input.bars();
     let last = |count: usize| bars.len().checked_sub(count).map(|from| &bars[from..]);
-    let worst = |bars: &[Bar]| bars.iter().filter_map(|it| it.unproven_reason).max();
+    let worst = |bars: &[Bar]| bars.iter().map(|it| it.verdict).collect::<Verdict>();
     let sum = |bars: &[Bar], of: fn(&Bar) -> f64| bars.iter().map(of).sum::<f64>();
     let gain = wilder_average(&bars, |before, bar| (bar.close - before.close).max(0.0));
     let loss = wilder_average(&bars, |before, bar| (before.close - bar.close).max(0.0));
@@ -138,64 +145,83 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let atr =
         wilder_average(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close));
     // Only the close of the first hour is used, so recording may have begun within that hour.
-    let all = bars.split_first().and_then(|(first, rest)| {
-        let across = first.unproven_reason.filter(|it| *it == UnprovenReason::PriceBreak);
-        unproven_reason_for_close(first.unproven_reason).max(across).max(worst(rest))
+    let all = bars.split_first().map_or_else(Verdict::default, |(first, rest)| {
+        let across = first.verdict.doubt().filter(|it| *it == UnprovenReason::PriceBreak);
+        worst(rest).with_doubt(doubt_about_close(first.verdict).max(across).max(lead))
     });
     let turnover = |day: &[Bar]| {
         let is_estimated = day.iter().any(|it| it.is_quote_volume_estimated);
-        let doubt = worst(day).max(is_estimated.then_some(UnprovenReason::Estimated));
-        (sum(day, |it| it.quote_volume), doubt)
+        let verdict = worst(day).with_doubt(is_estimated.then_some(UnprovenReason::Estimated));
+        (sum(day, |it| it.quote_volume), verdict)
     };
     let vwap = |day: &[Bar]| {
-        let (value, doubt) = turnover(day);
-        (ratio(value, sum(day, |it| it.volume)), doubt)
+        let (value, verdict) = turnover(day);
+        (ratio(value, sum(day, |it| it.volume)), verdict)
     };
     let relative_volume = |bars: &[Bar]| {
         let mean = sum(&bars[..DAY_HOURS], |it| it.volume) / DAY_HOURS as f64;
         (ratio(bars[DAY_HOURS].volume, mean), worst(bars))
     };
-    row.rsi = reasons.record("rsi", rsi.map(|rsi| (rsi, all)));
-    row.atr = reasons.record("atr", atr.map(|atr| (Some(atr), all)));
-    row.vwap = reasons.record("vwap", last(DAY_HOURS).map(vwap));
+    row.rsi = verdicts.record("rsi", rsi.map(|rsi| (rsi, all)));
+    row.atr = verdicts.record("atr", atr.map(|atr| (Some(atr), all)));
+    row.vwap = verdicts.record("vwap", last(DAY_HOURS).map(vwap));
     row.relative_volume =
-        reasons.record("relative_volume", last(DAY_HOURS + 1).map(relative_volume));
-    let turnover = last(DAY_HOURS).map(turnover).map(|(value, doubt)| (Some(value), doubt));
-    row.turnover_24h = reasons.record("turnover_24h", turnover);
-    let doubt = reasons.factors_by_unproven_reason.last_key_value().map(|(doubt, _)| *doubt);
-    let (complete, quality) = (doubt.is_none(), Some(Quality::of(doubt)));
-    Some(FactorRow { complete, quality, reason: reasons.text(), ..row })
+        verdicts.record("relative_volume", last(DAY_HOURS + 1).map(relative_volume));
+    let turnover = last(DAY_HOURS).map(turnover).map(|(value, verdict)| (Some(value), verdict));
+    row.turnover_24h = verdicts.record("turnover_24h", turnover);
+    let verdict: Verdict = verdicts.factors.keys().copied().collect();
+    let (complete, quality) = (verdict.is_proven(), Some(verdict.quality()));
+    Some(FactorRow { complete, quality, reason: verdicts.text(), ..row })
 }
 
-impl Reasons {
-    /// Records why the factor `name` may be based on incomplete data, and returns the factor's value unless that reason
-    /// makes the value meaningless. `factor` holds the value and the reason, or is `None` if the history is too short.
+impl Verdicts {
+    /// Records the verdict of the factor `name`, and returns its value unless the verdict makes it meaningless. `factor`
+    /// is `None` if the history is too short.
     fn record(
         &mut self,
         name: &'static str,
-        factor: Option<(Option<f64>, Option<UnprovenReason>)>,
+        factor: Option<(Option<f64>, Verdict)>,
     ) -> Option<f64> {
-        let Some((value, doubt)) = factor else {
-            self.factors_with_short_history.push(name);
-            return None;
-        };
-        doubt
-            .inspect(|doubt| self.factors_by_unproven_reason.entry(*doubt).or_default().push(name));
-        value.filter(|_| !doubt.is_some_and(UnprovenReason::voids_values))
+        let (value, verdict) = factor.unwrap_or((None, self.without_history));
+        self.factors.entry(verdict).or_default().push(name);
+        value.filter(|_| !verdict.voids_values())
     }
 
     fn text(&self) -> String {
-        let doubts = self.factors_by_unproven_reason.iter().rev();
-        let doubts = doubts.map(|(doubt, names)| (UnprovenReason::reason(Some(*doubt)), names));
-        let parts = doubts
-            .chain([("history too short", &self.factors_with_short_history)])
-            .filter(|(_, names)| !names.is_empty())
-            .map(|(reason, names)| format!("{reason}: {}", names.join(", ")));
+        let doubts = self.factors.iter().rev().filter(|(verdict, _)| !verdict.is_proven());
+        let parts =
+            doubts.map(|(verdict, names)| format!("{}: {}", verdict.reason(), names.join(", ")));
         parts.collect::<Vec<_>>().join("; ")
     }
 }
 
 impl FactorInput<'_> {
+    /// Returns why the window may have had trades before its first candle, which would change RSI and ATR.
+    fn doubt_before_first_hour(&self) -> Option<UnprovenReason> {
+        let end_us = Interval::Hour.floor(self.as_of_us);
+        let start_us = end_us.saturating_sub(WINDOW_HOURS * Interval::Hour.micros());
+        let first_us = self.hours.first().map_or(end_us, |it| it.candle.open_us);
+        let lead =
+            Some(start_us.max(self.breaks.confirmed_us)..first_us).filter(|it| !it.is_empty())?;
+        Some(match (self.gap_verdict)(Interval::Hour, lead, false).doubt()? {
+            UnprovenReason::NotRecorded | UnprovenReason::Expired => UnprovenReason::Estimated,
+            other => other,
+        })
+    }
+
+    /// Returns whether a file's candle closes outside the prices that the venue reports for its hour.
+    fn is_contradicted(&self, IntervalCandle { candle, .. }: &IntervalCandle) -> bool {
+        let hour_us = Interval::Hour.floor(candle.open_us);
+        let excludes = |hour: &IntervalCandle| {
+            let [low, high] = [hour.candle.low, hour.candle.high].map(to_f64);
+            let prices = low * (1.0 - FILE_PRICE_MARGIN)..=high * (1.0 + FILE_PRICE_MARGIN);
+            hour.candle.open_us == hour_us
+                && hour.verdict.is_proven()
+                && !prices.contains(&to_f64(candle.close))
+        };
+        candle.origin == CandleOrigin::File && self.hours.iter().any(excludes)
+    }
+
     /// Returns the last price before the minute `at_us`, which begins a period of `period_us`.
     fn last_price_before<'a>(
         &'a self,
@@ -215,20 +241,22 @@ impl FactorInput<'_> {
         let last = if interval > Interval::Hour { before.last() } else { in_hour.or(by_hours) }?;
         let next = hours_after.first().filter(|it| in_hour.is_none() || it.candle.open_us == hour);
         let is_linked = last.links_gaps() || next.is_some_and(IntervalCandle::links_gaps);
-        let gap = |interval, times| (self.gap_unproven_reason)(interval, times, is_linked);
+        let gap = |interval, times| (self.gap_verdict)(interval, times, is_linked);
 
         let since_us = last.candle.open_us + last.interval.micros();
-        let mut doubt = gap(interval.max(last.interval), since_us..cut.min(hour).max(since_us));
+        let mut verdict = gap(interval.max(last.interval), since_us..cut.min(hour).max(since_us));
         if since_us.max(hour) < cut {
-            doubt = doubt.max(gap(interval, since_us.max(hour)..cut));
+            verdict = verdict.max(gap(interval, since_us.max(hour)..cut));
         }
         if last.interval > Interval::Minute {
-            doubt = doubt.max(unproven_reason_for_close(last.unproven_reason));
+            verdict = verdict.with_doubt(doubt_about_close(last.verdict));
+        }
+        if last.interval < Interval::Hour && self.is_contradicted(last) {
+            verdict = verdict.max(UnprovenReason::Contradicted.into());
         }
         let is_quiet = || {
             after.first().is_none_or(|it| it.candle.open_us > cut)
-                && !gap(interval, cut..cut + interval.micros())
-                    .is_some_and(UnprovenReason::voids_values)
+                && !gap(interval, cut..cut + interval.micros()).voids_values()
         };
         if cut < at_us && !is_quiet() {
             let is_close_enough = interval.micros() * PERIOD_PER_CANDLE_MIN <= period_us;
@@ -237,9 +265,9 @@ impl FactorInput<'_> {
             } else {
                 UnprovenReason::NotRecorded
             };
-            doubt = doubt.max(Some(reason));
+            verdict = verdict.max(reason.into());
         }
-        Some(Reference { candle: last, unproven_reason: doubt })
+        Some(Reference { candle: last, verdict })
     }
 
     fn bars(&self) -> Vec<Bar> {
@@ -249,15 +277,18 @@ impl FactorInput<'_> {
             &self.hours[self.hours.partition_point(|it| it.candle.open_us < confirmed_us)..];
         for (index, hour) in hours.iter().enumerate() {
             let across = (hour.candle.open_us < undecided_us).then_some(UnprovenReason::PriceBreak);
-            let bar = Bar { unproven_reason: hour.unproven_reason.max(across), ..Bar::of(hour) };
+            let bar = Bar { verdict: hour.verdict.with_doubt(across), ..Bar::of(hour) };
             bars.push(bar);
             let next = hours.get(index + 1);
             let is_linked = hour.links_gaps() || next.is_some_and(IntervalCandle::links_gaps);
             let next_us = next.map_or(Interval::Hour.floor(self.as_of_us), |it| it.candle.open_us);
             bars.extend((hour.candle.open_us / length + 1..next_us / length).map(|quiet| {
                 let times = quiet * length..(quiet + 1) * length;
-                let doubt = (self.gap_unproven_reason)(Interval::Hour, times, is_linked);
-                Bar::flat(bar.close, doubt.max(across.filter(|_| quiet * length < undecided_us)))
+                let verdict = (self.gap_verdict)(Interval::Hour, times, is_linked);
+                Bar::flat(
+                    bar.close,
+                    verdict.with_doubt(across.filter(|_| quiet * length < undecided_us)),
+                )
             }));
         }
         bars
@@ -265,7 +296,7 @@ impl FactorInput<'_> {
 }
 
 impl Bar {
-    fn of(IntervalCandle { candle, unproven_reason, .. }: &IntervalCandle) -> Self {
+    fn of(IntervalCandle { candle, verdict, .. }: &IntervalCandle) -> Self {
         let [high, low, close, volume] =
             [candle.high, candle.low, candle.close, candle.volume].map(to_f64);
         Self {
@@ -275,11 +306,11 @@ impl Bar {
             volume,
             quote_volume: candle.quote_volume.map_or((high + low + close) / 3.0 * volume, to_f64),
             is_quote_volume_estimated: candle.quote_volume.is_none(),
-            unproven_reason: *unproven_reason,
+            verdict: *verdict,
         }
     }
 
-    fn flat(close: f64, unproven_reason: Option<UnprovenReason>) -> Self {
+    fn flat(close: f64, verdict: Verdict) -> Self {
         let (volume, quote_volume, is_quote_volume_estimated) = Default::default();
         Self {
             high: close,
@@ -288,16 +319,15 @@ impl Bar {
             volume,
             quote_volume,
             is_quote_volume_estimated,
-            unproven_reason,
+            verdict,
         }
     }
 }
 
-/// Takes the reason why an hourly candle may be missing trades, and returns that reason only if it also makes the
-/// closing price unreliable. Withheld or lost data does: it may include the hour's last minutes, which checking the
-/// time after the candle would not detect.
-fn unproven_reason_for_close(hour: Option<UnprovenReason>) -> Option<UnprovenReason> {
-    hour.filter(|doubt| *doubt >= UnprovenReason::Withheld)
+/// Returns the doubt about an hourly candle if it also makes the closing price unreliable. Withheld or lost data does: it
+/// may include the hour's last minutes, which checking the time after the candle would not detect.
+fn doubt_about_close(hour: Verdict) -> Option<UnprovenReason> {
+    hour.doubt().filter(|it| *it >= UnprovenReason::Withheld || *it == UnprovenReason::Contradicted)
 }
 
 /// Returns Wilder's moving average of a measure of consecutive bars, seeded with the mean of the first period.
@@ -328,14 +358,16 @@ mod tests {
     use crate::series::MinuteSum;
     use crate::tables::trades::TableTrade;
     use crate::tables::trades::tests::trade;
+    use cryptorun_core::types::quality::{Evidence, Quality};
 
     const ONE: i128 = 1_000_000_000_000_000_000;
     const HOUR: u64 = 3_600_000_000;
+    const PROVEN: Verdict = Verdict::Proven(Evidence::TradeIds);
 
     fn candle(at_us: u64, price: i128, quantity: i128) -> IntervalCandle {
         let trade = TableTrade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
         let candle = MinuteSum::of(&trade).finish(|_| true);
-        IntervalCandle { interval: Interval::Minute, candle, closed: true, unproven_reason: None }
+        IntervalCandle { interval: Interval::Minute, candle, closed: true, verdict: PROVEN }
     }
 
     fn hour(n: u64, price: i128, quantity: i128) -> IntervalCandle {
@@ -352,17 +384,10 @@ mod tests {
         hours: &'a [IntervalCandle],
         nearby: [NearbyCandles<'a>; 6],
     ) -> FactorRow {
-        let gap_unproven_reason = &|_, _, _| None;
+        let gap_verdict = &|_, _, _| PROVEN;
         let (earlier_candle, breaks) = Default::default();
-        compute(&FactorInput {
-            as_of_us,
-            hours,
-            earlier_candle,
-            nearby,
-            gap_unproven_reason,
-            breaks,
-        })
-        .unwrap()
+        compute(&FactorInput { as_of_us, hours, earlier_candle, nearby, gap_verdict, breaks })
+            .unwrap()
     }
 
     #[test]
@@ -393,7 +418,10 @@ mod tests {
         let of = |hours: &[IntervalCandle]| {
             with_proven_gaps(25 * HOUR, hours, nearby(Interval::Minute, &[]))
         };
-        assert_eq!((of(&hours).turnover_24h, of(&hours).complete), (Some(480.0), true));
+        assert_eq!(
+            (of(&hours).turnover_24h, &*of(&hours).reason),
+            (Some(480.0), "history too short: return_7d")
+        );
         (hours[7].candle.quote_volume, hours[7].candle.high) = (None, 13 * ONE);
         let row = of(&hours);
         assert_eq!((row.turnover_24h, row.quality), (Some(482.0), Some(Quality::Provisional)));
@@ -406,17 +434,19 @@ mod tests {
             .filter(|n| !(150..190).contains(n))
             .map(|n| hour(n, 100 + i128::from(n), 1))
             .collect();
-        let with = |unproven_reason: Option<UnprovenReason>| {
-            let gap_unproven_reason = |_, times: Range<u64>, _| {
-                unproven_reason.filter(|_| times.start < 190 * HOUR && times.end > 150 * HOUR)
+        let with = |doubt: Option<UnprovenReason>| {
+            let gap_verdict = |_, times: Range<u64>, _| {
+                PROVEN.with_doubt(
+                    doubt.filter(|_| times.start < 190 * HOUR && times.end > 150 * HOUR),
+                )
             };
-            let (as_of_us, hours, gap_unproven_reason) = (200 * HOUR, &hours, &gap_unproven_reason);
+            let (as_of_us, hours, gap_verdict) = (200 * HOUR, &hours, &gap_verdict);
             compute(&FactorInput {
                 as_of_us,
                 hours,
                 earlier_candle: None,
                 nearby: nearby(Interval::Minute, &[]),
-                gap_unproven_reason,
+                gap_verdict,
                 breaks: LastBreaks::default(),
             })
             .unwrap()
@@ -440,6 +470,28 @@ mod tests {
     }
 
     #[test]
+    fn indicators_are_proven_only_if_their_whole_window_is() {
+        let hours: Vec<_> = (20..200).map(|n| hour(n, 100 + i128::from(n % 7), 1)).collect();
+        let with = |doubt: Option<UnprovenReason>| {
+            let row = compute(&FactorInput {
+                as_of_us: 200 * HOUR,
+                hours: &hours,
+                earlier_candle: None,
+                nearby: nearby(Interval::Hour, &[]),
+                gap_verdict: &|_, times, _| {
+                    PROVEN.with_doubt(doubt.filter(|_| times.start < 20 * HOUR))
+                },
+                breaks: LastBreaks::default(),
+            });
+            row.map(|it| (it.rsi.is_some(), it.quality.unwrap())).unwrap()
+        };
+        assert_eq!(with(None), (true, Quality::Proven));
+        assert_eq!(with(Some(UnprovenReason::NotRecorded)), (true, Quality::Provisional));
+        assert_eq!(with(Some(UnprovenReason::Unavailable)), (false, Quality::Unknown));
+        assert_eq!(with(Some(UnprovenReason::Repairing)), (false, Quality::Unknown));
+    }
+
+    #[test]
     fn factors_follow_their_definitions_and_short_history_gives_none() {
         // The price rises by 1 each hour, and hour 28 has no trade.
         let hours = (0..30)
@@ -457,11 +509,11 @@ mod tests {
         let row = of(&hours);
         assert_eq!((row.price, row.return_1h), (258.0, Some(1.0)));
         assert_eq!((row.return_4h, row.return_7d), (Some(258.0 / 125.0 - 1.0), None));
-        assert_eq!((row.rsi, row.relative_volume, row.complete), (Some(100.0), Some(2.0), true));
+        assert_eq!((row.rsi, row.relative_volume, row.complete), (Some(100.0), Some(2.0), false));
         assert!((row.atr.unwrap() - (13.0 / 14.0 * 13.0 + 2.0) / 14.0).abs() < 1e-12);
         assert_eq!(row.reason, "history too short: return_7d");
-        hours[3].unproven_reason = Some(UnprovenReason::Unconfirmed);
-        assert!(!of(&hours).complete);
+        hours[3].verdict = UnprovenReason::Unconfirmed.into();
+        assert!(of(&hours).reason.starts_with("not confirmed yet: rsi, atr;"));
         assert_eq!((of(&hours[20..]).rsi, of(&hours[20..]).vwap), (None, None));
     }
 }

@@ -8,7 +8,7 @@ use crate::interval::Interval;
 use crate::tables::candles::{CandleOrigin, TableCandle};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker, TradeValues};
-use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::quality::Verdict;
 use cryptorun_core::types::symbol::Symbol;
 use std::borrow::Cow;
 
@@ -23,15 +23,20 @@ pub struct IntervalCandle {
     pub candle: TableCandle,
     /// Whether the candle's interval is over, so that only late trades can still change the candle.
     pub closed: bool,
-    /// Why the candle may be missing trades; `None` exactly if `candle.complete` is true.
-    pub unproven_reason: Option<UnprovenReason>,
+    /// Proven exactly if `candle.complete` is true.
+    pub verdict: Verdict,
 }
 
 impl IntervalCandle {
+    pub fn new(interval: Interval, candle: TableCandle, closed: bool, verdict: Verdict) -> Self {
+        let candle = TableCandle { complete: verdict.is_proven(), ..candle };
+        Self { interval, candle, closed, verdict }
+    }
+
     /// Returns whether the trades before and after this candle are stored, so that adjacent spans without candles had
     /// no trades. Only trade ids show that; a fetched or imported candle says nothing about its neighbours.
     pub fn links_gaps(&self) -> bool {
-        self.unproven_reason.is_none() && self.candle.origin == CandleOrigin::Trades
+        self.verdict.is_proven() && self.candle.origin == CandleOrigin::Trades
     }
 }
 

@@ -107,7 +107,10 @@ impl Reader {
             }
         }
         let factors = factors::compute_latest(&reader).map_err(unreadable)?;
-        for row in factors.iter().map(|it| it.row_at(now)).filter(|it| it.complete) {
+        // A run is too short for the other factors, so only the price can be proven.
+        let is_proven = |reason: &str| !reason.contains("price") && !reason.contains("as_of");
+        let rows = factors.iter().filter(|it| it.is_trading()).map(|it| it.row_at(now));
+        for row in rows.filter(|it| is_proven(&it.reason)) {
             self.world.tally("complete_factors");
             let source =
                 source_of(&row.symbol.parse().map_err(|_| format!("{row:?} has no symbol"))?);

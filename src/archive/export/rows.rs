@@ -9,7 +9,7 @@ use crate::responses::FactorRow;
 use crate::series::{IntervalCandle, MinuteSum};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker};
-use cryptorun_core::types::quality::{Quality, UnprovenReason};
+use cryptorun_core::types::quality::{Quality, Verdict};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::{IdSpan, MissingTrades, SourceCoverage};
 
@@ -47,15 +47,15 @@ impl ExportRow for IntervalCandle {
         ("closed", |it| Boolean(it.closed)),
         ("complete", |it| Boolean(it.candle.complete)),
         ("revision", |it| Integer(Some(it.candle.revision.into()))),
-        ("quality", |it| Text(Quality::of(it.unproven_reason).as_str())),
-        ("reason", |it| Text(UnprovenReason::reason(it.unproven_reason))),
+        ("quality", |it| Text(it.verdict.quality().as_str())),
+        ("reason", |it| Text(it.verdict.reason())),
         ("taker_buy_volume", |it| OptionalDecimal(it.candle.taker_buy_volume)),
         ("origin", |it| Text(it.candle.origin.as_str())),
     ];
 
     fn example() -> Self {
         let candle = MinuteSum::of(&TableTrade::example()).finish(|_| false);
-        Self { interval: Interval::Minute, candle, closed: true, unproven_reason: None }
+        Self::new(Interval::Minute, candle, true, Verdict::default())
     }
 }
 

@@ -10,7 +10,7 @@ use axum::extract::Query;
 use cryptorun_core::model::reconcile::{Fates, ForksByRegion, digest as digest_of};
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::quality::{Evidence, UnprovenReason, Verdict};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{CandleRow, ForkStatus, Journal, ReconciledRow, ReconciliationPlan};
 
@@ -99,6 +99,9 @@ pub(super) async fn journal(
 /// Converts a fork's candle for display. Forks have no per-source record of how far their trades are complete, so the
 /// candle's quality comes from its own `complete` flag and state.
 fn fork_candle_row(candle: &Candle) -> CandleRow {
-    let is_proven = candle.complete && candle.state != CandleState::Open;
-    warm::candle_row(candle, (!is_proven).then_some(UnprovenReason::Unconfirmed))
+    let verdict = match candle.complete && candle.state != CandleState::Open {
+        true => Verdict::Proven(Evidence::TradeIds),
+        false => UnprovenReason::Unconfirmed.into(),
+    };
+    warm::candle_row(candle, verdict)
 }

@@ -10,13 +10,14 @@ use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
-use crate::query::candles::is_source_selected;
+use crate::query::candles::{LiveSource, is_source_selected};
 use crate::query::history::TableSnapshot;
 use crate::query::limit::{CandleChunks, RowLimit};
 use crate::query::reads::ReadableScopes;
 use crate::tiers::cold::TRADES;
 use axum::http::HeaderMap;
 use axum::response::Response;
+use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::trades::TableTrade;
@@ -48,7 +49,6 @@ pub(super) async fn candles(
     let (interval, at) =
         (parameters::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
-    let scopes = scopes.for_reader(peer.id.region == api.region.as_str());
     let mut selection = q.selection(now)?;
     let limit = match (q.limit, &q.since) {
         (Some(rows), Some(_)) => RowLimit::First(rows),
@@ -74,8 +74,7 @@ pub(super) async fn candles(
         _ => reader.quality_summary(interval, &assessed),
     };
     let origin = api.data_origin(&scopes, history.as_ref(), summary);
-    let live = reader.live_sources.iter().map(|it| it.source.to_string());
-    parameters::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
+    ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
     let mut chunks = api
         .run_on_read_pool(move || CandleChunks::new(reader, interval, &selection, limit))
         .await?;
@@ -102,7 +101,7 @@ pub(super) async fn trades(
         selection.times.start = end_us.saturating_sub(Interval::Hour.micros());
     }
     let history = api.history(&scopes, at).await?.ok_or(QueryError::Stopped)?;
-    parameters::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
+    ensure_stored(&scopes, &selection, &[], Some(&history))?;
     let watermark = api.provenance(&scopes.main).watermark;
     // Only trades from around the time of the table's last version or later can be missing from the table, so the event
     // log is read only for such times.
@@ -144,7 +143,8 @@ impl WorkerApi {
                 warm: Some(warm),
                 cold: cold.ok(),
                 with_fork: false,
-            }),
+            }
+            .for_reader(peer.id.region == self.region.as_str())),
             (_, Ok(cold)) => Ok(ReadableScopes {
                 main: cold.clone(),
                 warm: None,
@@ -154,15 +154,23 @@ impl WorkerApi {
             (Some(Err(refusal)), _) | (None, Err(refusal)) => Err(refusal),
         }
     }
+}
 
-    fn known_sources<'a>(
-        &'a self,
-        peer: &'a Peer,
-        history: Option<&'a TableSnapshot>,
-    ) -> impl Iterator<Item = String> {
-        let live = self.hot.sources();
-        let live: Vec<_> =
-            live.iter().filter(|it| self.may_send(it, peer)).map(ToString::to_string).collect();
-        live.into_iter().chain(history.into_iter().flat_map(|it| it.source_names().cloned()))
+/// Refuses a source that the group neither follows nor stores.
+fn ensure_stored(
+    scopes: &ReadableScopes,
+    selection: &Selection,
+    live: &[LiveSource],
+    history: Option<&TableSnapshot>,
+) -> ApiResult<()> {
+    let followed = scopes.main.sources.current();
+    let live = followed.iter().chain(live.iter().map(|it| &it.source)).map(ToString::to_string);
+    let stored = history.into_iter().flat_map(|it| it.source_names().cloned());
+    match parameters::ensure_known(selection, live.chain(stored)) {
+        Err(_) if history.is_some_and(|it| it.is_hidden) => {
+            let text = "the history tables are not loaded yet; retry, or read from another region";
+            Err(problem(503, "not_ready", text))
+        }
+        result => result,
     }
 }

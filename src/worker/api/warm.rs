@@ -15,7 +15,7 @@ use axum::Json;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::types::quality::{Quality, UnprovenReason};
+use cryptorun_core::types::quality::Verdict;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
 use cryptorun_platform::settings::parse_past_time;
@@ -89,7 +89,7 @@ pub(super) async fn candles(
         staleness: provenance.staleness,
         proven_to,
         watermark: provenance.watermark,
-        rows: rows.iter().map(|(candle, doubt)| candle_row(candle, *doubt)).collect(),
+        rows: rows.iter().map(|(candle, verdict)| candle_row(candle, *verdict)).collect(),
     };
     let headers = [
         ("x-cryptorun-authority", provenance.authority.to_owned()),
@@ -140,7 +140,7 @@ pub(super) fn unknown_symbol_error(symbol: &Symbol, others: &[Source]) -> ErrorR
     problem(400, "unknown_symbol", text)
 }
 
-pub(super) fn candle_row(candle: &Candle, doubt: Option<UnprovenReason>) -> CandleRow {
+pub(super) fn candle_row(candle: &Candle, verdict: Verdict) -> CandleRow {
     let price = |mantissa: i64| render(i128::from(mantissa), candle.price_scale);
     CandleRow {
         venue: candle.source.venue.to_string(),
@@ -155,9 +155,9 @@ pub(super) fn candle_row(candle: &Candle, doubt: Option<UnprovenReason>) -> Cand
         trades: candle.trades,
         state: state_name(candle.state).to_owned(),
         revision: candle.revision,
-        complete: doubt.is_none(),
-        quality: Some(Quality::of(doubt)),
-        reason: UnprovenReason::reason(doubt).to_owned(),
+        complete: verdict.is_proven(),
+        quality: Some(verdict.quality()),
+        reason: verdict.reason().to_owned(),
         clock: match candle.clock {
             ClockState::Ok => None,
             ClockState::Drift => Some("drift".to_owned()),

@@ -20,6 +20,7 @@ use cryptorun_archive::series;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_core::types::position::Position;
+use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,22 +171,15 @@ impl CandleReader {
     pub fn quality_summary(&self, interval: Interval, selection: &Selection) -> QualitySummary {
         let (times, history) = (&selection.times, self.history.as_ref());
         let live = self.selected_live_sources(selection).map(|it| (&it.source, &it.timeline));
-        let others = || self.sources(selection).filter(|it| it.live.is_none());
-        let has_trades =
-            |it: &SourceView<'_>| history.is_some_and(|all| all.ids.contains_key(&it.name()));
-        let summary = timelines::summarize(
-            live,
-            interval,
-            times,
-            history,
-            others().any(|it| has_trades(&it)),
-        );
-        let of_candles = others()
-            .filter(|it| !has_trades(it))
-            .filter_map(|it| it.timeline.unproven_reason_at(interval, times.clone(), false));
+        let others = self.sources(selection).filter(|it| it.live.is_none()).map(|it| {
+            let verdict = it.timeline.verdict_at(interval, times.clone(), false);
+            // Whether imported trades are complete shows only in their candles.
+            let has_trades = history.is_some_and(|all| all.ids.contains_key(&it.name()));
+            if has_trades { UnprovenReason::Imported.into() } else { verdict }
+        });
+        let summary = timelines::summarize(live, interval, times, history, others.collect());
         QualitySummary {
             proven_to: summary.proven_to.filter(|_| self.has_completeness_proofs),
-            unproven_reason: summary.unproven_reason.max(of_candles.max()),
             ..summary
         }
     }
@@ -472,7 +466,7 @@ impl LiveSource {
         let (rows, withheld) =
             warm.filter_for_reader(rows, &self.source, &self.ids_skipped_by_venue, times);
         let flagged = |it: &Candle| TableCandle {
-            complete: it.complete || self.timeline.has_known_unproven_reason(it.open_us),
+            complete: it.complete || self.timeline.accounts_for(it.open_us),
             ..to_table_candle(it)
         };
         (rows.iter().map(flagged).collect(), withheld)
@@ -527,9 +521,8 @@ fn assess(
 ) -> IntervalCandle {
     let times = candle.open_us..candle.open_us + interval.micros();
     let closed = times.end <= closed_to_us;
-    let unproven_reason = timeline.candle_unproven_reason(times, closed, candle.complete);
-    let candle = TableCandle { complete: unproven_reason.is_none(), ..candle };
-    IntervalCandle { interval, candle, closed, unproven_reason }
+    let verdict = timeline.candle_verdict(times, closed, candle.complete);
+    IntervalCandle::new(interval, candle, closed, verdict)
 }
 
 /// Merges one-minute candles from the warm tier with sorted candles from a cold table. The table's candle replaces an

@@ -78,8 +78,7 @@ impl Factors {
     pub fn row_at(&self, now: WallTime) -> FactorRow {
         let mut row = FactorRow { staleness: now.since(self.proven_to), ..self.row.clone() };
         if now.since(row.as_of) > AS_OF_AGE_MAX {
-            let reason =
-                format!("{}: as_of", UnprovenReason::reason(Some(UnprovenReason::Overdue)));
+            let reason = format!("{}: as_of", UnprovenReason::Overdue.as_str());
             row.reason =
                 if row.reason.is_empty() { reason } else { format!("{reason}; {}", row.reason) };
             (row.complete, row.quality) = (false, row.quality.max(Some(Quality::Unknown)));

@@ -44,6 +44,8 @@ pub struct TableSnapshot {
     pub break_decisions: Arc<BreakDecisions>,
     /// The time of the oldest candle that was computed from trades.
     pub first_us: Option<u64>,
+    /// Whether there are versions, but none is known to be in a second region, as just after a start.
+    pub is_hidden: bool,
 }
 
 /// Reads the selected trades one batch at a time.
@@ -112,6 +114,7 @@ impl TableSnapshot {
                 (Arc::new(store.ids(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
             let spans = store.external_spans(versions.get(EXTERNAL).map_or(0, |it| it.0 + 1))?;
             Ok(Self {
+                is_hidden: replicated_seq == 0 && !store.tables()?.is_empty(),
                 external: cache.covers(&copier.scope, spans),
                 break_decisions: store.break_decisions()?,
                 copier: Arc::clone(&copier),

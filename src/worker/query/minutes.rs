@@ -10,15 +10,14 @@ use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::candles::{CandleStoreHandle, CandlesAtPosition};
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::quality::Verdict;
 use cryptorun_core::types::time::WallTime;
 use std::ops::Range;
 use std::sync::Arc;
 
 pub struct ServedMinutes {
-    /// Each candle, with the reason why it may be missing trades. A candle is `complete` exactly if there is no such
-    /// reason.
-    pub rows: Vec<(Candle, Option<UnprovenReason>)>,
+    /// A candle is `complete` exactly if its verdict is proven.
+    pub rows: Vec<(Candle, Verdict)>,
     pub withheld_us: Vec<u64>,
     pub position: Position,
     /// The time up to which all the source's trades are known to be stored; `None` if the warm log's records do not
@@ -67,12 +66,12 @@ pub async fn latest(
     let assess = |row: Candle| {
         let (times, is_closed) =
             (row.open_us..row.open_us + row.interval_us, row.state != CandleState::Open);
-        let doubt = timeline.candle_unproven_reason(
+        let verdict = timeline.candle_verdict(
             times,
             is_closed,
-            row.complete || timeline.has_known_unproven_reason(row.open_us),
+            row.complete || timeline.accounts_for(row.open_us),
         );
-        (Candle { complete: doubt.is_none(), ..row }, doubt)
+        (Candle { complete: verdict.is_proven(), ..row }, verdict)
     };
     let proven_to = proofs.newest().and(timeline.proven_to());
     let rows = rows.into_iter().map(assess).collect();

@@ -17,7 +17,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
-use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::quality::{Evidence, UnprovenReason, Verdict};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -148,12 +148,10 @@ impl CandleReader {
                 source.and_then(|it| it.timeline.external()?.extent()).map_or(0, |it| it.end);
             let closed =
                 times.end <= source.map_or(self.now_us(), |it| it.closed_to_us.max(covered_to_us));
-            let unproven_reason = self
-                .worst_gap(source, &times, parts)
-                .max(parts.iter().filter_map(|it| it.unproven_reason).max())
-                .max((!closed).then_some(UnprovenReason::Unconfirmed));
-            let candle = TableCandle { complete: unproven_reason.is_none(), ..candle };
-            IntervalCandle { interval, candle, closed, unproven_reason }
+            let verdict = Verdict::from_iter(parts.iter().map(|it| it.verdict))
+                .with_doubt(self.worst_gap(source, &times, parts))
+                .with_doubt((!closed).then_some(UnprovenReason::Unconfirmed));
+            IntervalCandle::new(interval, candle, closed, verdict)
         };
         parts.chunk_by(together).map(sum).collect()
     }
@@ -176,7 +174,7 @@ impl CandleReader {
                 && before.into_iter().chain(after).any(IntervalCandle::links_gaps);
             match source {
                 _ if gap.is_empty() => None,
-                Some(it) => it.timeline.unproven_reason_at(parts[0].interval, gap, is_linked),
+                Some(it) => it.timeline.verdict_at(parts[0].interval, gap, is_linked).doubt(),
                 None => (!is_linked).then_some(UnprovenReason::NotRecorded),
             }
         };
@@ -203,11 +201,13 @@ fn plan<'a>(
             let slot = start..start + interval.micros();
             start = slot.end;
             own = &own[own.partition_point(|it| it.candle.open_us < slot.start)..];
-            let doubt = match own.first().filter(|it| it.candle.open_us == slot.start) {
-                Some(candle) => candle.unproven_reason,
-                None => source.timeline.unproven_reason(slot.clone(), false),
+            let verdict = match own.first().filter(|it| it.candle.open_us == slot.start) {
+                Some(candle) => candle.verdict,
+                None => source.timeline.verdict(slot.clone(), false),
             };
-            let Some(by) = doubt.and_then(|it| choose(source, cover, interval, &slot, it)) else {
+            let Some(by) =
+                verdict.doubt().and_then(|it| choose(source, cover, interval, &slot, it))
+            else {
                 continue;
             };
             match spans[first_span..].last_mut() {
@@ -235,8 +235,8 @@ fn choose(
     }
     let usable = (!doubt.voids_values()).then_some(CandleOrigin::Venue);
     let shorter = interval.shorter().filter(|it| cover.overlaps(usable, *it, slot));
-    let is_sum_proven = shorter
-        .is_some_and(|it| source.timeline.unproven_reason_at(it, slot.clone(), false).is_none());
+    let is_sum_proven =
+        shorter.is_some_and(|it| source.timeline.verdict_at(it, slot.clone(), false).is_proven());
     let file = whole(CandleOrigin::File).filter(|_| doubt.voids_values() && !is_sum_proven);
     // An interval that no table stores is such a sum already.
     file.or(shorter.filter(|_| interval.stored() == interval).map(|_| Replacement::Sum))
@@ -254,7 +254,9 @@ fn overlapping_run<'a>(
 }
 
 fn external_candle(interval: Interval, candle: TableCandle) -> IntervalCandle {
-    let unproven_reason = (candle.origin == CandleOrigin::File).then_some(UnprovenReason::Imported);
-    let candle = TableCandle { complete: unproven_reason.is_none(), revision: 0, ..candle };
-    IntervalCandle { interval, candle, closed: true, unproven_reason }
+    let verdict = match candle.origin {
+        CandleOrigin::Venue => Verdict::Proven(Evidence::VenueCandles),
+        CandleOrigin::Trades | CandleOrigin::File => UnprovenReason::Imported.into(),
+    };
+    IntervalCandle::new(interval, TableCandle { revision: 0, ..candle }, true, verdict)
 }

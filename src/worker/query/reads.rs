@@ -17,7 +17,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::tables::trades::TableTrade;
-use cryptorun_core::types::quality::{Quality, UnprovenReason};
+use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::collections::BTreeSet;
@@ -139,7 +139,7 @@ impl WorkerState {
             Interval::Minute,
             &selection.times,
             Some(history),
-            has_others,
+            Vec::from_iter(has_others.then_some(UnprovenReason::Imported.into())),
         );
         QualitySummary {
             proven_to: summary.proven_to.filter(|_| with_log || history.proofs.newest().is_some()),
@@ -155,7 +155,7 @@ impl WorkerState {
         history: Option<&TableSnapshot>,
         summary: QualitySummary,
     ) -> DataOrigin {
-        let QualitySummary { proven_to, unproven_reason, withheld } = summary;
+        let QualitySummary { proven_to, verdict, withheld } = summary;
         let provenance = match scopes.with_fork {
             true => self.local_provenance(&scopes.main),
             false => self.provenance(&scopes.main),
@@ -169,8 +169,8 @@ impl WorkerState {
             position: scopes.main.sink.view().end,
             staleness: provenance.staleness,
             proven_to,
-            quality: Some(Quality::of(unproven_reason)),
-            reason: UnprovenReason::reason(unproven_reason).to_owned(),
+            quality: Some(verdict.quality()),
+            reason: verdict.reason().to_owned(),
             withheld,
             watermark: provenance.watermark,
             tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),

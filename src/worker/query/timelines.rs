@@ -12,7 +12,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::WithheldMinute;
 use cryptorun_archive::tables::trades::synthetic_ids::{is_synthetic_id, synthetic_id_time};
 use cryptorun_core::model::slo::Objective;
-use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::quality::{UnprovenReason, Verdict};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
@@ -24,7 +24,7 @@ const WITHHELD_MAX: usize = 1_000;
 pub struct QualitySummary {
     /// The time up to which all sources are known to have every trade; `None` if no source is recorded live.
     pub proven_to: Option<WallTime>,
-    pub unproven_reason: Option<UnprovenReason>,
+    pub verdict: Verdict,
     pub withheld: Vec<WithheldMinute>,
 }
 
@@ -85,6 +85,7 @@ pub fn of_candles(
         None => timeline.with_expired(expired_before, continues),
     };
     timeline
+        .with_hidden_tables(history.is_some_and(|it| it.is_hidden))
         .with_withheld_minutes(quarantined.chain(damaged_us))
         .with_imported(ranges_imported_without_ids(in_tables))
         .with_external(history.and_then(|it| it.external.get(&name)))
@@ -128,6 +129,7 @@ pub fn of_trades(
     };
     Timeline::new(Some(proof), live_from_us, 0, now.since(proof.proven_to) > allowed)
         .with_expired(expired_before, true)
+        .with_hidden_tables(history.is_hidden)
         .with_holes(&holes, &evidence, None)
         .with_imported(ranges_imported_without_ids(in_tables))
 }
@@ -142,22 +144,20 @@ pub fn of_history(history: &TableSnapshot, source: &str) -> Timeline {
 }
 
 /// Combines the data quality of a response's live sources during `times`, for a reader of `interval`.
-/// `has_others` says whether the response also
-/// has sources that exist only in the cold tables.
+/// `verdicts` has those of its sources that exist only in the cold tables.
 pub fn summarize<'a>(
     timelines: impl Iterator<Item = (&'a Source, &'a Timeline)> + Clone,
     interval: Interval,
     times: &Range<u64>,
     history: Option<&TableSnapshot>,
-    has_others: bool,
+    mut verdicts: Vec<Verdict>,
 ) -> QualitySummary {
     // Use only the sources that are still being recorded, if there are any. A source that is no longer recorded would
     // make every response for all symbols look stale.
     let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
     let proven_to =
         followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
-    let unproven_reason = has_others.then_some(UnprovenReason::Imported);
-    let mut summary = QualitySummary { proven_to, unproven_reason, withheld: Vec::new() };
+    let mut withheld = Vec::new();
     for (source, timeline) in timelines {
         let before_live = IdRange {
             first: times.start / MINUTE_US,
@@ -170,18 +170,16 @@ pub fn summarize<'a>(
         let is_in_tables = history.is_some_and(|it| {
             it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)
         });
-        let unproven_reason = match timeline.unproven_reason_at(interval, times.clone(), false) {
-            Some(UnprovenReason::NotRecorded) if is_imported => {
-                timeline.live_unproven_reason(times).max(Some(UnprovenReason::Imported))
-            }
-            Some(UnprovenReason::Expired) if is_in_tables => {
-                timeline.live_unproven_reason(times).max(Some(UnprovenReason::Archived))
-            }
-            unproven_reason => unproven_reason,
-        };
-        summary.unproven_reason = summary.unproven_reason.max(unproven_reason);
-        let room = WITHHELD_MAX - summary.withheld.len();
-        summary.withheld.extend(timeline.withheld_minutes(times).take(room).map(|open_us| {
+        let verdict = timeline.verdict_at(interval, times.clone(), false);
+        let at_best =
+            |reason| Verdict::Unproven(reason).with_doubt(timeline.live_unproven_reason(times));
+        verdicts.push(match verdict.doubt() {
+            Some(UnprovenReason::NotRecorded) if is_imported => at_best(UnprovenReason::Imported),
+            Some(UnprovenReason::Expired) if is_in_tables => at_best(UnprovenReason::Archived),
+            _ => verdict,
+        });
+        let room = WITHHELD_MAX - withheld.len();
+        withheld.extend(timeline.withheld_minutes(times).take(room).map(|open_us| {
             WithheldMinute {
                 venue: source.venue.to_string(),
                 symbol: source.symbol.to_string(),
@@ -189,7 +187,7 @@ pub fn summarize<'a>(
             }
         }));
     }
-    summary
+    QualitySummary { proven_to, verdict: verdicts.into_iter().collect(), withheld }
 }
 
 fn ranges_imported_without_ids(ids: Option<&IdSet>) -> Vec<Range<u64>> {

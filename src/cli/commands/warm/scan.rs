@@ -108,7 +108,7 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
             && factors.rows.len() == DEFAULT_LIMIT as usize;
         let more =
             if is_cut { "these are the first 20 pairs; for more, raise --limit\n" } else { "" };
-        let price_break = UnprovenReason::reason(Some(UnprovenReason::PriceBreak));
+        let price_break = UnprovenReason::PriceBreak.as_str();
         let breaks = match factors.rows.iter().any(|it| it.reason.contains(price_break)) {
             true => {
                 "factors across a price break are null; decide it with: cryptorun data breaks\n"

@@ -32,8 +32,7 @@ pub(in crate::api) async fn breaks(
     let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
     let selection = selection.during(since.0.saturating_mul(1000)..u64::MAX);
     let (reader, history) = api.candle_reader(&scopes, &selection, None).await?;
-    let live = reader.live_sources.iter().map(|it| it.source.to_string());
-    parameters::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
+    super::ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
     let spans = scopes.main.sources.spans();
     let list = move || BreakFinder::new(&reader, &Memberships::new(&spans)).list(&selection);
     Ok(Json(api.run_on_read_pool(list).await?))

@@ -6,7 +6,9 @@ mod latest;
 pub(in crate::api) use latest::FactorTasks;
 
 use super::response::{export_options, respond_at_once};
-use super::{ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem};
+use super::{
+    ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, ensure_stored, parameters, problem,
+};
 use crate::query::factors::past::PastFactors;
 use crate::query::factors::{DELISTED, IMPORTED};
 use axum::http::HeaderMap;
@@ -17,7 +19,6 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataOrigin, FactorRow};
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::net::Peer;
 use filter::{Order, RowFilter};
 use serde::Deserialize;
 use std::sync::Arc;
@@ -76,20 +77,20 @@ pub(in crate::api) async fn factors(
     };
     let every = q.every.as_deref().map(|it| parameters::interval(Some(it))).transpose()?;
     match (micros(&q.as_of)?, micros(&q.since)?, micros(&q.until)?, every) {
-        (None, None, None, None) => api.serve_latest_factors(&peer, read).await,
+        (None, None, None, None) => api.serve_latest_factors(read).await,
         (Some(at_us), None, None, None) if at_us > now.0 * 1000 => {
             Err(problem(400, "malformed_time", format!("as_of is in the future; it is now {now}")))
         }
         (Some(at_us), None, None, None) => {
             read.selection.times = at_us..at_us + 1;
-            api.serve_past_factors(&peer, read, None).await
+            api.serve_past_factors(read, None).await
         }
         (None, Some(since), Some(until), _) if since > until => {
             Err(problem(400, "malformed_time", "since is later than until"))
         }
         (None, Some(since), until, every) => {
             read.selection.times = since..until.unwrap_or(u64::MAX).min(now.0 * 1000 + 1);
-            api.serve_past_factors(&peer, read, every.or(Some(Interval::Hour))).await
+            api.serve_past_factors(read, every.or(Some(Interval::Hour))).await
         }
         _ => {
             let text =
@@ -100,16 +101,16 @@ pub(in crate::api) async fn factors(
 }
 
 impl WorkerApi {
-    async fn serve_latest_factors(&self, peer: &Peer, read: FactorsRead) -> ApiResult<Response> {
+    async fn serve_latest_factors(&self, read: FactorsRead) -> ApiResult<Response> {
         let FactorsRead { scopes, selection, filter, options } = read;
-        let scopes = scopes.for_reader(peer.id.region == self.region.as_str());
         let snapshot = self.latest_factors(scopes.clone()).await;
         let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
         if selection != Selection::everything() {
-            let live = snapshot.reader.live_sources.iter().map(|it| it.source.to_string());
-            parameters::ensure_known(
+            ensure_stored(
+                &scopes,
                 &selection,
-                live.chain(self.known_sources(peer, snapshot.history.as_ref())),
+                &snapshot.reader.live_sources,
+                snapshot.history.as_ref(),
             )?;
         }
         let now = self.session.reader_time();
@@ -132,17 +133,13 @@ impl WorkerApi {
 
     async fn serve_past_factors(
         &self,
-        peer: &Peer,
+
         read: FactorsRead,
         every: Option<Interval>,
     ) -> ApiResult<Response> {
         let FactorsRead { scopes, selection, filter, options } = read;
         let (reader, history) = self.candle_reader(&scopes, &selection, None).await?;
-        let live = reader.live_sources.iter().map(|it| it.source.to_string());
-        parameters::ensure_known(
-            &selection,
-            live.chain(self.known_sources(peer, history.as_ref())),
-        )?;
+        ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
         if let Some(every) = every {
             let times = &selection.times;
             let rows = |first_us: u64| {

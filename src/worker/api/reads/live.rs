@@ -60,7 +60,15 @@ pub(in crate::api) async fn stream(
         let end = api.scope_for_rows(&peer, None, q.group.as_deref())?.sink.view().end;
         let last_sent = *cursor.record.get_or_insert(RecordCursor::of(end));
         let (api, peer, selection) = (api.clone(), peer.clone(), selection.clone());
-        let watch = CandleWatch { api, peer, group: q.group, selection, interval, last_sent };
+        let watch = CandleWatch {
+            api,
+            peer,
+            group: q.group,
+            selection,
+            interval,
+            last_sent,
+            fork_sent: None,
+        };
         parts.push(stream::unfold(watch, CandleWatch::step).boxed());
     }
     if wanted.contains("trades") {
@@ -68,7 +76,9 @@ pub(in crate::api) async fn stream(
         let watch = TradeWatch::new(&api, &peer, &selection, after.map(|it| it.trade));
         parts.push(stream::unfold(watch, TradeWatch::step).boxed());
     }
-    parameters::ensure_known(&selection, api.known_sources(&peer, None))?;
+    let streamed = api.hot.sources();
+    let streamed = streamed.iter().filter(|it| api.may_send(it, &peer)).map(ToString::to_string);
+    parameters::ensure_known(&selection, streamed)?;
     // End the response as soon as either the trade stream or the candle stream ends, so that neither stops without the
     // client noticing.
     let parts = parts.into_iter().map(|part| part.map(Some).chain(stream::iter([None])));

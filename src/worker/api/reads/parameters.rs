@@ -73,20 +73,32 @@ pub(super) fn time(text: Option<&str>, now: WallTime) -> ApiResult<Option<WallTi
     time.map_err(|reason| problem(400, "malformed_time", reason))
 }
 
-/// Rejects an unknown venue or symbol, because an empty response would look like a quiet market.
+/// Rejects an unknown venue, and a symbol that none of the selected venues has, because an empty response would look like
+/// a quiet market.
 pub(super) fn ensure_known(
     selection: &Selection,
     sources: impl Iterator<Item = String>,
 ) -> ApiResult<()> {
     const LISTED_NAMES_MAX: usize = 20;
     let sources: Vec<String> = sources.collect();
-    let (venues, symbols): (BTreeSet<&str>, BTreeSet<&str>) =
-        sources.iter().filter_map(|it| it.split_once(':')).unzip();
+    let sources = sources.iter().filter_map(|it| it.split_once(':'));
+    let venues: BTreeSet<&str> = sources.clone().map(|it| it.0).collect();
+    let selected =
+        sources.filter(|it| selection.venues.is_empty() || selection.venues.contains(it.0));
+    let symbols: BTreeSet<&str> = selected.map(|it| it.1).collect();
     let venue = selection.venues.iter().map(String::as_str).find(|it| !venues.contains(it));
     let symbol = selection.symbols.iter().map(Symbol::as_str).find(|it| !symbols.contains(it));
     let (kind, name, known) = match (venue, symbol) {
-        (Some(venue), _) => ("unknown_venue", venue, venues),
-        (None, Some(symbol)) => ("unknown_symbol", symbol, symbols),
+        (Some(venue), _) => ("unknown_venue", venue.to_owned(), venues),
+        (None, Some(symbol)) if !selection.venues.is_empty() => (
+            "unknown_symbol",
+            format!(
+                "{symbol} at {}",
+                Vec::from_iter(selection.venues.iter().cloned()).join(" or ")
+            ),
+            symbols,
+        ),
+        (None, Some(symbol)) => ("unknown_symbol", symbol.to_owned(), symbols),
         (None, None) => return Ok(()),
     };
     let more = (known.len() > LISTED_NAMES_MAX).then_some("…");

@@ -11,7 +11,7 @@ use cryptorun_archive::factors::{LastBreaks, to_f64};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
-use cryptorun_core::types::quality::{UnprovenReason, is_large_step};
+use cryptorun_core::types::quality::is_large_step;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -131,9 +131,8 @@ impl<'a> BreakFinder<'a> {
                 Interval::Hour => self.find_in_minutes(source, previous, times.start)?,
                 _ => Vec::new(),
             };
-            let doubt = source.timeline.unproven_reason_at(Interval::Minute, times, false);
-            let lacks_minutes =
-                it.interval > Interval::Hour || doubt.is_some_and(UnprovenReason::voids_values);
+            let verdict = source.timeline.verdict_at(Interval::Minute, times, false);
+            let lacks_minutes = it.interval > Interval::Hour || verdict.voids_values();
             if in_minutes.is_empty() {
                 self.with_evidence(source, |evidence| {
                     found.extend(evidence.before(candles, index));
@@ -179,8 +178,8 @@ impl<'a> BreakFinder<'a> {
         find(&BreakEvidence {
             interruptions: &interruptions,
             live_from_us: source.timeline.live_from_us(),
-            gap_unproven_reason: &|interval, times, is_linked| {
-                source.timeline.unproven_reason_at(interval, times, is_linked)
+            gap_verdict: &|interval, times, is_linked| {
+                source.timeline.verdict_at(interval, times, is_linked)
             },
         })
     }

@@ -8,7 +8,6 @@ use cryptorun_archive::factors::{self, FactorInput, NearbyCandles, WINDOW_HOURS}
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::series::IntervalCandle;
-use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -123,11 +122,9 @@ pub fn compute(
             }
             None => finder.last_breaks(source, hours, ended.last(), as_of_us)?,
         };
-        let gap_unproven_reason = &|interval, times, is_linked| {
-            source.timeline.unproven_reason_at(interval, times, is_linked)
-        };
-        let input =
-            FactorInput { as_of_us, hours, earlier_candle, nearby, gap_unproven_reason, breaks };
+        let gap_verdict =
+            &|interval, times, is_linked| source.timeline.verdict_at(interval, times, is_linked);
+        let input = FactorInput { as_of_us, hours, earlier_candle, nearby, gap_verdict, breaks };
         let Some(mut row) = factors::compute(&input) else { return Ok(None) };
         if let Some((lookup, hour)) = last_hour.as_ref().zip(hours.last().or(earlier_candle)) {
             let candles = fine.get(source, lookup).candles;
@@ -145,10 +142,7 @@ pub fn compute(
 pub fn resolution(reader: &CandleReader, source: SourceView<'_>, at_us: u64) -> Interval {
     let Some(cover) = source.timeline.external() else { return Interval::Minute };
     let last_minute = at_us.saturating_sub(Interval::Minute.micros())..at_us;
-    let has_trades = !source
-        .timeline
-        .unproven_reason(last_minute, false)
-        .is_some_and(UnprovenReason::voids_values)
+    let has_trades = !source.timeline.verdict(last_minute, false).voids_values()
         || reader.has_imported_trades(source, &(at_us.saturating_sub(HOUR_US)..at_us));
     cover.finest_before(at_us).filter(|_| !has_trades).unwrap_or(Interval::Minute)
 }
@@ -179,8 +173,8 @@ impl<'a> FineCandles<'a> {
         self.want(source, interval, hour.clone());
         let reaches_hour = |it: &Interval| {
             let before = times.start..it.floor(times.end);
-            let doubt = source.timeline.unproven_reason_at(*it, before.clone(), false);
-            before.is_empty() || !doubt.is_some_and(UnprovenReason::voids_values)
+            let verdict = source.timeline.verdict_at(*it, before.clone(), false);
+            before.is_empty() || !verdict.voids_values()
         };
         let mut longer = Interval::ALL.into_iter().filter(|it| *it >= interval);
         let long = source.timeline.external().and_then(|_| longer.find(reaches_hour));

@@ -359,6 +359,11 @@ impl Sink {
         Ok(Some(old.into_iter().map(Bytes::from).collect()))
     }
 
+    /// Records that an earlier process knew the records up to `seq` to be replicated.
+    pub fn restore_replicated(&self, seq: u64) {
+        self.0.advance_replicated(seq.min(self.0.log.end().seq));
+    }
+
     /// Records another region's chain end. If it is on this chain, all records up to it count as replicated.
     pub fn record_peer_position(&self, end: Position) {
         if self.0.log.position_at(end.seq) == Some(end) {

@@ -213,7 +213,7 @@ async fn long_absence_is_served_as_not_recorded_in_every_region_and_is_not_fetch
             assert!(ids.within(&issued(&lab, 95..200)).is_empty(), "{region}: {ids:?}");
         }
         let ServedMinutes { rows, proven_to, .. } = served(&lab, region).await;
-        let reasons: Vec<_> = rows[1..4].iter().map(|(_, reason)| *reason).collect();
+        let reasons: Vec<_> = rows[1..4].iter().map(|(_, verdict)| verdict.doubt()).collect();
         let not_recorded = Some(UnprovenReason::NotRecorded);
         assert_eq!(reasons, [not_recorded, not_recorded, None], "{region}: {rows:?}");
         assert!(lab.now().since(proven_to.unwrap()) < Millis::secs(10));

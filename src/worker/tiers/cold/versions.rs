@@ -370,6 +370,14 @@ impl SqliteStore<VersionTable> {
         self.select_first(LAST_UP_TO_SEQ, params![table, seq], read_entry_row)
     }
 
+    /// Returns the record that added a version.
+    pub fn seq_of(&self, table: &str, number: u64) -> Result<Option<u64>, StoreError> {
+        let query = "SELECT seq FROM version WHERE name = ?1 AND number = ?2";
+        self.select_first(query, params![table, number.cast_signed()], |row| {
+            row.get(0).map(i64::cast_unsigned)
+        })
+    }
+
     /// Returns the last of the first `count` versions that existed at `at`. Relies on version times only increasing.
     pub fn last_at(
         &self,

@@ -78,12 +78,12 @@ fn candle_is_complete_only_with_both_adjacent_trades_or_a_confirmed_end() {
 fn minutes_awaiting_a_rebuild_are_not_proven() {
     let minutes = |first: u64, end: u64| first * 60_000_000..end * 60_000_000;
     let timeline = Timeline::new(None, minutes(90, 90).start, u64::MAX, false);
-    assert_eq!(timeline.unproven_reason(minutes(10, 80), true), None);
+    assert_eq!(timeline.verdict(minutes(10, 80), true).doubt(), None);
     let timeline = timeline.with_minutes_awaiting_rebuild(Some(&ids(&[(20, 100)])));
-    assert_eq!(timeline.unproven_reason(minutes(10, 80), true), Some(UnprovenReason::Repairing));
+    assert_eq!(timeline.verdict(minutes(10, 80), true).doubt(), Some(UnprovenReason::Repairing));
     // The minutes that await a rebuild affect neither the time before them nor the period of live recording.
     assert_eq!(
-        [minutes(10, 20), minutes(90, 91)].map(|it| timeline.unproven_reason(it, true)),
+        [minutes(10, 20), minutes(90, 91)].map(|it| timeline.verdict(it, true).doubt()),
         [None; 2]
     );
 }

@@ -7,7 +7,7 @@ use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
-use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::quality::{Evidence, UnprovenReason, Verdict};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,6 +45,8 @@ pub struct Timeline {
     minutes_awaiting_rebuild: IdSet,
     /// Data before this time has expired.
     expired_before_us: u64,
+    /// Whether the tables may have earlier data that cannot be read yet.
+    are_tables_hidden: bool,
     /// The spans that fetched and imported candles cover.
     external: Option<Arc<ExternalCover>>,
 }
@@ -85,6 +87,7 @@ impl Timeline {
             imported_ranges,
             minutes_awaiting_rebuild,
             expired_before_us,
+            are_tables_hidden: false,
             external: None,
         }
     }
@@ -159,6 +162,11 @@ impl Timeline {
     }
 
     #[must_use]
+    pub fn with_hidden_tables(self, are_tables_hidden: bool) -> Self {
+        Self { are_tables_hidden, ..self }
+    }
+
+    #[must_use]
     pub fn with_external(self, external: Option<&Arc<ExternalCover>>) -> Self {
         Self { external: external.cloned(), ..self }
     }
@@ -192,71 +200,62 @@ impl Timeline {
         self.overlapping_unproven_ranges(times).map(|(_, reason)| *reason).max()
     }
 
-    /// Returns the most severe reason why trades may be missing in `times`, or `None` if none is missing. Before live
-    /// recording began, only a candle whose `complete` flag is set shows that no trade is missing. Set `is_linked` if
-    /// such a candle covers or adjoins the range.
-    pub fn unproven_reason(&self, times: Range<u64>, is_linked: bool) -> Option<UnprovenReason> {
-        let is_imported =
-            self.imported_ranges.iter().any(|it| it.start <= times.start && times.end <= it.end);
-        let history = match () {
-            () if is_imported => UnprovenReason::Imported,
-            () if times.start < self.expired_before_us => UnprovenReason::Expired,
-            () => UnprovenReason::NotRecorded,
+    /// Judges the trades in `times`. Before live recording began, only a candle whose `complete` flag is set shows that
+    /// no trade is missing. Set `is_linked` if such a candle covers or adjoins the range.
+    pub fn verdict(&self, times: Range<u64>, is_linked: bool) -> Verdict {
+        let earlier = times.start..times.end.min(self.live_from_us);
+        let is_within = |it: &Range<u64>| it.start <= times.start && times.end <= it.end;
+        let verdict = match () {
+            () if times.start >= self.live_from_us => Verdict::Proven(Evidence::TradeIds),
+            () if self.awaits_rebuild(&earlier) => UnprovenReason::Repairing.into(),
+            () if is_linked => Verdict::Proven(Evidence::TradeIds),
+            () if self.are_tables_hidden => UnprovenReason::Unavailable.into(),
+            () if self.imported_ranges.iter().any(is_within) => UnprovenReason::Imported.into(),
+            () if times.start < self.expired_before_us => UnprovenReason::Expired.into(),
+            () => UnprovenReason::NotRecorded.into(),
         };
-        let history = match self.awaits_rebuild(&(times.start..times.end.min(self.live_from_us))) {
-            true => Some(UnprovenReason::Repairing),
-            false => Some(history).filter(|_| !is_linked),
-        };
-        self.live_unproven_reason(&times).max(history.filter(|_| times.start < self.live_from_us))
+        verdict.with_doubt(self.live_unproven_reason(&times))
     }
 
-    /// Like [`Self::unproven_reason`], for a reader of the candles of `interval`. Where trades prove nothing, the
-    /// venue's candles prove a span, and those of a file make it provisional.
-    pub fn unproven_reason_at(
-        &self,
-        interval: Interval,
-        times: Range<u64>,
-        is_linked: bool,
-    ) -> Option<UnprovenReason> {
-        let by_trades = self.unproven_reason(times.clone(), is_linked)?;
-        let Some(cover) = self.external().filter(|it| it.overlaps(None, interval, &times)) else {
-            return Some(by_trades);
-        };
+    /// Like [`Self::verdict`], for a reader of the candles of `interval`. Where trades prove nothing, the venue's
+    /// candles prove a span, and those of a file make it provisional.
+    pub fn verdict_at(&self, interval: Interval, times: Range<u64>, is_linked: bool) -> Verdict {
+        let by_trades = self.verdict(times.clone(), is_linked);
+        let helps =
+            |it: &&ExternalCover| !by_trades.is_proven() && it.overlaps(None, interval, &times);
+        let Some(cover) = self.external().filter(helps) else { return by_trades };
         let uncovered = |origin, minutes| match cover.minutes(Some(origin), interval) {
             Some(covered) => covered.missing_in(minutes),
             None => vec![minutes],
         };
-        let of_trades = |minutes| self.unproven_reason(times_of(minutes), is_linked);
+        let of_trades = |minutes| self.verdict(times_of(minutes), is_linked);
         let of_files = |minutes| match of_trades(minutes) {
-            Some(reason) if reason.voids_values() => {
-                let rest = uncovered(CandleOrigin::File, minutes).into_iter().filter_map(of_trades);
-                rest.max().max(Some(UnprovenReason::Imported))
+            verdict if verdict.voids_values() => {
+                let rest = uncovered(CandleOrigin::File, minutes).into_iter().map(of_trades);
+                rest.fold(UnprovenReason::Imported.into(), Verdict::max)
             }
-            reason => reason,
+            verdict => verdict,
         };
-        uncovered(CandleOrigin::Venue, minutes_of(&times)).into_iter().filter_map(of_files).max()
+        match uncovered(CandleOrigin::Venue, minutes_of(&times)) {
+            rest if rest.is_empty() => Verdict::Proven(Evidence::VenueCandles),
+            rest => rest.into_iter().map(of_files).collect(),
+        }
     }
 
-    /// Returns why the candle that spans `times` may be missing trades, or `None` if it has them all. Pass as
-    /// `is_linked` the candle's stored `complete` flag, or true if [`Self::has_known_unproven_reason`] is true for the
-    /// candle.
-    pub fn candle_unproven_reason(
-        &self,
-        times: Range<u64>,
-        is_closed: bool,
-        is_linked: bool,
-    ) -> Option<UnprovenReason> {
+    /// Judges the candle that spans `times`. Pass as `is_linked` the candle's stored `complete` flag, or true if this
+    /// timeline [accounts for](Self::accounts_for) the candle.
+    pub fn candle_verdict(&self, times: Range<u64>, is_closed: bool, is_linked: bool) -> Verdict {
         let own = match (is_closed, is_linked) {
             (true, false) if times.start >= self.live_from_us => Some(UnprovenReason::Repairing),
             (true, _) => None,
             (false, _) => Some(UnprovenReason::Unconfirmed),
         };
-        self.unproven_reason(times, is_linked).max(own)
+        self.verdict(times, is_linked).with_doubt(own)
     }
 
     /// Returns whether the minute at `open_us` was recorded live, and overlaps a range for which this timeline has a
     /// reason why trades may be missing.
-    pub fn has_known_unproven_reason(&self, open_us: u64) -> bool {
+    pub fn accounts_for(&self, open_us: u64) -> bool {
         open_us >= self.live_from_us
             && self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()
     }

@@ -33,6 +33,9 @@ const IDLE_PAUSE_FACTOR: u32 = 40;
 /// The longest wait for a computation that an idle task has postponed. It is shorter than a client's timeout.
 const POSTPONED_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// How long a new task waits for the tables to become readable. After that, their part of each row is `unknown`.
+const TABLES_WAIT_MAX: Duration = Duration::from_secs(3);
+
 pub struct FactorSnapshot {
     /// The response metadata, including the log position and table versions that the rows were computed from.
     pub origin: DataOrigin,
@@ -155,6 +158,12 @@ impl WorkerApi {
                 .and_then(|it| it.requested_at)
                 .is_none_or(|at| at.elapsed() > IDLE_AFTER)
         };
+        if let Some(cold) = &scopes.cold {
+            let (mut views, session) = (cold.sink.watch(), &self.session);
+            if cold.sink.view().end.seq > 0 && last_replicated_seq(&cold.sink, session) == 0 {
+                _ = timeout(TABLES_WAIT_MAX, views.wait_for(|it| it.replicated_seq > 0)).await;
+            }
+        }
         let mut idle_pause_until = Instant::now();
         loop {
             let (before, begun) = (inputs(), Instant::now());

@@ -1,7 +1,7 @@
 //! The candle events of `/v1/data/stream`. A candle is sent when it closes, and again when it is revised or proven.
 //!
 //! The candles to send depend only on the last record sent and the current one, so a stream can resume in any region. A
-//! resumed stream may repeat the candles of one record.
+//! resumed stream may repeat the candles of one record. The candles of a fork have no record, and do not move the cursor.
 
 use super::cursor::{CursorAdvance, RecordCursor};
 use super::{Step, reset_event};
@@ -12,6 +12,7 @@ use crate::query::candles::{LiveSource, is_source_selected};
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::cold::closed::first_unclosed_minute;
+use crate::tiers::handle::ScopeHandle;
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::CandleState;
 use crate::tiers::warm::store::CandleStore;
@@ -22,6 +23,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::net::Peer;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -30,6 +32,7 @@ const RECORDS_BYTES_MAX: usize = 8 << 20;
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// Retry delay while the candle store has not yet applied the sink's last record.
 const STORE_RETRY: Duration = Duration::from_secs(1);
+const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MINUTE_US: u64 = 60_000_000;
 
 pub struct CandleWatch {
@@ -39,6 +42,8 @@ pub struct CandleWatch {
     pub selection: Selection,
     pub interval: Interval,
     pub last_sent: RecordCursor,
+    /// How far the candles of this region's fork have been sent.
+    pub fork_sent: Option<Arc<Proofs>>,
 }
 
 /// The warm log records after the client's cursor. `proofs_before` and `after` say how far each source's trades
@@ -59,7 +64,20 @@ impl CandleWatch {
         let handle = self.api.scope_for_rows(&self.peer, None, self.group.as_deref()).ok()?.clone();
         let (sent, mut view) = (self.last_sent, handle.sink.watch());
         drop(timeout(CATCH_UP_MAX, view.wait_for(|view| view.end.seq >= sent.seq)).await.map(drop));
-        view.wait_for(|view| RecordCursor::of(view.end) != sent).await.ok()?;
+        loop {
+            let written =
+                async { view.wait_for(|view| RecordCursor::of(view.end) != sent).await.is_ok() };
+            match timeout(FORK_POLL_INTERVAL, written).await {
+                Ok(true) => break,
+                Ok(false) => return None,
+                Err(_) => {}
+            }
+            if let Some(due) = self.due_in_fork(&handle).filter(|it| !it.is_empty()) {
+                let events = self.read(due).await?;
+                return Some((events.into_iter().map(|it| (Some(it), None)).collect(), self));
+            }
+        }
+        self.fork_sent = None;
         let (end, changes) =
             handle.candles().ok()?.query(move |store| Changes::after(store, sent)).await.ok()?;
         self.last_sent = RecordCursor::of(end);
@@ -75,6 +93,19 @@ impl CandleWatch {
         let last = steps.pop().and_then(|(event, _)| event);
         steps.push((last, Some(CursorAdvance::Record(self.last_sent))));
         Some((steps, self))
+    }
+
+    /// Returns the candles that have closed or become proven in the fork that this region serves to its own readers.
+    fn due_in_fork(&mut self, handle: &ScopeHandle) -> Option<DueCandles> {
+        let is_local = self.peer.id.region == self.api.region.as_str();
+        let (after, _) = handle.candles().ok()?.isolated_rows().freshness().filter(|_| is_local)?;
+        let before = self.fork_sent.replace(Arc::clone(&after));
+        let before = before.unwrap_or_else(|| handle.sink.view().proofs);
+        let mut due = DueCandles::new();
+        for (source, _) in after.sources().filter(|it| is_source_selected(&self.selection, it.0)) {
+            add_passed(&mut due, source, [&before, &after], self.interval);
+        }
+        Some(due)
     }
 
     async fn read(&self, due: DueCandles) -> Option<Vec<Event>> {
@@ -158,26 +189,27 @@ impl Changes {
         }
         // A candle longer than a minute can close, or become known to be complete, without a change to any one-minute
         // candle.
-        let ends: [fn(SourceProof) -> u64; 2] = [
-            |it| first_unclosed_minute(it.watermark) * MINUTE_US,
-            |it| it.proven_to.0.saturating_mul(1000),
-        ];
         for source in sources
             .into_iter()
             .filter(|it| interval != Interval::Minute && is_source_selected(selection, it))
         {
-            let Some((before, after)) = self.proofs_before.get(source).zip(self.after.get(source))
-            else {
-                continue;
-            };
-            for end in ends.into_iter().filter(|end| end(before) > 0) {
-                let [first, last] = [before, after].map(|it| interval.floor(end(it)));
-                for number in 0..last.saturating_sub(first) / interval.micros() {
-                    let start = first + number * interval.micros();
-                    due.entry(start).or_default().insert(source.to_string());
-                }
-            }
+            add_passed(&mut due, source, [&self.proofs_before, &self.after], interval);
         }
         due
+    }
+}
+
+/// Adds the intervals whose end a source's watermark or proof has passed from the first of `proofs` to the second.
+fn add_passed(due: &mut DueCandles, source: &Source, proofs: [&Proofs; 2], interval: Interval) {
+    let [Some(before), Some(after)] = proofs.map(|it| it.get(source)) else { return };
+    let ends: [fn(SourceProof) -> u64; 2] = [
+        |it| first_unclosed_minute(it.watermark) * MINUTE_US,
+        |it| it.proven_to.0.saturating_mul(1000),
+    ];
+    for end in ends.into_iter().filter(|end| end(before) > 0) {
+        let [first, last] = [before, after].map(|it| interval.floor(end(it)));
+        for number in 0..last.saturating_sub(first) / interval.micros() {
+            due.entry(first + number * interval.micros()).or_default().insert(source.to_string());
+        }
     }
 }

@@ -31,6 +31,9 @@ impl TableReplica {
     /// skipped, which [`TableReplica::scan`] then writes.
     pub(super) async fn publish(&self) -> Result<bool, ReplicaError> {
         let mut has_read_folder = self.publish_lock.lock().await;
+        if !*has_read_folder {
+            self.sink.restore_replicated(self.last_published_seq().await?);
+        }
         let (upto, mut has_gaps) = (last_replicated_seq(&self.sink, &self.session), false);
         // Also include the tables that only the last scan knows: a rollback into a fork can remove all of a table's
         // versions from the store while they are still published.
@@ -81,6 +84,25 @@ impl TableReplica {
         }
         *has_read_folder = true;
         Ok(has_gaps)
+    }
+
+    /// Returns the record of the newest published version. Only replicated versions are published, so after a start this
+    /// shows how far the tables may be read, even if no other region is reachable.
+    async fn last_published_seq(&self) -> Result<u64, ReplicaError> {
+        let mut seq = 0;
+        for table in TABLES {
+            let known = self.copier.query_table(table, VersionStore::version_count).await?;
+            let count = move |folder: &Folder| folder.published_count(table, known);
+            if let Some(number) = self.copier.run_on_folder(count).await?.min(known).checked_sub(1)
+                && let Some(entry) = self.version(table, number).await?
+                && self.copier.run_on_folder(move |folder| folder.is_published(&entry)).await?
+            {
+                let found =
+                    self.copier.query_table(table, move |store, table| store.seq_of(table, number));
+                seq = seq.max(found.await?.unwrap_or(0));
+            }
+        }
+        Ok(seq)
     }
 
     /// Returns whether the last published version was rolled back into a fork, even if the store already has another
