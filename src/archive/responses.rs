@@ -43,6 +43,9 @@ pub struct DataOrigin {
     pub watermark: WallTime,
     /// The version of each history table that was available; empty if this worker has no tables for the caller.
     pub tables: BTreeMap<String, u64>,
+    /// Reasons why the rows may mislead although each is right, such as a range that predates the recorded universe.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A minute whose candle is not served.
@@ -232,6 +235,28 @@ pub struct FactorRow {
     /// served then.
     #[serde(default)]
     pub revised: bool,
+    /// The requested time, or for the latest factors the time of the response. Absent in responses of workers before 0.5.0.
+    #[serde(default, with = "rfc3339::optional")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, format = DateTime))]
+    pub time: Option<WallTime>,
+    /// Whether the scope followed the pair at `time`; null if its pairs were not recorded then.
+    #[serde(default)]
+    pub in_universe: Option<bool>,
+    /// Whether the row describes the market at `time`, and so is ranked. Other rows follow the current ones.
+    #[serde(default)]
+    pub current: Option<bool>,
+}
+
+impl FactorRow {
+    /// Returns whether the row is ranked. Workers before 0.5.0 rank every row.
+    pub fn is_current(&self) -> bool {
+        self.current != Some(false)
+    }
+
+    /// Returns how long before the row's `time` its last trade was.
+    pub fn last_trade_age(&self) -> Option<Millis> {
+        Some(self.time.unwrap_or(self.as_of).since(self.last_trade?))
+    }
 }
 
 /// The response of `GET /v1/data/factors`.

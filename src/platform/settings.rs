@@ -33,7 +33,8 @@ use crate::telemetry::{self, LogFormat};
 pub use address::{parse_address, parse_endpoint, parse_listen};
 pub use market::{read_listing, read_named_listing, read_symbol_maps};
 pub use units::{
-    parse_duration, parse_past_time, parse_seconds, parse_size, show_duration, show_size,
+    parse_amount, parse_duration, parse_past_time, parse_seconds, parse_size, show_duration,
+    show_size,
 };
 
 mod address;

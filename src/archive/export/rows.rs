@@ -94,6 +94,9 @@ impl ExportRow for FactorRow {
         ("last_trade", |it| OptionalTime(it.last_trade.map(|at| at.0 * 1000))),
         ("origin", |it| Text(it.origin.as_str())),
         ("revised", |it| Boolean(it.revised)),
+        ("time", |it| OptionalTime(it.time.map(|at| at.0 * 1000))),
+        ("in_universe", |it| OptionalBoolean(it.in_universe)),
+        ("current", |it| OptionalBoolean(it.current)),
     ];
 
     fn example() -> Self {

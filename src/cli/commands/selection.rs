@@ -9,7 +9,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::client::{CliClient, query};
-use cryptorun_view::render::text::format_time;
+use cryptorun_view::render::text::{format_time, one_line};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -72,15 +72,23 @@ pub fn time_params<const N: usize>(times: [(&str, Option<WallTime>); N]) -> Stri
 pub fn origin_line(origin: &DataOrigin) -> String {
     let DataOrigin { region, authority, token, position, staleness, proven_to, watermark, .. } =
         origin;
-    let line = format!(
-        "{region} · {authority} · token {token} · position {position} · {staleness} old · complete to {}\n",
-        format_time(proven_to.unwrap_or(*watermark))
-    );
+    let age = match proven_to.unwrap_or(*watermark) {
+        WallTime(0) => "no live data yet".to_owned(),
+        complete_to => format!("{staleness} old · complete to {}", format_time(complete_to)),
+    };
+    let line = format!("{region} · {authority} · token {token} · position {position} · {age}\n");
     match origin.withheld.iter().map(|it| it.time).min() {
         Some(first) => format!(
             "{line}damaged or quarantined candles are withheld, from {} on\n",
             format_time(first)
         ),
         None => line,
+    }
+}
+
+/// Prints a response's warnings on standard error, which keeps them out of JSON and CSV.
+pub fn print_warnings(origin: &DataOrigin, context: &mut Context) {
+    for warning in &origin.warnings {
+        context.screen.print_stderr(format_args!("warning: {}", one_line(warning)));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::widgets::time_of_day;
 use cryptorun_archive::interval::Interval;
-use cryptorun_archive::responses::DataCandle;
+use cryptorun_archive::responses::{DataCandle, FactorRow};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::render::text::{format_price, format_time};
 use maud::{Markup, html};
@@ -72,6 +72,30 @@ pub fn sparkline(name: &str, points: &[(Duration, Option<u64>)], target: u64) ->
         svg.sparkline viewBox="0 0 100 32" preserveAspectRatio="none" role="img" aria-label={ "Trend of " (name) } {
             path.target d=(format!("M0 {:.1}H100", y(target))) {}
             path d=(path) {}
+        }
+    }
+}
+
+/// Draws the closes that `candles` have for the pair of a factor row.
+pub fn price_trend(row: &FactorRow, candles: &[DataCandle], axis: TimeAxis) -> Markup {
+    let own = candles.iter().filter(|it| it.symbol == row.symbol && it.venue == row.venue);
+    let closes: Vec<(u64, f64)> =
+        own.filter_map(|it| axis.index_of(it.time).zip(it.close.parse().ok())).collect();
+    let [(_, first), .., (_, last)] = closes[..] else { return html! {} };
+    let (low, high) =
+        closes.iter().fold((first, first), |(low, high), it| (low.min(it.1), high.max(it.1)));
+    let point = |(index, close): &(u64, f64)| {
+        let height = if high > low { (close - low) / (high - low) } else { 0.5 };
+        format!(
+            "{:.1} {:.1}",
+            1.0 + 98.0 * *index as f64 / (axis.count - 1) as f64,
+            29.0 - 26.0 * height
+        )
+    };
+    let label = format!("{} from {} to {}", row.symbol, format_price(first), format_price(last));
+    html! {
+        svg.sparkline viewBox="0 0 100 32" preserveAspectRatio="none" role="img" aria-label=(label) {
+            path d={ "M" (closes.iter().map(point).collect::<Vec<_>>().join("L")) } {}
         }
     }
 }

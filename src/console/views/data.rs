@@ -10,6 +10,7 @@ use crate::monitor::NodeSnapshot;
 use crate::page::PageAddress;
 use crate::sources::market::{MarketSource, ScopeCopy};
 use cryptorun_archive::interval::Interval;
+use cryptorun_archive::responses::{DataFactors, FactorRow};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{CoverageState, SourceCoverage};
@@ -21,6 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const SYMBOLS_PER_PAGE: usize = 15;
 const HEAT_MAP_INTERVALS: u64 = 24;
 const CHART_INTERVALS: u64 = 60;
+/// The open hour and the 24 before it.
+const TREND_HOURS: u64 = 25;
 
 type Coverage = Reading<Vec<SourceCoverage>>;
 
@@ -84,16 +87,25 @@ async fn summary(
 
 impl Selection<'_> {
     async fn panels(&self, scopes: &[&ScopeId]) -> Markup {
-        let coverage = self.source.coverage(self.snapshot, &self.copy.region).await;
+        let choices = ScanChoices::of(self.page);
+        let (coverage, factors) = tokio::join!(
+            self.source.coverage(self.snapshot, &self.copy.region),
+            self.source.factors(&self.copy, choices.parameters())
+        );
+        let rows = choices.shown(factors.value.as_deref().map_or(&[], |it| &it.rows));
         let sources = coverage.value.as_deref().map_or(&[][..], Vec::as_slice);
         let mut symbols = heat_map::symbols(sources, &self.copy.scope.group);
         let filter = self.page.get("filter").unwrap_or_default().to_uppercase().replace('-', "/");
         symbols.retain(|it| it.name.contains(&filter));
-        let charted = self.page.get("symbol").or(symbols.iter().map(|it| it.name).min());
+        let leader =
+            rows.first().filter(|_| self.page.get("symbol").is_none() && filter.is_empty());
+        let charted = self.page.get("symbol").or(leader.map(|it| it.symbol.as_str()));
+        let charted = charted.or(symbols.iter().map(|it| it.name).min());
+        let venue = self.page.get("venue").or(leader.map(|it| it.venue.as_str()));
         let (scan, heat_map, chart) = tokio::join!(
-            self.scan(),
+            self.scan(&choices, &factors, &rows),
             self.heat_map(scopes, &coverage, &symbols),
-            self.chart(charted)
+            self.chart(charted, venue)
         );
         html! { (scan) (chart) (heat_map) }
     }
@@ -142,7 +154,7 @@ impl Selection<'_> {
         panel("coverage", &format!("Coverage in {}", self.copy.region), body)
     }
 
-    async fn chart(&self, symbol: Option<&str>) -> Markup {
+    async fn chart(&self, symbol: Option<&str>, venue: Option<&str>) -> Markup {
         let Some(symbol) = symbol else {
             return panel("chart", "Candles", html! { p.muted { "No symbol to show." } });
         };
@@ -152,8 +164,7 @@ impl Selection<'_> {
             let rows = candles.rows.iter().filter(|it| axis.index_of(it.time).is_some());
             let venues: BTreeSet<&str> = rows.clone().map(|it| it.venue.as_str()).collect();
             let venues = Vec::from_iter(venues);
-            let Some(venue) =
-                self.page.get("venue").filter(|it| venues.contains(it)).or(venues.first().copied())
+            let Some(venue) = venue.filter(|it| venues.contains(it)).or(venues.first().copied())
             else {
                 return html! { p.muted { "No trades are stored for the last " (axis.count) " intervals." } };
             };
@@ -168,12 +179,24 @@ impl Selection<'_> {
         panel("chart", &format!("{symbol} · {interval} candles"), body)
     }
 
-    async fn scan(&self) -> Markup {
-        let choices = ScanChoices::of(self.page);
-        let factors = self.source.factors(&self.copy, choices.parameters()).await;
+    async fn scan(
+        &self,
+        choices: &ScanChoices<'_>,
+        factors: &Reading<DataFactors>,
+        shown: &[&FactorRow],
+    ) -> Markup {
+        let axis = TimeAxis::ending_at(self.snapshot.status.at.wall, Interval::Hour, TREND_HOURS);
+        let symbols: Vec<&str> = shown.iter().map(|it| it.symbol.as_str()).collect();
+        let candles = match symbols.is_empty() {
+            true => None,
+            false => {
+                self.source.candles(&self.copy, &symbols, axis.interval, axis.count).await.value
+            }
+        };
+        let candles = candles.as_deref().map_or(&[][..], |it| &it.rows);
         let body = html! {
             (choices.form())
-            (render_reading("factors", &factors, |factors| choices.table(&factors.rows)))
+            (render_reading("factors", factors, |factors| choices.table(&factors.rows, candles, axis)))
             (self.command(&choices.arguments()))
         };
         panel("scan", "Scan", body)

@@ -2,10 +2,10 @@
 //!
 //! The worker filters and sorts, so the panel's cost does not grow with the number of pairs.
 
+use super::charts::{self, TimeAxis};
 use super::widgets::{other_parameters, select};
 use crate::page::PageAddress;
-use cryptorun_archive::responses::FactorRow;
-use cryptorun_core::types::time::Millis;
+use cryptorun_archive::responses::{DataCandle, FactorRow};
 use cryptorun_view::args::shell_quote;
 use cryptorun_view::client::query;
 use cryptorun_view::render::text::{NONE, format_amount, format_change, format_price};
@@ -13,7 +13,9 @@ use maud::{Markup, html};
 
 const ROWS_SHOWN: usize = 20;
 const ANY_STATUS: &str = "any";
-const STATUSES: [&str; 6] = [ANY_STATUS, "trading", "halted", "delisted", "unfollowed", "imported"];
+const CURRENT: &str = "current";
+const STATUSES: [&str; 7] =
+    [CURRENT, ANY_STATUS, "trading", "halted", "delisted", "unfollowed", "imported"];
 /// The orders with their names in the API.
 const ORDERS: [(&str, &str); 3] = [("largest move", "abs"), ("highest", "desc"), ("lowest", "asc")];
 
@@ -41,8 +43,7 @@ const COLUMNS: [Column; 12] = [
     ("Spread", "spread_mean_bps", |it| number(it.spread_mean_bps, format_amount)),
     ("Depth ±2 %", "depth_2", depth),
     ("Last trade", "last_trade", |it| {
-        let age = it.last_trade.map(|at| Millis(it.as_of.0.saturating_sub(at.0)));
-        html! { td { @match age { Some(age) => { (age) " ago" }, None => (NONE) } } }
+        html! { td { @match it.last_trade_age() { Some(age) => { (age) " ago" }, None => (NONE) } } }
     }),
 ];
 
@@ -74,8 +75,9 @@ impl<'a> ScanChoices<'a> {
             .filters()
             .map(|(_, option, value)| format!(" {option} {}", shell_quote(value)))
             .collect();
+        let all = if self.page.get("status") == Some(ANY_STATUS) { " --all" } else { "" };
         format!(
-            "scan --sort {} --order {}{filters}",
+            "scan --sort {} --order {}{filters}{all}",
             self.sort.trim_start_matches("return_"),
             self.order.1
         )
@@ -89,16 +91,32 @@ impl<'a> ScanChoices<'a> {
                 @for [label, name, _, example] in FILTERS {
                     label.short { span { (label) } input name=(name) value=[self.page.get(name)] placeholder={ "such as " (example) } maxlength="20"; }
                 }
-                (select("Status", "status", STATUSES, self.page.get("status").unwrap_or(ANY_STATUS)))
+                (select("Status", "status", STATUSES, self.page.get("status").unwrap_or(CURRENT)))
                 (select("First", "order", ORDERS.map(|it| it.0), self.order.0))
                 button { "Filter" }
             }
         }
     }
 
-    pub fn table(&self, rows: &[FactorRow]) -> Markup {
+    /// Returns the rows to show: the current ones, unless the user has asked for a status.
+    pub fn shown<'b>(&self, rows: &'b [FactorRow]) -> Vec<&'b FactorRow> {
+        let shows_all = self.page.get("status").is_some_and(|it| it != CURRENT);
+        rows.iter().filter(|it| shows_all || it.is_current()).collect()
+    }
+
+    /// Draws the table, with each pair's trend from the `candles` on `axis`.
+    pub fn table(&self, all: &[FactorRow], candles: &[DataCandle], axis: TimeAxis) -> Markup {
+        let rows = self.shown(all);
+        let hidden = html! {
+            p.muted #scan-hidden {
+                "Pairs without current data are hidden. "
+                a href={ (self.page.with("status", ANY_STATUS).link()) "#scan" } { "Show them" }
+            }
+        };
+        let has_hidden = rows.len() < all.len();
         if rows.is_empty() {
             return match self.filters().next() {
+                _ if has_hidden => hidden,
                 Some(_) => {
                     html! { p.muted { "No pair passes the filters. A pair also fails one while that factor is unknown." } }
                 }
@@ -111,6 +129,7 @@ impl<'a> ScanChoices<'a> {
                 table.numbers #scan-table {
                     thead { tr {
                         th scope="col" { "Pair" }
+                        th scope="col" { "Trend" }
                         @for (title, field, _) in COLUMNS {
                             th scope="col" aria-sort=[(field == self.sort).then_some(direction)] {
                                 a href={ (self.page.with("sort", field).with("order", "").link()) "#scan" } { (title) }
@@ -121,16 +140,18 @@ impl<'a> ScanChoices<'a> {
                         tr {
                             td {
                                 a href={ (self.page.with("symbol", &it.symbol).with("venue", &it.venue).link()) "#chart" } { (it.symbol) }
-                                " " span.muted { (it.venue) @if !matches!(it.status.as_str(), "" | "trading") { ", " (it.status) } }
+                                " " span.muted { (it.venue) @if !matches!(it.status.as_str(), "" | "trading") { ", " (it.status) } @else if !it.is_current() { ", not current" } }
                                 @if !it.complete { " " span title=(it.reason) { "~" } span.unseen { " not proven complete" } }
                             }
+                            td { (charts::price_trend(it, candles, axis)) }
                             @for (_, _, cell) in COLUMNS { (cell(it)) }
                         }
                     } }
                 }
             }
+            @if has_hidden { (hidden) }
             p.muted {
-                "Choose a title to sort by it. Turnover covers 24 hours, the spread is the mean of 60 seconds in basis "
+                "Choose a title to sort by it. Trend and turnover cover 24 hours, the spread is the mean of 60 seconds in basis "
                 "points, and depth is the thinner side. ≥ marks a book that ends within the band, and ~ input that is "
                 "estimated or not proven complete; point at it for the reason."
             }
@@ -139,7 +160,7 @@ impl<'a> ScanChoices<'a> {
 
     /// Returns the parameter, the option and the value of each filter that is set.
     fn filters(&self) -> impl Iterator<Item = (&'static str, &'static str, &str)> {
-        let status = self.page.get("status").filter(|it| *it != ANY_STATUS);
+        let status = self.page.get("status").filter(|it| ![CURRENT, ANY_STATUS].contains(it));
         let typed = FILTERS
             .into_iter()
             .filter_map(|[_, name, option, _]| Some((name, option, self.page.get(name)?)));

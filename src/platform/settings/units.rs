@@ -1,6 +1,7 @@
 //! Parsing and formatting of durations and sizes with units.
 
 use super::InvalidValue;
+use cryptorun_core::types::amount::Amount;
 use cryptorun_core::types::time::WallTime;
 use std::time::Duration;
 
@@ -9,6 +10,13 @@ const DURATIONS: [(&str, u64); 5] =
 
 const SIZES: [(&str, u64); 5] =
     [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
+
+/// Parses an amount of a currency, such as `250k` or `0.4`.
+pub fn parse_amount(text: &str) -> Result<f64, InvalidValue> {
+    let whole = text.parse::<Amount>().ok().map(|it| it.0 as f64);
+    let amount = whole.or(text.trim().parse().ok()).filter(|it| it.is_finite() && *it >= 0.0);
+    amount.ok_or_else(|| "write an amount like 250000, 250k, 1.5m or 0.4".into())
+}
 
 /// Parses a duration such as `500ms`, `60s`, `1.5 h`, `1h30m`, `10 minutes` or `PT10M`. A year, `1y`, has 365 days.
 pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {

@@ -5,6 +5,7 @@ pub(super) mod factors;
 pub(super) mod live;
 mod parameters;
 pub(super) mod response;
+mod warnings;
 
 use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::ids::IdSet;
@@ -73,7 +74,15 @@ pub(super) async fn candles(
         (None, Some(history)) => api.summary_of_trades(&scopes, history, &assessed, false),
         _ => reader.quality_summary(interval, &assessed),
     };
-    let origin = api.data_origin(&scopes, history.as_ref(), summary);
+    let mut origin = api.data_origin(&scopes, history.as_ref(), summary);
+    if q.since.is_some() {
+        if selection.symbols.is_empty() {
+            origin
+                .warnings
+                .extend(warnings::before_universe(&api.hot, &scopes, &reader, &selection));
+        }
+        origin.warnings.extend(warnings::before_history(&reader, interval, &selection));
+    }
     ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
     let mut chunks = api
         .run_on_read_pool(move || CandleChunks::new(reader, interval, &selection, limit))

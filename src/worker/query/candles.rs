@@ -186,17 +186,22 @@ impl CandleReader {
 
     /// Returns the selected sources of all tiers, each with a time before which it has no candle.
     pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, u64> {
-        let first_time = |source: SourceView<'_>| {
-            let name = source.name();
-            let tables = self.history.as_ref().filter(|it| it.ids.contains_key(&name));
-            let firsts = [
-                source.live.map(|it| it.first_us),
-                tables.and_then(|it| it.first_us),
-                source.timeline.external().and_then(|it| Some(it.extent()?.start)),
-            ];
-            Some((name, firsts.into_iter().flatten().min()?))
-        };
+        let first_time =
+            |it: SourceView<'_>| Some((it.name(), self.first_time(it, Interval::Week)?));
         self.sources(selection).filter_map(first_time).collect()
+    }
+
+    /// Returns a time before which a source has no candle of `interval`.
+    pub fn first_time(&self, source: SourceView<'_>, interval: Interval) -> Option<u64> {
+        let tables = self.history.as_ref().filter(|it| it.ids.contains_key(&source.name()));
+        let external =
+            source.timeline.external().and_then(|it| it.minutes(None, interval)?.first());
+        let firsts = [
+            source.live.map(|it| it.first_us),
+            tables.and_then(|it| it.first_us),
+            external.map(|minute| minute * MINUTE_US),
+        ];
+        firsts.into_iter().flatten().min()
     }
 
     /// Returns the last one-minute candle in `times` straight from the warm tier, or `None` if the tables may have a

@@ -2,23 +2,26 @@
 
 pub mod breaks;
 mod inputs;
+mod membership;
 pub mod past;
+
+pub use membership::Memberships;
 
 use super::QueryError;
 use super::candles::{CandleReader, SourceView, selection_of};
 use crate::ingest::ids::IdSet;
 use crate::tiers::quality::ExternalCover;
+use crate::tiers::sources::SourceSet;
 use cryptorun_archive::break_decisions::BreakDecision;
-use cryptorun_archive::breaks::{BreakCause, Interruption};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::tables::liquidity::Liquidity;
-use cryptorun_core::model::universe::{UniverseExit, UniverseSpan};
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
 use inputs::{FactorRequest, PRICE_LOOKBACK_US};
+use membership::Standing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,14 +29,11 @@ use std::sync::Arc;
 /// the longest batch interval and a margin.
 const AS_OF_AGE_MAX: Millis = Millis::secs(150);
 
-/// How long after a delisting the holder may record it.
-const DELISTING_DELAY: Millis = Millis::mins(1);
-
 pub const TRADING: &str = "trading";
 const HALTED: &str = "halted";
 const UNFOLLOWED: &str = "unfollowed";
-pub const DELISTED: &str = "delisted";
-pub const IMPORTED: &str = "imported";
+const DELISTED: &str = "delisted";
+const IMPORTED: &str = "imported";
 /// The values of a row's `status`.
 pub const STATUSES: [&str; 5] = [TRADING, HALTED, DELISTED, UNFOLLOWED, IMPORTED];
 
@@ -65,37 +65,44 @@ struct StoredHistory {
     break_decisions: Vec<(BreakDecision, String)>,
 }
 
-/// The spans in which pairs were members of a scope's rule, by venue and symbol.
-pub struct Memberships<'a>(BTreeMap<(&'a str, &'a Symbol), Vec<&'a UniverseSpan>>);
-
 impl Factors {
     /// Returns whether the source's trades are still being recorded and the venue has not halted trading in the pair.
     pub fn is_trading(&self) -> bool {
         self.row.status == TRADING
     }
 
-    /// Returns the row as of `now`. Factors older than [`AS_OF_AGE_MAX`] are marked incomplete.
+    /// Returns the row as of `now`. Factors older than [`AS_OF_AGE_MAX`] are neither complete nor current.
     pub fn row_at(&self, now: WallTime) -> FactorRow {
-        let mut row = FactorRow { staleness: now.since(self.proven_to), ..self.row.clone() };
+        let mut row =
+            FactorRow { staleness: now.since(self.proven_to), time: Some(now), ..self.row.clone() };
         if now.since(row.as_of) > AS_OF_AGE_MAX {
             let reason = format!("{}: as_of", UnprovenReason::Overdue.as_str());
             row.reason =
                 if row.reason.is_empty() { reason } else { format!("{reason}; {}", row.reason) };
+            row.current = Some(false);
             (row.complete, row.quality) = (false, row.quality.max(Some(Quality::Unknown)));
         }
         row
     }
 
-    fn new(row: FactorRow, source: SourceView<'_>, status: &str, proven_to: WallTime) -> Self {
-        let complete = row.complete && status == TRADING;
-        let row = FactorRow { complete, status: status.to_owned(), ..row };
+    /// Adds a source's standing to its factors. `is_traded` says whether they follow its market.
+    fn new(
+        row: FactorRow,
+        source: SourceView<'_>,
+        Standing { status, in_universe }: Standing,
+        is_traded: bool,
+        proven_to: WallTime,
+    ) -> Self {
+        let (complete, current) =
+            (row.complete && is_traded, Some(is_traded && in_universe != Some(false)));
+        let row = FactorRow { complete, status: status.to_owned(), in_universe, current, ..row };
         Self { row, symbol: source.symbol.clone(), proven_to }
     }
 }
 
 /// Returns the latest factors by venue and symbol, for a scope without a rule.
 pub fn compute_latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
-    LatestFactors::default().compute(reader, &Memberships::new(&[]))
+    LatestFactors::default().compute(reader, &Memberships::new(&SourceSet::default()))
 }
 
 impl LatestFactors {
@@ -135,12 +142,13 @@ impl LatestFactors {
         rows.sort_by_key(|(source, _)| (source.venue, source.symbol));
         let now = WallTime(reader.now_us() / 1000);
         let with_status = |(source, row): (SourceView<'_>, FactorRow)| {
-            let status = members.status_at(source, now, u64::MAX);
+            let standing = members.standing_at(source, now, u64::MAX);
+            let is_traded = standing.status == TRADING;
             let mut proven_to = source.timeline.proven_to().unwrap_or(row.as_of);
-            if status == TRADING {
+            if is_traded {
                 proven_to = proven_to.min(row.as_of + Millis::mins(1));
             }
-            Factors::new(row, source, status, proven_to)
+            Factors::new(row, source, standing, is_traded, proven_to)
         };
         Ok(rows.into_iter().map(with_status).collect())
     }
@@ -159,60 +167,6 @@ impl StoredHistory {
                 .map(|it| it?.get(&name).cloned()),
             external: history.and_then(|it| it.external.get(&name).cloned()),
             break_decisions: breaks::decisions_of(reader, source).to_vec(),
-        }
-    }
-}
-
-impl<'a> Memberships<'a> {
-    pub fn new(spans: &'a [UniverseSpan]) -> Self {
-        let mut by_source = BTreeMap::<_, Vec<_>>::new();
-        spans
-            .iter()
-            .for_each(|it| by_source.entry((it.venue.as_str(), &it.symbol)).or_default().push(it));
-        Self(by_source)
-    }
-
-    /// Returns the times from each of a source's delistings until its return.
-    fn delistings(&self, source: SourceView<'_>) -> Vec<Interruption> {
-        let spans = self.0.get(&(source.venue, source.symbol)).map_or(&[][..], Vec::as_slice);
-        let delisting = |span: &&UniverseSpan| {
-            let until = span.until.filter(|_| span.ended_by == Some(UniverseExit::Delisted))?;
-            let returned = spans.iter().map(|it| it.since).filter(|it| *it >= until).min();
-            let end_us = returned.map_or(u64::MAX, |it| it.0 * 1000 + 1);
-            Some(Interruption {
-                cause: BreakCause::Delisting,
-                times_us: (until - DELISTING_DELAY).0 * 1000..end_us,
-            })
-        };
-        spans.iter().filter_map(delisting).collect()
-    }
-
-    /// Returns a source's status at `time`. `data_us` is the end of the data in question, or `u64::MAX` for the latest.
-    fn status_at(&self, source: SourceView<'_>, time: WallTime, data_us: u64) -> &'static str {
-        let spans = self.0.get(&(source.venue, source.symbol)).map_or(&[][..], Vec::as_slice);
-        let last = spans.iter().filter(|it| it.since <= time).max_by_key(|it| it.since);
-        let (timeline, is_latest) = (source.timeline, data_us == u64::MAX);
-        let is_recorded = match is_latest {
-            true => timeline.proof.is_some(),
-            false => {
-                let reason = timeline.unproven_reason(data_us.saturating_sub(1)..data_us, false);
-                data_us >= timeline.live_from_us() && reason != Some(UnprovenReason::NotRecorded)
-                    || reason == Some(UnprovenReason::Expired)
-            }
-        };
-        match last {
-            Some(span) if !span.contains(time) && span.ended_by == Some(UniverseExit::Delisted) => {
-                DELISTED
-            }
-            _ if is_latest && timeline.proof.is_some_and(|it| it.is_halted) => HALTED,
-            Some(span) if span.contains(time) && (!is_latest || source.live.is_some()) => TRADING,
-            _ if is_recorded => TRADING,
-            Some(_) => UNFOLLOWED,
-            None if source.live.is_some() && data_us > timeline.live_from_us() => UNFOLLOWED,
-            None if is_latest && source.live.is_some() && timeline.external().is_none() => {
-                UNFOLLOWED
-            }
-            None => IMPORTED,
         }
     }
 }

@@ -173,6 +173,7 @@ impl WorkerState {
             reason: verdict.reason().to_owned(),
             withheld,
             watermark: provenance.watermark,
+            warnings: Vec::new(),
             tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),
         }
     }

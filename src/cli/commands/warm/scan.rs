@@ -4,7 +4,7 @@ mod columns;
 mod table;
 
 use super::{explain_older_worker, fetch_rows, find_worker, incomplete_response};
-use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, time_params};
+use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, print_warnings, time_params};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use columns::Column;
@@ -12,9 +12,9 @@ use cryptorun_archive::fetch::{FetchKind, FetchState, FetchStatus};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataFactors;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::amount::Amount;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::settings::parse_amount;
 use cryptorun_view::args::{Format, parse_span, parse_time_or_age};
 use cryptorun_view::client::query;
 use cryptorun_view::render::text::one_line;
@@ -32,20 +32,23 @@ pub struct Scan {
     #[command(flatten)]
     sources: SourceArgs,
     /// Only pairs with this turnover in 24 hours, in the quote currency, such as 250k
-    #[arg(long, value_name = "AMOUNT")]
-    min_turnover: Option<Amount>,
+    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
+    min_turnover: Option<f64>,
     /// Only pairs whose mean spread over 60 seconds is at most this, in basis points or such as 0.2%
     #[arg(long, value_name = "BPS", value_parser = parse_basis_points)]
     max_spread: Option<f64>,
     /// Only pairs with this depth on each side within 2 % of the price, in the quote currency
-    #[arg(long, value_name = "AMOUNT")]
-    min_depth: Option<Amount>,
+    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
+    min_depth: Option<f64>,
     /// Only pairs with a trade within this span, such as 15m
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     traded_within: Option<Duration>,
     /// Only pairs with one of these statuses
     #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = STATUSES)]
     status: Vec<String>,
+    /// Also show the rows that are not current, below the ranked ones; JSON and CSV always have them
+    #[arg(long)]
+    all: bool,
     /// Factor to rank by: 1h, 4h, 12h, 24h, 7d, price, rsi, atr, vwap, rvol, turnover, spread, depth, depth_1, depth_0_5, last_trade, or a numeric field of -o json
     #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = columns::parse_sort)]
     sort: String,
@@ -82,6 +85,11 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
     let path = format!("/v1/data/factors?{group}{}", args.query());
     // A series for a backtest need not fit in memory.
     if args.since.is_some() && context.format == Format::Csv {
+        // CSV has no place for warnings. They depend on the start alone, so an empty range has them too.
+        let empty = Scan { until: args.since, ..args.clone() };
+        let header =
+            worker.get::<DataFactors>(&format!("/v1/data/factors?{group}{}", empty.query())).await;
+        header.iter().for_each(|it| print_warnings(&it.origin, context));
         let mut parts =
             worker.download(&format!("{path}&format=csv")).await.map_err(explain_older_worker)?;
         while let Some(part) = parts.try_next().await.map_err(incomplete_response)? {
@@ -89,7 +97,11 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
         }
         return Ok(Exit::Done);
     }
-    let factors: DataFactors = fetch_rows(&worker, &path, "use -o csv, which has no limit").await?;
+    let mut factors: DataFactors =
+        fetch_rows(&worker, &path, "use -o csv, which has no limit").await?;
+    print_warnings(&factors.origin, context);
+    let hides_rows = context.format == Format::Table && args.shows_only_current();
+    let has_hidden = factors.rows.extract_if(.., |it| hides_rows && !it.is_current()).count() > 0;
     let lacks_history =
         factors.rows.is_empty() || factors.rows.iter().any(|it| it.return_7d.is_none());
     let progress = match lacks_history && context.format == Format::Table {
@@ -100,14 +112,20 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
     };
     context.show(&factors, |factors, screen| {
         let body = match factors.rows.is_empty() {
+            true if has_hidden => {
+                "no pair has current data; check the venues with: cryptorun hot feeds\n".to_owned()
+            }
             true => args.explain_no_rows(progress.is_some()).to_owned(),
             false => table::draw(&factors.rows, &args.layout(), &screen.terminal),
         };
         let is_cut = args.limit.is_none()
             && args.since.is_none()
             && factors.rows.len() == DEFAULT_LIMIT as usize;
-        let more =
-            if is_cut { "these are the first 20 pairs; for more, raise --limit\n" } else { "" };
+        let more = match (is_cut, has_hidden) {
+            (true, _) => "these are the first 20 pairs; for more, raise --limit\n",
+            (_, true) => "pairs without current data are hidden; to see them, add --all\n",
+            _ => "",
+        };
         let price_break = UnprovenReason::PriceBreak.as_str();
         let breaks = match factors.rows.iter().any(|it| it.reason.contains(price_break)) {
             true => {
@@ -152,9 +170,9 @@ impl Scan {
     fn filters(&self) -> [(&'static str, Option<String>, &'static str); 5] {
         let statuses = (!self.status.is_empty()).then(|| self.status.join(",").to_lowercase());
         [
-            ("min_turnover", self.min_turnover.map(|it| it.0.to_string()), "turnover_24h"),
+            ("min_turnover", self.min_turnover.map(|it| it.to_string()), "turnover_24h"),
             ("max_spread_bps", self.max_spread.map(|it| it.to_string()), "spread_mean_bps"),
-            ("min_depth", self.min_depth.map(|it| it.0.to_string()), "depth_2"),
+            ("min_depth", self.min_depth.map(|it| it.to_string()), "depth_2"),
             (
                 "traded_within",
                 self.traded_within.map(|it| format!("{}ms", it.as_millis())),
@@ -162,6 +180,14 @@ impl Scan {
             ),
             ("status", statuses, "status"),
         ]
+    }
+
+    /// Returns whether this is a scan of the present market that asks for no particular pair or status.
+    fn shows_only_current(&self) -> bool {
+        !self.all
+            && self.status.is_empty()
+            && self.sources.symbols.is_empty()
+            && self.since.or(self.as_of).is_none()
     }
 
     fn layout(&self) -> table::Layout {

@@ -33,7 +33,7 @@ pub(in crate::api) async fn breaks(
     let selection = selection.during(since.0.saturating_mul(1000)..u64::MAX);
     let (reader, history) = api.candle_reader(&scopes, &selection, None).await?;
     super::ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
-    let spans = scopes.main.sources.spans();
-    let list = move || BreakFinder::new(&reader, &Memberships::new(&spans)).list(&selection);
+    let sources = scopes.main.sources.snapshot();
+    let list = move || BreakFinder::new(&reader, &Memberships::new(&sources)).list(&selection);
     Ok(Json(api.run_on_read_pool(list).await?))
 }

@@ -9,8 +9,8 @@ use super::response::{export_options, respond_at_once};
 use super::{
     ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, ensure_stored, parameters, problem,
 };
+use crate::query::factors::TRADING;
 use crate::query::factors::past::PastFactors;
-use crate::query::factors::{DELISTED, IMPORTED};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use cryptorun_archive::export::{ExportFormat, ExportOptions, Numbers};
@@ -119,10 +119,10 @@ impl WorkerApi {
         let rows = filter.apply(selected().map(|it| it.row_at(now)), now);
         let mut summary = snapshot.quality_summary(&selection);
         let oldest = selected().filter(|it| it.is_trading()).map(|it| it.proven_to).min();
-        // Only imported pairs are selected if no source has a proof.
-        let imported =
-            selected().filter(|it| it.row.status == IMPORTED).map(|it| it.proven_to).min();
-        summary.proven_to = summary.proven_to.into_iter().chain(oldest).min().or(imported);
+        // Without a current row, the others lead the response, so its age must cover them.
+        let leading = if rows.iter().any(FactorRow::is_current) { &[] } else { &rows[..] };
+        let leading = leading.iter().map(|it| now - it.staleness);
+        summary.proven_to = summary.proven_to.into_iter().chain(oldest).chain(leading).min();
         let origin = DataOrigin {
             position: snapshot.origin.position,
             tables: snapshot.origin.tables.clone(),
@@ -156,13 +156,17 @@ impl WorkerApi {
         }
         let summary =
             reader.quality_summary(every.unwrap_or(Interval::Day).max(Interval::Hour), &selection);
+        let survivors = warnings::before_universe(&self.hot, &scopes, &reader, &selection);
+        let short = every
+            .and_then(|it| warnings::before_history(&reader, it.max(Interval::Hour), &selection));
         let origin = DataOrigin {
             position: reader.position,
+            warnings: survivors.into_iter().chain(short).collect(),
             ..self.data_origin(&scopes, history.as_ref(), summary)
         };
-        let (hot, spans) = (Arc::clone(&self.hot), scopes.main.sources.spans());
+        let (hot, sources) = (Arc::clone(&self.hot), scopes.main.sources.snapshot());
         let mut past = self
-            .run_on_read_pool(move || PastFactors::new(reader, hot, spans, &selection, every))
+            .run_on_read_pool(move || PastFactors::new(reader, hot, sources, &selection, every))
             .await?;
         let next = move || {
             let rows_at =
@@ -191,14 +195,14 @@ impl WorkerApi {
     }
 }
 
-/// Builds a response whose quality is that of its worst row. Pairs whose data has ended count only if there are no
-/// others.
+/// Builds a response whose quality is that of its worst row. Pairs that are neither ranked nor trading count only if
+/// there are no others.
 fn respond_with_rows(
     options: ExportOptions,
     origin: DataOrigin,
     rows: &[FactorRow],
 ) -> ApiResult<Response> {
-    let worst = rows.iter().max_by_key(|it| (!has_ended(it), it.quality));
+    let worst = rows.iter().max_by_key(|it| (it.is_current() || it.status == TRADING, it.quality));
     let unproven = worst.filter(|it| it.quality > Some(Quality::Proven));
     let origin = DataOrigin {
         quality: worst.map_or(Some(Quality::Unknown), |it| it.quality),
@@ -206,9 +210,4 @@ fn respond_with_rows(
         ..origin
     };
     respond_at_once(options, &origin, rows)
-}
-
-/// Returns whether the row is the last one of a pair that is no longer traded or was only imported.
-fn has_ended(row: &FactorRow) -> bool {
-    row.status == DELISTED || row.status == IMPORTED && row.staleness.0 > 0
 }

@@ -130,6 +130,7 @@ fn with_origin(response: Response, origin: &DataOrigin) -> Response {
         ("x-cryptorun-withheld", origin.withheld.len().to_string()),
         ("x-cryptorun-watermark", origin.watermark.to_string()),
         ("x-cryptorun-tables", tables.join(",")),
+        ("x-cryptorun-warnings", origin.warnings.join(" | ")),
     ];
     with_headers(response, headers)
 }

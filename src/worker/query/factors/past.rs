@@ -2,17 +2,17 @@
 //! after their time.
 
 use super::inputs::{self, FactorRequest, WINDOW_US};
-use super::{AS_OF_AGE_MAX, Factors, IMPORTED, Memberships, add_liquidity};
+use super::{Factors, IMPORTED, Memberships, TRADING, add_liquidity};
 use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::candles::{CandleReader, SourceView};
 use crate::tiers::hot::HotTier;
+use crate::tiers::sources::SourceSet;
 use crate::tiers::warm::store::late_changes::{LateChange, RecordTimes};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::tables::candles::CandleOrigin;
-use cryptorun_core::model::universe::UniverseSpan;
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub type RowsAt = (WallTime, Vec<FactorRow>);
 pub struct PastFactors {
     reader: CandleReader,
     hot: Arc<HotTier>,
-    spans: Arc<Vec<UniverseSpan>>,
+    members: Arc<SourceSet>,
     /// The sources, and the times that remain.
     selection: Selection,
     every: Interval,
@@ -53,7 +53,7 @@ impl PastFactors {
     pub fn new(
         reader: CandleReader,
         hot: Arc<HotTier>,
-        spans: Arc<Vec<UniverseSpan>>,
+        members: Arc<SourceSet>,
         selection: &Selection,
         every: Option<Interval>,
     ) -> Result<Self, QueryError> {
@@ -69,7 +69,7 @@ impl PastFactors {
         Ok(Self {
             reader,
             hot,
-            spans,
+            members,
             selection,
             every: every.unwrap_or(Interval::Minute),
             tolerance_us,
@@ -99,7 +99,7 @@ impl PastFactors {
         let stored = self.reader.history.as_ref().map(|it| it.liquidity(&sampled)).transpose()?;
         let stored: BTreeMap<_, _> =
             stored.iter().flatten().map(|(name, it)| ((name.as_str(), it.at_us), it)).collect();
-        let members = Memberships::new(&self.spans);
+        let members = Memberships::new(&self.members);
         let mut chunk: Vec<_> = times.iter().map(|it| (WallTime(it / 1000), Vec::new())).collect();
         let rows = inputs::compute(&self.reader, &members, &requests)?;
         for ((FactorRequest { source, as_of_us }, index), row) in
@@ -107,7 +107,7 @@ impl PastFactors {
         {
             let (time, rows) = &mut chunk[index];
             let Some(mut row) = row.filter(is_recorded) else { continue };
-            let (name, status) = (source.name(), members.status_at(source, *time, as_of_us));
+            let (name, standing) = (source.name(), members.standing_at(source, *time, as_of_us));
             let recent = source.live.and_then(|it| self.hot.liquidity.at(&it.source, as_of_us));
             if let Some(sample) =
                 recent.as_ref().or(stored.get(&(name.as_str(), as_of_us)).copied())
@@ -116,10 +116,8 @@ impl PastFactors {
             }
             row.revised = self.revisions.affect(&self.reader, source, &name, &row);
             // Imported history has no feed that could have been late.
-            let (as_of, is_complete) = (row.as_of, row.complete);
-            let mut row = Factors::new(row, source, status, as_of).row_at(*time);
-            row.complete |= is_complete && status == IMPORTED && time.since(as_of) <= AS_OF_AGE_MAX;
-            rows.push(row);
+            let (as_of, is_traded) = (row.as_of, [TRADING, IMPORTED].contains(&standing.status));
+            rows.push(Factors::new(row, source, standing, is_traded, as_of).row_at(*time));
         }
         Ok(Some(chunk))
     }

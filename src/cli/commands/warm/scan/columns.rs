@@ -2,7 +2,6 @@
 
 use crate::Failure;
 use cryptorun_archive::responses::FactorRow;
-use cryptorun_core::types::time::Millis;
 use cryptorun_view::render::text::{format_amount, format_change, format_price};
 
 /// Precedes a depth that is a lower bound, because the book did not reach the edge of its band.
@@ -53,9 +52,7 @@ pub static COLUMNS: [Column; 17] = [
         depth(it.bid_depth_1, it.ask_depth_1, it.depth_complete_1)
     }),
     column("depth", "depth_2", 8, |it| depth(it.bid_depth_2, it.ask_depth_2, it.depth_complete_2)),
-    column("last_trade", "last_trade", 0, |it| {
-        it.last_trade.map(|at| format!("{} ago", Millis(it.as_of.0.saturating_sub(at.0))))
-    }),
+    column("last_trade", "last_trade", 0, |it| it.last_trade_age().map(|age| format!("{age} ago"))),
 ];
 
 impl Column {

@@ -50,6 +50,10 @@ pub fn draw(rows: &[FactorRow], layout: &Layout, terminal: &TerminalInfo) -> Str
         let is_optional = layout.chosen.is_none() && !is_required(column);
         columns.push(Cells { optional: is_optional.then_some(column), ..cells });
     }
+    if rows.iter().any(|it| !it.is_current()) {
+        let age = |it: &FactorRow| it.time.unwrap_or(it.as_of).since(it.as_of).to_string().into();
+        columns.push(Cells::new("age", rows, age));
+    }
     columns.push(Cells::new("input", rows, input_cell));
     let hidden = hide_until_it_fits(&mut columns, terminal.width.unwrap_or(usize::MAX));
 
@@ -95,6 +99,9 @@ fn input_cell(row: &FactorRow) -> Cell {
         .filter_map(|part| part.split(':').next())
         .filter(|it| !it.is_empty());
     let (state, tone) = match (row.status.as_str(), reasons.clone().find(|it| *it != ESTIMATED)) {
+        ("trading" | "imported", _) if row.in_universe == Some(false) && row.complete => {
+            ("not in universe", Tone::Warn)
+        }
         _ if row.complete => ("complete", Tone::Plain),
         ("" | "trading", Some(reason)) => (reason, Tone::Warn),
         // Estimates are normal in a cluster's first week.

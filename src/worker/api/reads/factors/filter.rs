@@ -1,12 +1,11 @@
 //! Filters, sorts and limits the factor rows of one time.
 
-use super::{ApiResult, FactorsQuery, has_ended, parameters, problem};
+use super::{ApiResult, FactorsQuery, parameters, problem};
 use crate::query::factors::STATUSES;
 use cryptorun_archive::export::{ExportCell, ExportRow};
 use cryptorun_archive::responses::FactorRow;
-use cryptorun_core::types::amount::Amount;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_platform::settings::parse_duration;
+use cryptorun_platform::settings::{parse_amount, parse_duration};
 use serde::Deserialize;
 
 type Cell = fn(&FactorRow) -> ExportCell<'_>;
@@ -46,8 +45,7 @@ impl RowFilter {
             problem(400, "malformed_query", format!("{name}: {why}"))
         };
         let amount = |name, text: &Option<String>| {
-            let amount = text.as_deref().map(str::parse::<Amount>).transpose();
-            amount.map(|it| it.map(|it| it.0 as f64)).map_err(|error| invalid(name, &error))
+            text.as_deref().map(parse_amount).transpose().map_err(|error| invalid(name, &error))
         };
         let status = |name: &str| {
             let known = STATUSES.into_iter().find(|it| it.eq_ignore_ascii_case(name));
@@ -74,7 +72,7 @@ impl RowFilter {
         })
     }
 
-    /// Returns the rows to serve for the time `now`. Pairs whose data has ended come last.
+    /// Returns the rows to serve for the time `now`. Rows that are not current come last.
     pub fn apply(&self, rows: impl Iterator<Item = FactorRow>, now: WallTime) -> Vec<FactorRow> {
         let rank = |row: &FactorRow| match self.sort.map(|(key, order)| (key(row), order)) {
             Some((ExportCell::Float(Some(value)), Order::Asc)) => value,
@@ -85,7 +83,7 @@ impl RowFilter {
         let mut rows: Vec<_> = rows.filter(|it| self.passes(it, now)).map(Some).collect();
         // Rows are large, so only their indexes are sorted.
         let mut order: Vec<_> =
-            rows.iter().flatten().map(|it| (has_ended(it), rank(it))).zip(0..).collect();
+            rows.iter().flatten().map(|it| (!it.is_current(), rank(it))).zip(0..).collect();
         order.sort_by(|(a, _), (b, _)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         order
             .into_iter()

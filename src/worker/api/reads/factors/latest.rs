@@ -149,7 +149,7 @@ impl WorkerApi {
                 scopes.fork_watermark(),
                 authority,
                 tables,
-                scopes.main.sources.spans(),
+                scopes.main.sources.snapshot(),
             )
         };
         let is_idle = |tasks: &BTreeMap<TaskKey, FactorTask>| {
@@ -203,9 +203,9 @@ impl WorkerApi {
             position: reader.position,
             ..self.data_origin(scopes, history.as_ref(), QualitySummary::default())
         };
-        let (hot, spans) = (Arc::clone(&self.hot), scopes.main.sources.spans());
+        let (hot, sources) = (Arc::clone(&self.hot), scopes.main.sources.snapshot());
         let compute = move || {
-            let mut rows = lock(&latest).compute(&reader, &Memberships::new(&spans))?;
+            let mut rows = lock(&latest).compute(&reader, &Memberships::new(&sources))?;
             for Factors { row, symbol, .. } in &mut rows {
                 let source =
                     row.venue.parse().ok().map(|venue| Source { venue, symbol: symbol.clone() });

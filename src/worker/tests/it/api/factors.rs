@@ -21,7 +21,7 @@ async fn row_as_of(lab: &TestWorkers, time: WallTime) -> FactorRow {
 
 /// Returns a row without the fields that depend on when it was read.
 fn timeless(row: &FactorRow) -> FactorRow {
-    FactorRow { staleness: Millis::ZERO, ..row.clone() }
+    FactorRow { staleness: Millis::ZERO, time: None, ..row.clone() }
 }
 
 fn assert_close(served: Option<f64>, expected: f64) {

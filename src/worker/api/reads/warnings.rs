@@ -1,0 +1,52 @@
+//! Warns when a requested range reaches further back than the records do.
+
+use crate::query::candles::{CandleReader, SourceView};
+use crate::query::factors::Memberships;
+use crate::query::reads::ReadableScopes;
+use crate::tiers::hot::HotTier;
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::time::WallTime;
+
+/// A venue's oldest candles vanish while they are fetched, so a history may lack this many without a warning.
+const MISSING_INTERVALS_MAX: u64 = 2;
+
+/// Warns of survivorship bias if the range begins before the scope's pairs were recorded.
+pub(super) fn before_universe(
+    hot: &HotTier,
+    scopes: &ReadableScopes,
+    reader: &CandleReader,
+    selection: &Selection,
+) -> Option<String> {
+    let sources = scopes.main.sources.snapshot();
+    let members = Memberships::new(&sources);
+    let of_rule = reader.sources(selection).filter_map(|it| members.recorded_since(it.venue)).max();
+    // A list of names is known from its first live trade on.
+    let first_trades = sources.current.iter().filter_map(|it| hot.ledger().first_time_us(it));
+    let since =
+        of_rule.unwrap_or_else(|| WallTime(first_trades.min().unwrap_or(reader.now_us()) / 1000));
+    (selection.times.start / 1000 < since.0).then(|| {
+        format!(
+            "the universe is recorded only from {since} on; earlier rows are of pairs that were chosen later, so \
+             a backtest on them has survivorship bias"
+        )
+    })
+}
+
+/// Warns if none of the selected sources has candles of `interval` at the start of the range.
+pub(super) fn before_history(
+    reader: &CandleReader,
+    interval: Interval,
+    selection: &Selection,
+) -> Option<String> {
+    let first_time = |source: SourceView<'_>| reader.first_time(source, interval);
+    let first_us = reader.sources(selection).filter_map(first_time).min()?;
+    let missing_us = first_us.saturating_sub(selection.times.start);
+    (missing_us > MISSING_INTERVALS_MAX * interval.micros()).then(|| {
+        let [first, since] = [first_us, selection.times.start].map(|it| WallTime(it / 1000));
+        format!(
+            "the stored {interval} candles begin at {first}; for earlier ones, run: \
+             cryptorun cold fetch --since {since} --interval {interval}"
+        )
+    })
+}
