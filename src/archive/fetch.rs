@@ -83,6 +83,10 @@ pub struct FetchStatus {
     /// Why the fetch is delayed or stopped.
     pub problem: Option<String>,
     pub omissions: Vec<Omission>,
+    /// For the look-back, the number of missed trades that the feeds have yet to fetch. Its candles stand in for them, so
+    /// they do not keep it from being `done`.
+    #[serde(default)]
+    pub trades_left: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -71,12 +71,14 @@ pub enum Priority {
     Scan,
     /// The other candles of a scope's look-back.
     LookBack,
+    /// The trades of a gap that takes many requests. Until they arrive, the look-back's candles serve readers.
+    LongGap,
     /// History that a user has requested.
     Bulk,
 }
 
 impl Priority {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Listing,
         Self::GapRepair,
         Self::Book,
@@ -85,6 +87,7 @@ impl Priority {
         Self::Refresh,
         Self::Scan,
         Self::LookBack,
+        Self::LongGap,
         Self::Bulk,
     ];
 
@@ -350,8 +353,9 @@ impl RestClient {
         weight: u32,
     ) -> Result<(), RestError> {
         let own = &self.priority_queues[priority as usize];
-        // History waits longer for a pair, so that a live request for the same pair is in its queue by then.
-        let deference = self.limits.interval_per_weight_unit * u32::from(priority.is_history());
+        // History waits longer for a pair, so that a more urgent request for the same pair is in its queue by then.
+        let steps = u32::from(priority.is_history()) + u32::from(priority > Priority::LookBack);
+        let deference = self.limits.interval_per_weight_unit * steps;
         let mut head = None;
         loop {
             self.check_pause()?;

@@ -19,6 +19,10 @@ use serde::{Deserialize, Serialize};
 
 /// The most trades that are fetched for the time in which a pair was not followed: ten pages at most venues.
 pub const ABSENT_TRADES_REPAIRED_MAX: u64 = 10_000;
+/// A gap up to this long is repaired about as fast as its candles could be fetched. For a longer one, candles come first.
+pub const SHORT_GAP_MAX_US: u64 = 5 * 60_000_000;
+/// A resume point keeps whole gaps once it has this many ranges.
+const RESUMED_RANGES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TradeSequence {
@@ -61,6 +65,29 @@ pub enum SeriesAssignment {
 pub struct ResumePoint {
     pub last: TradeIdAndTime,
     pub missing: Vec<MissingIds>,
+}
+
+impl ResumePoint {
+    /// Records a stored trade, so that a feed that resumes here does not fetch it again.
+    pub fn add_trade(&mut self, trade: TradeIdAndTime) {
+        if trade.id > self.last.id {
+            self.last = trade;
+        } else if let Some(at) = self.missing.iter().position(|it| it.ids.contains(trade.id)) {
+            let MissingIds { ids: IdRange { first, last }, since_us } = self.missing[at];
+            let part =
+                |first, last, since_us| MissingIds { ids: IdRange { first, last }, since_us };
+            let before = (first < trade.id).then(|| part(first, trade.id - 1, since_us));
+            let after = (trade.id < last).then(|| part(trade.id + 1, last, trade.at_us));
+            if before.and(after).is_none() || self.missing.len() < RESUMED_RANGES_MAX {
+                self.missing.splice(at..=at, before.into_iter().chain(after));
+            }
+        }
+    }
+
+    /// Forgets the remaining parts of a gap.
+    pub fn remove_gap(&mut self, gap: IdRange) {
+        self.missing.retain(|it| !(gap.contains(it.ids.first) && gap.contains(it.ids.last)));
+    }
 }
 
 /// The resume point of each symbol of one venue.

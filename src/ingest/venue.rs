@@ -161,6 +161,14 @@ pub enum Paging {
 }
 
 impl Paging {
+    /// Returns the number of trades in a full page.
+    pub fn page_size(self) -> u64 {
+        match self {
+            Self::ByTime => 1_000,
+            Self::Forwards(size) | Self::Backwards(size) => size,
+        }
+    }
+
     /// Returns the range of `missing` ids to request next: the lowest range when paging forwards or by time, and the
     /// highest when paging backwards. One page can then show the trades on both sides of the range.
     pub fn next_range(self, missing: &IdSet) -> Option<IdRange> {

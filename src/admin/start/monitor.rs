@@ -62,7 +62,8 @@ pub async fn watch(
             monitor.renew_certificates();
             monitor.check_status().await;
         }
-        if !monitor.progress.is_finished() {
+        // A sleep of the host leaves new work.
+        if !monitor.progress.is_finished() || tick.is_multiple_of(TICKS_PER_CHECK) {
             monitor.poll_lookback().await;
         }
         tick += 1;

@@ -6,13 +6,13 @@ use crate::ids::IdSet;
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::IdRange;
 use crate::rest::Priority;
-use crate::sequence::{ABSENT_TRADES_REPAIRED_MAX, SeriesAssignment};
+use crate::sequence::{ABSENT_TRADES_REPAIRED_MAX, SHORT_GAP_MAX_US, SeriesAssignment};
 use crate::venue::{TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-/// How long an open trade gap holds back the watermark. After that it is still reported and repaired, but no longer
+/// How long a short trade gap holds back the watermark. After that it is still reported and repaired, but no longer
 /// keeps candles from closing.
 const GAP_BLOCKS_WATERMARK_FOR: Duration = Duration::from_secs(60);
 
@@ -41,6 +41,8 @@ pub(super) struct OpenGap {
     since_us: u64,
     /// When the gap was opened. `None` for a gap from before a restart, until the first connection.
     pub(super) opened: Option<BootTime>,
+    /// Whether the gap spans more than one page and [`SHORT_GAP_MAX_US`]. It is decided before the first request.
+    is_long: Option<bool>,
     retry_at: BootTime,
     responses_without_ids: u32,
     first_empty_page_at: Option<BootTime>,
@@ -53,6 +55,7 @@ impl OpenGap {
             ids,
             since_us,
             opened,
+            is_long: None,
             retry_at: BootTime::default(),
             responses_without_ids: 0,
             first_empty_page_at: None,
@@ -73,6 +76,7 @@ pub(super) struct PageRequest {
     /// The missing ids of the gap that the requested page should contain.
     ids: IdRange,
     from: TradeCursor,
+    priority: Priority,
 }
 
 impl Stream {
@@ -104,8 +108,8 @@ impl Stream {
         out.push(IntakeAction::Emit(FeedEvent::GapOpened { source, gap }));
     }
 
-    /// Requests the missing trades of the gap whose retry has been due for longest. Only one request is in flight at a
-    /// time.
+    /// Requests the missing trades of the gap whose retry has been due for longest, short gaps first. Only one request
+    /// is in flight at a time.
     pub fn request_missing_trades(
         &mut self,
         now: BootTime,
@@ -116,12 +120,19 @@ impl Stream {
             return;
         }
         self.seek_series_start(now, venue, out);
+        let (paging, last_us) =
+            (venue.capabilities().paging, self.sequence.last().map_or(0, |it| it.at_us));
+        for gap in &mut self.gaps {
+            let is_old = last_us.saturating_sub(gap.since_us) > SHORT_GAP_MAX_US;
+            gap.is_long.get_or_insert(is_old && gap.ids.count() > paging.page_size());
+        }
         let due = self.gaps.iter().filter(|gap| now >= gap.retry_at);
-        let Some(gap) = due.min_by_key(|gap| gap.retry_at) else { return };
-        let paging = venue.capabilities().paging;
+        let Some(gap) = due.min_by_key(|gap| (gap.is_long, gap.retry_at)) else { return };
+        let priority =
+            if gap.is_long == Some(true) { Priority::LongGap } else { Priority::GapRepair };
         if let Some(ids) = paging.next_range(&self.missing_ids_in(gap.ids)) {
             let from = paging.cursor(ids, gap.since_us);
-            self.request_page(now, PageRequest { gap: gap.ids, ids, from }, venue, out);
+            self.request_page(now, PageRequest { gap: gap.ids, ids, from, priority }, venue, out);
         }
     }
 
@@ -141,7 +152,7 @@ impl Stream {
         let Some(path) = venue.trades_path(symbol, request.from) else {
             return self.on_gap_page_failed(now);
         };
-        out.push(IntakeAction::fetch(symbol, FetchKind::Trades, path, Priority::GapRepair));
+        out.push(IntakeAction::fetch(symbol, FetchKind::Trades, path, request.priority));
     }
 
     /// Emits the missing trades that a page of the venue's history contains. The history may lag behind the stream, so
@@ -233,7 +244,8 @@ impl Stream {
     }
 
     pub(super) fn is_watermark_blocked(&self, now: BootTime) -> bool {
-        let gaps = self.gaps.iter().filter_map(|gap| gap.opened);
+        let gaps =
+            self.gaps.iter().filter(|gap| gap.is_long != Some(true)).filter_map(|gap| gap.opened);
         gaps.chain(self.suspected_renumbering.as_ref().map(|it| it.suspected_since))
             .any(|at| now - at < GAP_BLOCKS_WATERMARK_FOR)
     }

@@ -4,12 +4,13 @@
 use super::history::TableSnapshot;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
-use crate::storage::fenced_log::proofs::Proofs;
+use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::tiers::hot::HotTier;
-use crate::tiers::quality::{Hole, Timeline};
+use crate::tiers::quality::{Bridge, ExternalCover, Hole, Timeline};
 use crate::tiers::warm::extent::Extent;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::WithheldMinute;
+use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_archive::tables::trades::synthetic_ids::{is_synthetic_id, synthetic_id_time};
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::quality::{UnprovenReason, Verdict};
@@ -51,9 +52,13 @@ pub fn of_candles(
         }
         None => proof,
     });
+    let name = source.to_string();
+    let external = history.and_then(|it| it.external.get(&name));
+    let bridged =
+        extent.and_then(|it| prove_after_holes(hot, source, (it, proof?), external?, now));
+    let proof = bridged.map(|it| it.0).or(proof);
     let allowed = candles_overdue_after(hot.overdue_after(source.venue));
     let is_overdue = proof.is_some_and(|it| now.since(it.proven_to) > allowed);
-    let name = source.to_string();
     let in_tables = history.and_then(|it| it.ids.get(&name));
     let expired_before = proofs.expired_before();
     let last_expired =
@@ -88,7 +93,8 @@ pub fn of_candles(
         .with_hidden_tables(history.is_some_and(|it| it.is_hidden))
         .with_withheld_minutes(quarantined.chain(damaged_us))
         .with_imported(ranges_imported_without_ids(in_tables))
-        .with_external(history.and_then(|it| it.external.get(&name)))
+        .with_external(external)
+        .with_bridge(bridged.map(|it| it.1))
 }
 
 /// Returns the data quality over time of a source's trades in the cold tables and, if `with_log` is set, of its later
@@ -154,7 +160,7 @@ pub fn summarize<'a>(
 ) -> QualitySummary {
     // Use only the sources that are still being recorded, if there are any. A source that is no longer recorded would
     // make every response for all symbols look stale.
-    let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
+    let followed = timelines.clone().filter_map(|(_, it)| it.proof_time_for(interval, times)).min();
     let proven_to =
         followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
     let mut withheld = Vec::new();
@@ -188,6 +194,30 @@ pub fn summarize<'a>(
         }));
     }
     QualitySummary { proven_to, verdict: verdicts.into_iter().collect(), withheld }
+}
+
+/// Continues a proof after the holes at which it waits, if the venue's candles reach the end of each. Fetching the trades
+/// of a long absence takes hours, and later data would look as old as the absence until then.
+fn prove_after_holes(
+    hot: &HotTier,
+    source: &Source,
+    (extent, proof): (&Extent, SourceProof),
+    cover: &ExternalCover,
+    now: WallTime,
+) -> Option<(SourceProof, Bridge)> {
+    let covered = cover.minutes(Some(CandleOrigin::Venue), Interval::Hour)?;
+    let open = extent.holes.iter().filter(|it| Some(it.ids.last) > proof.last_id);
+    let last = open
+        .take_while(|it| covered.contains(it.times.end.saturating_sub(1) / MINUTE_US))
+        .last()?;
+    let resumed = SourceProof { last_id: Some(last.ids.last), ..proof };
+    let resumed = hot.ledger().id_evidence(source).extend_proof(
+        resumed,
+        &extent.ids,
+        extent.newest_trade,
+        now,
+    );
+    Some((resumed, Bridge { stored_to: proof.proven_to, newest_us: extent.newest_trade?.at_us }))
 }
 
 fn ranges_imported_without_ids(ids: Option<&IdSet>) -> Vec<Range<u64>> {

@@ -12,7 +12,7 @@ mod tests;
 mod timeline;
 
 pub use external::{ExternalCover, minutes_of, times_of};
-pub use timeline::{Hole, Timeline, overdue_after};
+pub use timeline::{Bridge, Hole, Timeline, overdue_after};
 
 use crate::ingest::feed::Latest;
 use crate::ingest::ids::IdSet;

@@ -273,7 +273,7 @@ fn report(status: &FetchStatus, group: &str) -> String {
     for omission in &status.omissions {
         text += &format!("{}\n  {}\n", omitted_sources(omission), one_line(&omission.reason));
     }
-    text
+    text + &missed_trades(status)
 }
 
 fn omitted_sources(omission: &Omission) -> String {
@@ -310,5 +310,14 @@ fn table(all: &[FetchStatus], screen: &Screen) -> String {
             &it.problem.clone().or(omission).unwrap_or_default(),
         ]);
     }
-    table.draw(&screen.terminal)
+    table.draw(&screen.terminal) + &all.iter().map(missed_trades).collect::<String>()
+}
+
+fn missed_trades(status: &FetchStatus) -> String {
+    match status.trades_left {
+        0 => String::new(),
+        left => format!(
+            "missed trades that are still to be fetched: {left}; factors do not wait for them\n"
+        ),
+    }
 }

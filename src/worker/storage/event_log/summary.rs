@@ -60,21 +60,18 @@ impl LogSummary {
             FeedEvent::Trade(trade, _) => {
                 let seen = TradeIdAndTime { id: trade.id, at_us: trade.at_us };
                 let first = ResumePoint { last: seen, missing: Vec::new() };
-                let resume = self.resume_points.entry(trade.source.clone()).or_insert(first);
-                if seen.id > resume.last.id {
-                    resume.last = seen;
-                }
+                self.resume_points.entry(trade.source.clone()).or_insert(first).add_trade(seen);
             }
             FeedEvent::GapOpened { source, gap: FeedGap::Trades(ids) } => {
                 if let Some(resume) = self.resume_points.get_mut(source) {
                     let missing = MissingIds { ids: *ids, since_us: resume.last.at_us };
-                    resume.missing.retain(|known| known.ids != *ids);
+                    resume.remove_gap(*ids);
                     resume.missing.push(missing);
                 }
             }
             FeedEvent::GapClosed { source, gap: FeedGap::Trades(ids) } => {
                 if let Some(resume) = self.resume_points.get_mut(source) {
-                    resume.missing.retain(|missing| missing.ids != *ids);
+                    resume.remove_gap(*ids);
                 }
             }
             FeedEvent::GapOpened { gap: FeedGap::Book(_), .. }

@@ -83,7 +83,7 @@ impl FetchScope {
         let (records, mut all) = (self.records().await?, Vec::new());
         let running = lock(&self.copier.fetches.running).clone();
         if self.lookback().is_some() {
-            let record = lookback_record(&records);
+            let (record, sources) = (lookback_record(&records), self.sources.current());
             let idle =
                 || status_of(&FetchPlan { kind: FetchKind::Lookback, ..FetchPlan::default() });
             let status = match running.get(LOOKBACK) {
@@ -91,6 +91,8 @@ impl FetchScope {
                 Some(status) => status.clone(),
                 None => return Ok(None),
             };
+            let missing = |it| self.ledger.overdue_ids(it).without(&self.ledger.lost(it)).count();
+            let status = FetchStatus { trades_left: sources.iter().map(missing).sum(), ..status };
             all.push(record.map_or(status.clone(), |record| with_record(status, record)));
         }
         for record in records.iter().filter(|it| it.status.kind == ImportKind::Fetch) {

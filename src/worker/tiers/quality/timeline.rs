@@ -30,6 +30,15 @@ pub struct Hole {
     pub times: Range<u64>,
 }
 
+/// The facts that a timeline needs if its proof continues after open holes.
+#[derive(Clone, Copy, Debug)]
+pub struct Bridge {
+    /// The time at which the holder's own proof waits for the first hole.
+    pub stored_to: WallTime,
+    /// The start of the newest candle, which that proof cannot mark as complete.
+    pub newest_us: u64,
+}
+
 #[derive(Clone, Debug)]
 pub struct Timeline {
     /// How far the source is known to be complete, or `None` if the scope's writer does not follow the source.
@@ -45,6 +54,8 @@ pub struct Timeline {
     minutes_awaiting_rebuild: IdSet,
     /// Data before this time has expired.
     expired_before_us: u64,
+    /// Set if `proof` continues after holes that the venue's candles cover.
+    bridge: Option<Bridge>,
     /// Whether the tables may have earlier data that cannot be read yet.
     are_tables_hidden: bool,
     /// The spans that fetched and imported candles cover.
@@ -87,6 +98,7 @@ impl Timeline {
             imported_ranges,
             minutes_awaiting_rebuild,
             expired_before_us,
+            bridge: None,
             are_tables_hidden: false,
             external: None,
         }
@@ -162,6 +174,11 @@ impl Timeline {
     }
 
     #[must_use]
+    pub fn with_bridge(self, bridge: Option<Bridge>) -> Self {
+        Self { bridge, ..self }
+    }
+
+    #[must_use]
     pub fn with_hidden_tables(self, are_tables_hidden: bool) -> Self {
         Self { are_tables_hidden, ..self }
     }
@@ -192,6 +209,15 @@ impl Timeline {
         minutes.sort_unstable_by_key(|it| std::cmp::Reverse(it.start));
         let back = |to: u64, it: &Range<u64>| if to <= it.end { to.min(it.start) } else { to };
         Some(WallTime(minutes.iter().fold(proof.proven_to.0, back)))
+    }
+
+    /// Returns the time of the proof for a reader of `interval` during `times`. An open hole holds it back, unless the
+    /// venue's candles give that reader all that it asks for.
+    pub fn proof_time_for(&self, interval: Interval, times: &Range<u64>) -> Option<WallTime> {
+        let meets_hole = |_: &Bridge| {
+            self.verdict_at(interval, times.clone(), false) >= UnprovenReason::Repairing.into()
+        };
+        Some(self.bridge.filter(meets_hole).map_or(self.proof?.proven_to, |it| it.stored_to))
     }
 
     /// Returns the most severe reason why live trades may be missing in `times`, if there is any. For an empty range,
@@ -253,11 +279,12 @@ impl Timeline {
         self.verdict(times, is_linked).with_doubt(own)
     }
 
-    /// Returns whether the minute at `open_us` was recorded live, and overlaps a range for which this timeline has a
-    /// reason why trades may be missing.
+    /// Returns whether the minute at `open_us` was recorded live, and this timeline knows why its candle may not be stored
+    /// as complete.
     pub fn accounts_for(&self, open_us: u64) -> bool {
         open_us >= self.live_from_us
-            && self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()
+            && (self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()
+                || self.bridge.is_some_and(|it| it.newest_us == open_us))
     }
 
     /// Moves `at_us` back to a minute boundary before any range whose data is temporarily unavailable, if `at_us` is

@@ -5,6 +5,7 @@ use super::needs::{MINUTE_US, Supply, minutes};
 use crate::ingest::candles::CandleOffer;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
+use crate::ingest::sequence::SHORT_GAP_MAX_US;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::versions::IdsBySource;
@@ -18,9 +19,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Trades that are being repaired are replaced by candles only if they span more than this. A shorter gap is repaired
-/// about as fast as its candles could be fetched.
-const REPAIRED_SPAN_MAX_US: u64 = 5 * MINUTE_US;
+/// A source without news for this many minutes was away, as when the host was off. Its candles are due at once, although
+/// only its next trade will show the gap.
+const SILENT_MINUTES_MAX: u64 = 60;
 /// A minute after every real one, at which arithmetic does not overflow.
 pub(super) const END_OF_TIME: u64 = u64::MAX / MINUTE_US / 2;
 
@@ -74,7 +75,7 @@ impl Survey {
     }
 
     /// Returns the minutes that the scope has not fully recorded from the live feed. They reach to [`END_OF_TIME`] if
-    /// the scope has no live trade of the source.
+    /// the scope has no live trade of the source, or none since an absence.
     pub fn unrecorded(&self, source: &Source) -> IdSet {
         let (evidence, stored) = (self.ledger.id_evidence(source), &self.trade_ids(source));
         let live = evidence.live_ids(stored);
@@ -93,14 +94,13 @@ impl Survey {
         }
         for ids in IdSet::span(first, last).without(&live).without(&evidence.not_issued).ranges() {
             let (from_us, to_us) = self.ledger.times_around(source, ids).into_inner();
-            if to_us.saturating_sub(from_us) > REPAIRED_SPAN_MAX_US
-                || evidence.lost.contains_any(ids)
-            {
+            if to_us.saturating_sub(from_us) > SHORT_GAP_MAX_US || evidence.lost.contains_any(ids) {
                 spans_us.push(from_us..to_us.saturating_add(1));
             }
         }
         spans_us.extend(self.absences_us(source));
-        if !self.sources.current.contains(source) {
+        let is_halted = evidence.venue_latest.is_some_and(|it| it.is_halted);
+        if !self.sources.current.contains(source) || !is_halted && self.known_to(source).is_none() {
             let around = self.ledger.times_around(source, IdRange { first: last, last });
             spans_us.push(*around.start()..u64::MAX);
         }
@@ -112,10 +112,12 @@ impl Survey {
     }
 
     /// Returns the minute up to which a source's live trades are known, which is about the time of its factors.
+    /// Returns `None` after an absence.
     pub fn known_to(&self, source: &Source) -> Option<u64> {
         let evidence = self.ledger.id_evidence(source);
         let traded_us = evidence.times_us.last_key_value().map(|(_, at_us)| *at_us);
-        traded_us.max(evidence.venue_latest.map(|it| it.to_us)).map(|at_us| at_us / MINUTE_US)
+        let minute = traded_us.max(evidence.venue_latest.map(|it| it.to_us))? / MINUTE_US;
+        (minute + SILENT_MINUTES_MAX >= self.now.0 * 1000 / MINUTE_US).then_some(minute)
     }
 
     /// Returns the ids of a source's trades that the table has or is about to get from the live feed.
