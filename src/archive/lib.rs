@@ -6,6 +6,7 @@
 //! This crate encodes and decodes; the worker's cold tier stores the results. The layers are [`mod@file`], which knows no
 //! table, then [`tables`], their [`delta`] log, the arithmetic, [`export`] and [`import`].
 
+pub mod agreement;
 pub mod break_decisions;
 pub mod breaks;
 pub mod delta;

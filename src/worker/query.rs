@@ -7,6 +7,8 @@ pub(crate) mod cache;
 pub mod candles;
 pub mod factors;
 pub mod history;
+pub mod import_check;
+mod import_doubts;
 pub mod limit;
 pub mod minutes;
 mod origins;

@@ -41,6 +41,7 @@ const ARCHIVE_LAYERS: &[&str] = &[
     "breaks",
     "responses",
     "factors",
+    "agreement",
     "export",
     "import",
 ];

@@ -3,13 +3,17 @@
 use super::cold::{audit, tables_of, writable_tables};
 use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::model::Source;
+use crate::query::import_check::FileRows;
+use crate::query::reads::ReadableScopes;
 use crate::tiers::cold::import::{
     BatchImportError, BatchOrder, CandleBatch, ImportBatch, ImportJob,
 };
 use crate::tiers::cold::versions::ImportRecord;
+use crate::tiers::handle::ScopeHandle;
 use axum::Json;
 use bytes::Bytes;
 use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::batch::{self, FUTURE_TOLERANCE_US, Group};
 use cryptorun_archive::import::candle_batch;
 use cryptorun_archive::import::candle_batch::CandleGroup;
@@ -18,13 +22,14 @@ use cryptorun_archive::imports::{
 };
 use cryptorun_archive::responses::ImportProgress;
 use cryptorun_archive::tables::candles::CandleOrigin;
-use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::feature::{CHECKS_SINCE, UNIVERSE_SINCE};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 
 /// Maximum sources named in an audit entry.
 const AUDITED_SOURCES_MAX: usize = 10;
@@ -34,6 +39,9 @@ const NAME_CHARS_MAX: usize = 200;
 const RESERVED_FOR_LIVE_FEED_US: u64 = 60_000_000;
 /// An open import counts as unfinished after this long without a batch, which is longer than a request may take.
 const CLIENT_SILENCE_MAX: Millis = Millis::mins(2);
+
+/// By source, the number of rows that were left out because the venue's candles contradict them.
+type LeftOut = BTreeMap<String, u64>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -114,6 +122,7 @@ pub(super) async fn import(
     let groups =
         replica.copier.versions.run_blocking(decode).await.ok_or(BatchImportError::NotWriter)??;
     let sources = groups.iter().map(Group::source).collect();
+    let (groups, left_out) = compare_with_stored(&call, handle, groups, q.skip_conflicts).await?;
     let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(RESERVED_FOR_LIVE_FEED_US);
     let live_from = |source| {
         (ToString::to_string(source), api.hot.ledger().first_time_us(source).unwrap_or(recent_us))
@@ -126,7 +135,7 @@ pub(super) async fn import(
         is_dry_run: q.dry_run,
         skips_conflicts: q.skip_conflicts,
     };
-    submit_batch(&call, &q, &note, sources, ImportJob::Batch(batch)).await
+    submit_batch(&call, &q, &note, sources, left_out, ImportJob::Batch(batch)).await
 }
 
 /// Adds a batch of a file's candles to `external_candles`, and responds once a second region has the batch.
@@ -146,6 +155,9 @@ pub(super) async fn import_candles(
         ensure_residency(api, handle.sink.scope(), venue, symbol)?;
     }
     let sources = groups.iter().map(CandleGroup::source).collect();
+    let now_us = api.session.cluster_time().0 * 1000;
+    groups.iter().try_for_each(|it| it.validate(now_us)).map_err(BatchImportError::from)?;
+    let (groups, left_out) = compare_with_stored(&call, handle, groups, q.skip_conflicts).await?;
     let batch = CandleBatch {
         groups,
         origin: CandleOrigin::File,
@@ -153,7 +165,7 @@ pub(super) async fn import_candles(
         is_dry_run: q.dry_run,
         skips_conflicts: q.skip_conflicts,
     };
-    submit_batch(&call, &q, &note, sources, ImportJob::Candles(batch)).await
+    submit_batch(&call, &q, &note, sources, left_out, ImportJob::Candles(batch)).await
 }
 
 /// Records the end of the import `id`, and rebuilds some of the candles that are out of date because trades were imported
@@ -227,6 +239,44 @@ pub(super) async fn list(
     Ok(Json(imports))
 }
 
+/// Refuses a batch that contradicts the stored candles of its venue, and otherwise returns the rows to store.
+async fn compare_with_stored<R: FileRows>(
+    ApiCall { api, peer }: &ApiCall,
+    cold: &ScopeHandle,
+    mut groups: Vec<R>,
+    skips_conflicts: bool,
+) -> ApiResult<(Vec<R>, LeftOut)> {
+    // A refusal quotes a candle, so a warm scope with another residency is not used.
+    let warm = ScopeId::new(Tier::Warm, cold.sink.scope().group.as_str());
+    let is_usable =
+        R::USES_RECORDED && api.access.residency(&warm) == api.access.residency(cold.sink.scope());
+    let warm = api.handles.get(&warm).filter(|_| is_usable).cloned();
+    let main = warm.as_ref().unwrap_or(cold).clone();
+    let scopes = ReadableScopes { warm, cold: Some(cold.clone()), main, with_fork: false };
+    let names: Vec<_> = groups
+        .iter()
+        .map(R::venue_and_symbol)
+        .map(|(venue, symbol)| format!("{venue}:{symbol}"))
+        .collect();
+    let (reader, _) = api.candle_reader(&scopes, &Selection::of_sources(&names), None).await?;
+    let compare = move || {
+        let mut left_out = LeftOut::new();
+        for (group, name) in groups.iter_mut().zip(names) {
+            match reader.check_import(group, skips_conflicts)? {
+                Ok(0) => {}
+                Ok(rows) => *left_out.entry(name).or_default() += rows,
+                Err(found) => return Ok(Err((name, found))),
+            }
+        }
+        Ok(Ok((groups, left_out)))
+    };
+    api.run_on_read_pool(compare).await?.map_err(|(name, found)| {
+        let is_readable = api.access.check_residency(cold.sink.scope(), &peer.id.region).is_ok();
+        let text = if is_readable { found.to_string() } else { found.without_values().to_string() };
+        problem(409, "contradicts_venue", format!("{name}: {text}"))
+    })
+}
+
 /// Returns the note of a batch's version, with only those fields that the cluster version has.
 fn batch_note(
     api: &WorkerApi,
@@ -253,6 +303,7 @@ async fn submit_batch(
     q: &ImportQuery,
     note: &ImportNote,
     mut sources: Vec<String>,
+    left_out: LeftOut,
     job: ImportJob,
 ) -> ApiResult<Json<Vec<ImportedRows>>> {
     let (handle, replica) = writable_tables(api, &q.scope)?;
@@ -267,7 +318,13 @@ async fn submit_batch(
     let record = async || audit(api, peer, scope, "import", detail).await;
     let order = BatchOrder { import: id, number: q.batch, after: q.after };
     let submitted = replica.copier.submit_in_order(&handle.sink, &api.session, job, order, record);
-    let rows = submitted.await?.rows;
+    let mut rows = submitted.await?.rows;
+    for (source, conflicting) in left_out {
+        match rows.iter_mut().find(|it| it.source == source) {
+            Some(counts) => counts.conflicting += conflicting,
+            None => rows.push(ImportedRows { source, conflicting, ..ImportedRows::default() }),
+        }
+    }
     let new: u64 = rows.iter().map(|it| it.new).sum();
     if !q.dry_run && new > 0 {
         tracing::info!(%scope, id, sources = rows.len(), new, by = %peer.id, "imported");

@@ -1,5 +1,6 @@
 //! An in-memory cache for reads of the cold tables. Files and table versions are immutable.
 
+use super::import_doubts::Comparisons;
 use crate::tiers::quality::ExternalCover;
 use cryptorun_archive::delta::external_spans::ExternalSpans;
 use cryptorun_archive::delta::version::DataFile;
@@ -29,6 +30,7 @@ pub struct FileCache {
     /// Least recently used first.
     parts: Mutex<VecDeque<CachedPart>>,
     covers: Mutex<BTreeMap<ScopeId, CachedCovers>>,
+    comparisons: Mutex<BTreeMap<ScopeId, Arc<Comparisons>>>,
 }
 
 /// A scope's spans, and the covers that were derived from them.
@@ -78,6 +80,10 @@ impl FileCache {
             *known_spans = spans;
         }
         Arc::clone(known)
+    }
+
+    pub(super) fn comparisons(&self, scope: &ScopeId) -> Arc<Comparisons> {
+        Arc::clone(lock(&self.comparisons).entry(scope.clone()).or_default())
     }
 
     fn find(&self, key: (Hash, Interval), times: &Range<u64>) -> Option<Arc<Vec<TableCandle>>> {

@@ -5,9 +5,11 @@
 
 use super::QueryError;
 use super::history::TableSnapshot;
+use super::import_doubts::ImportedSource;
 use super::timelines::{self, QualitySummary};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
+use crate::tiers::cold;
 use crate::tiers::cold::closed::{self, first_unclosed_minute, to_table_candle};
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Timeline, minutes_of};
@@ -20,7 +22,7 @@ use cryptorun_archive::series;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::quality::UnprovenReason;
+use cryptorun_core::types::quality::{UnprovenReason, Verdict};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,7 +123,11 @@ impl CandleReader {
             }
         }
         live_sources.sort_by(|a, b| a.key().cmp(&b.key()));
-        let table_sources = history.as_ref().map(|it| table_sources(it, selection, &live_sources));
+        let mut table_sources = Vec::new();
+        if let Some(history) = &history {
+            table_sources = sources_of_tables(history, selection, &live_sources);
+            add_import_doubts(hot, history, &mut live_sources, &mut table_sources)?;
+        }
         let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
         let revised_minutes = OnceLock::new();
         Ok(Self {
@@ -129,7 +135,7 @@ impl CandleReader {
             with_fork,
             history,
             live_sources,
-            table_sources: table_sources.unwrap_or_default(),
+            table_sources,
             position,
             has_completeness_proofs,
             revised_minutes,
@@ -151,7 +157,11 @@ impl CandleReader {
 
     /// Returns the source of a candle, unless the candle is all that remains of it.
     pub(super) fn source_of(&self, candle: &TableCandle) -> Option<SourceView<'_>> {
-        let key = (&*candle.venue, candle.symbol.as_str());
+        self.find_source(&candle.venue, &candle.symbol)
+    }
+
+    pub(super) fn find_source(&self, venue: &str, symbol: &Symbol) -> Option<SourceView<'_>> {
+        let key = (venue, symbol.as_str());
         if let Ok(at) = self.live_sources.binary_search_by(|it| it.key().cmp(&key)) {
             return Some(self.live_sources[at].view());
         }
@@ -175,7 +185,12 @@ impl CandleReader {
             let verdict = it.timeline.verdict_at(interval, times.clone(), false);
             // Whether imported trades are complete shows only in their candles.
             let has_trades = history.is_some_and(|all| all.ids.contains_key(&it.name()));
-            if has_trades { UnprovenReason::Imported.into() } else { verdict }
+            if has_trades {
+                Verdict::from(UnprovenReason::Imported)
+                    .with_doubt(verdict.doubt().filter(|it| *it == UnprovenReason::Contradicted))
+            } else {
+                verdict
+            }
         });
         let summary = timelines::summarize(live, interval, times, history, others.collect());
         QualitySummary {
@@ -498,7 +513,7 @@ pub(super) fn selection_of<'a>(
 }
 
 /// Returns the selected sources of the tables that are not in `live`, in the tables' order.
-fn table_sources(
+fn sources_of_tables(
     history: &TableSnapshot,
     selection: &Selection,
     live: &[LiveSource],
@@ -515,6 +530,30 @@ fn table_sources(
         timeline: timelines::of_history(history, name),
     };
     sorted.into_iter().map(source).collect()
+}
+
+fn add_import_doubts(
+    hot: &HotTier,
+    history: &TableSnapshot,
+    live: &mut [LiveSource],
+    stored: &mut [TableSource],
+) -> Result<(), QueryError> {
+    let live = live.iter_mut().map(|it| (it.source.to_string(), &mut it.timeline));
+    let stored =
+        stored.iter_mut().map(|it| (format!("{}:{}", it.venue, it.symbol), &mut it.timeline));
+    let imported: Vec<_> =
+        live.chain(stored).filter(|it| history.imported_minutes.contains_key(&it.0)).collect();
+    let mut doubts = history.import_doubts(imported.iter().map(|(name, _)| {
+        let times_us = cold::parse_source(name).map(|it| hot.ledger().id_evidence(&it).times_us);
+        ImportedSource {
+            name: name.clone(),
+            first_live: times_us.and_then(|mut it| it.pop_first()),
+        }
+    }))?;
+    for (name, timeline) in imported {
+        timeline.import_doubts = doubts.remove(&name).unwrap_or_default();
+    }
+    Ok(())
 }
 
 /// Adds its quality to a candle that was computed from trades.

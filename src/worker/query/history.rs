@@ -2,6 +2,7 @@
 
 use super::QueryError;
 use super::cache::{self, ExternalCovers, FileCache};
+use super::import_doubts::Comparisons;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::versions::{
@@ -26,6 +27,8 @@ use std::sync::Arc;
 pub struct TableSnapshot {
     copier: Arc<Copier>,
     cache: Arc<FileCache>,
+    /// Shared by the snapshots of the latest versions.
+    pub(super) comparisons: Arc<Comparisons>,
     /// The number and time of each table's version.
     pub versions: BTreeMap<&'static str, (u64, WallTime)>,
     /// The ids of the trades that the tables hold at the snapshot's versions, by source.
@@ -115,6 +118,11 @@ impl TableSnapshot {
             let spans = store.external_spans(versions.get(EXTERNAL).map_or(0, |it| it.0 + 1))?;
             Ok(Self {
                 is_hidden: replicated_seq == 0 && !store.tables()?.is_empty(),
+                comparisons: if at.is_none() {
+                    cache.comparisons(&copier.scope)
+                } else {
+                    Arc::default()
+                },
                 external: cache.covers(&copier.scope, spans),
                 break_decisions: store.break_decisions()?,
                 copier: Arc::clone(&copier),

@@ -81,7 +81,7 @@ fn minute_of(at_us: u64) -> u64 {
 }
 
 /// Parses a source name as it is written in the tables, such as `kraken:BTC/USD`. Returns `None` for an unknown venue.
-fn parse_source(name: &str) -> Option<Source> {
+pub(crate) fn parse_source(name: &str) -> Option<Source> {
     let (venue, symbol) = name.split_once(':')?;
     Some(Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? })
 }

@@ -11,8 +11,8 @@ mod external;
 mod tests;
 mod timeline;
 
-pub use external::{ExternalCover, minutes_of, times_of};
-pub use timeline::{Bridge, Hole, Timeline, overdue_after};
+pub use external::{ExternalCover, minutes_of, times_of, whole_intervals};
+pub use timeline::{Bridge, Hole, ImportDoubts, Timeline, overdue_after};
 
 use crate::ingest::feed::Latest;
 use crate::ingest::ids::IdSet;

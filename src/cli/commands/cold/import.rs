@@ -186,6 +186,20 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
     for (source, repeated) in files.iter().flat_map(|file| &file.repeated) {
         sources.entry(source.clone()).and_modify(|it| it.repeated += repeated);
     }
+    // The earlier batches have the same fault, although nothing was stored to compare them with.
+    let is_contradicted =
+        matches!(&result, Err(Failure::Refused(it)) if it.name() == "contradicts_venue");
+    if is_contradicted && !args.dry_run {
+        let is_undone = sources.values().all(|it| it.new == 0)
+            || writer
+                .post_until_done("imports/revert", &format!("&id={id}"), context)
+                .await
+                .is_ok();
+        if is_undone {
+            context.screen.print_stderr("nothing was imported");
+            sources.clear();
+        }
+    }
     if result.is_ok() && !args.dry_run {
         result = writer.post_until_done("imports/finish", &format!("&id={id}"), context).await;
     } else if !args.dry_run && !is_older_worker && !sources.is_empty() {

@@ -1,6 +1,6 @@
 //! `warm get`: reads candles from a region's worker.
 
-use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, time_params};
+use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, print_warnings, time_params};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_archive::interval::Interval;
@@ -72,6 +72,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
         let path = format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
         let candles: DataCandles =
             super::fetch_rows(&worker, &path, "use: cryptorun cold export --interval").await?;
+        print_warnings(&candles.origin, context);
         let age = candles.origin.staleness;
         if let Some(max) = args.max_staleness.map(Millis::from).filter(|max| age > *max) {
             let detail = format!("the data is {age} old, and the request allows at most {max}");

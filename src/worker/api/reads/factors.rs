@@ -8,6 +8,7 @@ pub(in crate::api) use latest::FactorTasks;
 use super::response::{export_options, respond_at_once};
 use super::{
     ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, ensure_stored, parameters, problem,
+    warnings,
 };
 use crate::query::factors::TRADING;
 use crate::query::factors::past::PastFactors;

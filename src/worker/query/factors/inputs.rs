@@ -142,8 +142,9 @@ pub fn compute(
 pub fn resolution(reader: &CandleReader, source: SourceView<'_>, at_us: u64) -> Interval {
     let Some(cover) = source.timeline.external() else { return Interval::Minute };
     let last_minute = at_us.saturating_sub(Interval::Minute.micros())..at_us;
-    let has_trades = !source.timeline.verdict(last_minute, false).voids_values()
-        || reader.has_imported_trades(source, &(at_us.saturating_sub(HOUR_US)..at_us));
+    let has_trades = !source.timeline.verdict(last_minute.clone(), false).voids_values()
+        || reader.has_imported_trades(source, &(at_us.saturating_sub(HOUR_US)..at_us))
+            && !source.timeline.import_doubt(&last_minute).is_some_and(|it| it.voids_values());
     cover.finest_before(at_us).filter(|_| !has_trades).unwrap_or(Interval::Minute)
 }
 

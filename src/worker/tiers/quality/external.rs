@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 const MINUTE_US: u64 = 60_000_000;
+/// Bounds the candles of one source that a comparison reads at once.
+const INTERVALS_PER_PIECE: u64 = 2_000;
 
 /// Sets of minutes since 1970. Within a covered span, an interval without a candle had no trades.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -39,6 +41,11 @@ impl ExternalCover {
     /// Returns the minutes that candles of `interval` or shorter ones cover, from one origin or from any.
     pub fn minutes(&self, origin: Option<CandleOrigin>, interval: Interval) -> Option<&IdSet> {
         self.cumulative.get(&(origin, interval))
+    }
+
+    /// Returns the minutes that candles of just this origin and interval cover.
+    pub fn exactly(&self, origin: CandleOrigin, interval: Interval) -> Option<&IdSet> {
+        self.exact.get(&(origin, interval))
     }
 
     /// Returns whether candles of `interval` or shorter ones cover any part of `times`.
@@ -87,4 +94,13 @@ pub fn minutes_of(times: &Range<u64>) -> IdRange {
 
 pub fn times_of(minutes: IdRange) -> Range<u64> {
     minutes.first * MINUTE_US..(minutes.last + 1).saturating_mul(MINUTE_US)
+}
+
+/// Returns the times of the intervals that lie wholly within `minutes`, in pieces that can be read at once.
+pub fn whole_intervals(minutes: &IdSet, interval: Interval) -> impl Iterator<Item = Range<u64>> {
+    let length = INTERVALS_PER_PIECE * interval.micros();
+    minutes.ranges().map(times_of).flat_map(move |times| {
+        let (start, end) = (interval.ceil(times.start), interval.floor(times.end));
+        (start..end).step_by(length as usize).map(move |from| from..end.min(from + length))
+    })
 }

@@ -30,6 +30,9 @@ pub struct Hole {
     pub times: Range<u64>,
 }
 
+/// Sets of minutes in which the ids of imported trades prove nothing, each with the reason.
+pub type ImportDoubts = Vec<(IdSet, UnprovenReason)>;
+
 /// The facts that a timeline needs if its proof continues after open holes.
 #[derive(Clone, Copy, Debug)]
 pub struct Bridge {
@@ -54,6 +57,7 @@ pub struct Timeline {
     minutes_awaiting_rebuild: IdSet,
     /// Data before this time has expired.
     expired_before_us: u64,
+    pub import_doubts: ImportDoubts,
     /// Set if `proof` continues after holes that the venue's candles cover.
     bridge: Option<Bridge>,
     /// Whether the tables may have earlier data that cannot be read yet.
@@ -98,6 +102,7 @@ impl Timeline {
             imported_ranges,
             minutes_awaiting_rebuild,
             expired_before_us,
+            import_doubts: Vec::new(),
             bridge: None,
             are_tables_hidden: false,
             external: None,
@@ -240,7 +245,13 @@ impl Timeline {
             () if times.start < self.expired_before_us => UnprovenReason::Expired.into(),
             () => UnprovenReason::NotRecorded.into(),
         };
-        verdict.with_doubt(self.live_unproven_reason(&times))
+        verdict.with_doubt(self.live_unproven_reason(&times).max(self.import_doubt(&times)))
+    }
+
+    /// Returns why the imported trades in `times` are not what their ids claim.
+    pub fn import_doubt(&self, times: &Range<u64>) -> Option<UnprovenReason> {
+        let doubts = self.import_doubts.iter().filter(|it| it.0.contains_any(minutes_of(times)));
+        doubts.map(|it| it.1).max()
     }
 
     /// Like [`Self::verdict`], for a reader of the candles of `interval`. Where trades prove nothing, the venue's
