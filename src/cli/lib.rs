@@ -30,7 +30,7 @@ use commands::{
 };
 use cryptorun_view::args::{ClientArgs, Format};
 use cryptorun_view::client::CliClient;
-use cryptorun_view::contexts::resolve;
+use cryptorun_view::contexts::{belongs_to_start, resolve};
 use cryptorun_view::failure::Failure;
 use invocation::Context;
 use output::screen::Screen;
@@ -117,7 +117,7 @@ async fn run_connected(verb: Verb, host: &Host, screen: Screen, connect: Connect
         Ok(context) => context,
         Err(exit) => return exit,
     };
-    let result = match verb {
+    let mut result = match verb {
         Verb::Status { args, .. } => replication::status::run(args, context).await,
         Verb::Replication(group) => replication::run(group.verb, host, context).await,
         Verb::Audit(group) => audit::run(group.verb, context).await,
@@ -140,6 +140,11 @@ async fn run_connected(verb: Verb, host: &Host, screen: Screen, connect: Connect
             unreachable!("run by `dispatch`")
         }
     };
+    if let Err(Failure::Unreachable { hint, .. }) = &mut result
+        && context.ca.as_deref().is_some_and(belongs_to_start)
+    {
+        *hint = Some("this cluster runs only while `cryptorun start` does; if it has ended, run it again with the same options".to_owned());
+    }
     report_result(result, &mut context.screen)
 }
 

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 /// The name of the context file in a user bundle, the folder of credentials that `deploy render` writes for a user.
 pub const BUNDLE_FILE: &str = "context.yaml";
+/// Marks a data folder of `start`, and holds the id of the process that has locked it.
+pub const START_LOCK_FILE: &str = "start.lock";
 pub const CURRENT_CONTEXT_FILE: &str = "current-context";
 
 /// The content of a context file.
@@ -140,6 +142,11 @@ pub fn read(path: &Path) -> Result<ContextFile, Failure> {
         })
     });
     profile.map_err(Failure::usage)
+}
+
+/// Returns whether the file is in `deploy/users/NAME/` in a data folder of `start`.
+pub fn belongs_to_start(bundle_file: &Path) -> bool {
+    bundle_file.ancestors().nth(4).is_some_and(|folder| folder.join(START_LOCK_FILE).exists())
 }
 
 pub fn user_config_folder() -> Result<PathBuf, Failure> {

@@ -1,9 +1,8 @@
 //! Adds the context of `start`. No other context is replaced, and commands that go to another cluster keep going there.
 
-use super::folder::LOCK_FILE;
 use cryptorun_view::contexts::{
-    BUNDLE_FILE, add_from_bundle, cannot_write, current_context_name, existing_context_path,
-    make_current, read,
+    BUNDLE_FILE, add_from_bundle, belongs_to_start, cannot_write, current_context_name,
+    existing_context_path, make_current, read,
 };
 use cryptorun_view::failure::Failure;
 use std::path::{Path, PathBuf};
@@ -42,9 +41,4 @@ pub fn install(bundle: &Path) -> Result<String, Failure> {
 /// Returns the file that holds a context, if it exists.
 fn target(name: &str) -> Option<PathBuf> {
     existing_context_path(name).ok()?.canonicalize().ok()
-}
-
-/// Returns whether the file is `deploy/users/NAME/context.yaml` in a data folder of `start`.
-fn belongs_to_start(context_file: &Path) -> bool {
-    context_file.ancestors().nth(4).is_some_and(|folder| folder.join(LOCK_FILE).exists())
 }

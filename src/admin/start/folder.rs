@@ -2,14 +2,12 @@
 
 use super::deployment::cluster_name;
 use cryptorun_platform::disk::private;
+use cryptorun_view::contexts::START_LOCK_FILE;
 use cryptorun_view::failure::Failure;
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-
-/// Marks a data folder of `start`, and holds the id of the process that has locked it.
-pub const LOCK_FILE: &str = "start.lock";
 
 pub struct DataFolder {
     path: PathBuf,
@@ -31,7 +29,8 @@ impl DataFolder {
             Failure::check_hint(format!("cannot use {}: {error}", path.display()), OTHER_FOLDER)
         };
         let mut entries = path.read_dir().into_iter().flatten().flatten();
-        if !path.join(LOCK_FILE).exists() && entries.any(|it| it.file_name() != "lost+found") {
+        if !path.join(START_LOCK_FILE).exists() && entries.any(|it| it.file_name() != "lost+found")
+        {
             let reason = "is not empty, and is not a data folder of `cryptorun start`";
             return Err(Failure::usage_hint(format!("{} {reason}", path.display()), OTHER_FOLDER));
         }
@@ -40,7 +39,7 @@ impl DataFolder {
         if real.to_str().is_none() {
             return Err(unusable(io::Error::other("its name is not valid UTF-8")));
         }
-        let file = real.join(LOCK_FILE);
+        let file = real.join(START_LOCK_FILE);
         let mut lock = File::options().create(true).append(true).open(&file).map_err(unusable)?;
         match lock.try_lock() {
             Ok(()) => {}

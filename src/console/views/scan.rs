@@ -8,7 +8,7 @@ use crate::page::PageAddress;
 use cryptorun_archive::responses::{DataCandle, FactorRow};
 use cryptorun_view::args::shell_quote;
 use cryptorun_view::client::query;
-use cryptorun_view::render::text::{NONE, format_amount, format_change, format_price};
+use cryptorun_view::render::text::{NONE, format_age, format_amount, format_change, format_price};
 use maud::{Markup, html};
 
 const ROWS_SHOWN: usize = 20;
@@ -43,7 +43,7 @@ const COLUMNS: [Column; 12] = [
     ("Spread", "spread_mean_bps", |it| number(it.spread_mean_bps, format_amount)),
     ("Depth ±2 %", "depth_2", depth),
     ("Last trade", "last_trade", |it| {
-        html! { td { @match it.last_trade_age() { Some(age) => { (age) " ago" }, None => (NONE) } } }
+        html! { td { @match it.last_trade_age() { Some(age) => { (format_age(age)) " ago" }, None => (NONE) } } }
     }),
 ];
 

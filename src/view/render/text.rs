@@ -26,6 +26,15 @@ pub fn format_measured_ms(ms: u64) -> String {
     }
 }
 
+/// Formats an age in a unit that suits it, from `40 s` to `17 days`.
+pub fn format_age(age: Millis) -> String {
+    match age.0 / 3_600_000 {
+        0..2 => age.to_string(),
+        hours @ 2..48 => format!("{hours} h"),
+        hours => format!("{} days", hours / 24),
+    }
+}
+
 /// Writes a price with a fixed number of significant digits.
 pub fn format_price(value: f64) -> String {
     let whole_digits =

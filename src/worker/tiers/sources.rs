@@ -87,11 +87,6 @@ impl ScopeSources {
         self.receiver.borrow().listing.clone()
     }
 
-    /// Returns the past and present membership under the scope's rule, oldest first.
-    pub fn spans(&self) -> Arc<Vec<UniverseSpan>> {
-        Arc::clone(&self.receiver.borrow().spans)
-    }
-
     /// Waits for a change that this handle has not waited for yet. This is cancel safe.
     pub async fn changed(&mut self) {
         drop(self.receiver.changed().await); // Cannot fail, because this handle also owns a sender.

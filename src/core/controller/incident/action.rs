@@ -5,6 +5,7 @@
 
 use super::LocalView;
 use super::group::{Cause, Group, is_link};
+use super::headline::has_slept;
 use crate::controller::effects::{EffectKind, reported_copies};
 use crate::controller::explain::explain;
 use crate::controller::region_failover;
@@ -174,6 +175,9 @@ fn repair(machine: &Machine, class: &Class) -> Action {
         }
         Class::ClockBad { region } => {
             run(format!("correct the clock in {region}; to see its offset"), "slo")
+        }
+        Class::Overloaded { region } if has_slept(machine, region) => {
+            run("missed data is fetched automatically; to follow that".to_owned(), "data coverage")
         }
         Class::ErrorsHigh { region } | Class::Overloaded { region } => run(
             format!("check the load and the logs in {region}"),

@@ -11,6 +11,10 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
 use crate::types::region::RegionName;
 use crate::types::text::{and_list, comma_list};
+use crate::types::time::Millis;
+
+/// Load does not stop a process for this long.
+const SLEEP_MIN: Millis = Millis::secs(30);
 
 pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) -> String {
     let subject = &group.subject;
@@ -83,6 +87,9 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
         }
         Class::ErrorsHigh { region } => format!("the node in {region} responds with many errors"),
         Class::ClockBad { region } => format!("the clock in {region} is wrong"),
+        Class::Overloaded { region } if has_slept(machine, region) => {
+            format!("{region} was suspended, as by a sleep of its host")
+        }
         Class::Overloaded { region } => format!("{region} is overloaded"),
         Class::ProviderOutage { venue } if group.effects.is_empty() => {
             format!("several regions cannot receive {venue}")
@@ -158,4 +165,8 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
             }
         }
     }
+}
+
+pub(super) fn has_slept(machine: &Machine, region: &RegionName) -> bool {
+    machine.regions().get(region).is_some_and(|it| it.report.stood_still >= SLEEP_MIN)
 }

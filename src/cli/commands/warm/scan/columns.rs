@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use cryptorun_archive::responses::FactorRow;
-use cryptorun_view::render::text::{format_amount, format_change, format_price};
+use cryptorun_view::render::text::{format_age, format_amount, format_change, format_price};
 
 /// Precedes a depth that is a lower bound, because the book did not reach the edge of its band.
 pub const LOWER_BOUND: char = '≥';
@@ -52,7 +52,9 @@ pub static COLUMNS: [Column; 17] = [
         depth(it.bid_depth_1, it.ask_depth_1, it.depth_complete_1)
     }),
     column("depth", "depth_2", 8, |it| depth(it.bid_depth_2, it.ask_depth_2, it.depth_complete_2)),
-    column("last_trade", "last_trade", 0, |it| it.last_trade_age().map(|age| format!("{age} ago"))),
+    column("last_trade", "last_trade", 0, |it| {
+        it.last_trade_age().map(|age| format_age(age) + " ago")
+    }),
 ];
 
 impl Column {

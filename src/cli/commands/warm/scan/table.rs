@@ -3,7 +3,7 @@
 use super::columns::{COLUMNS, Column, LOWER_BOUND};
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{NONE, format_time};
+use cryptorun_view::render::text::{NONE, format_age, format_time};
 use cryptorun_view::terminal::TerminalInfo;
 
 const COLUMN_GAP: usize = 2;
@@ -51,7 +51,7 @@ pub fn draw(rows: &[FactorRow], layout: &Layout, terminal: &TerminalInfo) -> Str
         columns.push(Cells { optional: is_optional.then_some(column), ..cells });
     }
     if rows.iter().any(|it| !it.is_current()) {
-        let age = |it: &FactorRow| it.time.unwrap_or(it.as_of).since(it.as_of).to_string().into();
+        let age = |it: &FactorRow| format_age(it.time.unwrap_or(it.as_of).since(it.as_of)).into();
         columns.push(Cells::new("age", rows, age));
     }
     columns.push(Cells::new("input", rows, input_cell));
