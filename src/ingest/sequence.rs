@@ -231,6 +231,22 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
+    fn resume_point_keeps_only_the_rest_of_a_gap() {
+        let gap = IdRange { first: 10, last: 99 };
+        let missing = vec![MissingIds { ids: gap, since_us: 0 }];
+        let mut resume = ResumePoint { last: trade(100).id_and_time(), missing };
+        // One page forwards, and two backwards.
+        (10..30)
+            .chain(80..100)
+            .chain(60..80)
+            .for_each(|id| resume.add_trade(trade(id).id_and_time()));
+        let rest = MissingIds { ids: IdRange { first: 30, last: 59 }, since_us: trade(29).at_us };
+        assert_eq!((resume.last.id, &resume.missing[..]), (100, &[rest][..]));
+        resume.remove_gap(gap);
+        assert_eq!(resume.missing, []);
+    }
+
+    #[test]
     fn id_jump_opens_a_gap_of_exactly_the_skipped_ids() {
         let mut sequence = TradeSequence::default();
         assert_eq!(sequence.observe(&trade(10)), SequenceVerdict::Next);

@@ -39,7 +39,7 @@ use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::roster::moves::MoveProof;
-use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
+use cryptorun_core::model::scope::{Epoch, PartitionWrites, ScopeId, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::types::position::Position;
@@ -135,6 +135,7 @@ pub struct TestWorkersState {
     pub scrub_every: Option<&'static str>,
     pub merge_order: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
+    pub partition_writes: PartitionWrites,
     pub retention: BTreeMap<ScopeId, cryptorun_core::types::time::Millis>,
     /// A scope with a reserved token. Its lease is not extended, and its sinks are told to seal.
     pub reserved: Option<(ScopeId, Token)>,
@@ -401,6 +402,7 @@ impl TestWorkers {
                     reconcile: order.map(|it| it.1),
                     proof: state.proof.clone().filter(|it| it.scope == *scope),
                     merged_at: state.merged_at,
+                    partition_writes: state.partition_writes,
                     retention: state.retention.get(scope).copied(),
                     cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
                     ..Directive::new(scope.clone(), state.directive_rev, want)

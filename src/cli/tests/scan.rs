@@ -147,3 +147,22 @@ async fn missing_rows_are_explained() {
         "no pair passes the filters",
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn rows_that_are_not_current_are_shown_on_request_with_their_age() {
+    let frozen = json!({"current": false, "status": "unfollowed", "complete": false, "time": "2026-01-04T00:00:00Z"});
+    let mut body =
+        response(&[row("BTC/USD", 2.0, json!({"current": true})), row("OLD/USD", 2.0, frozen)]);
+    body["warnings"] = json!(["too early"]);
+    let cluster = cluster(serve(body));
+    let usual = run(&cluster, SCAN).await;
+    assert!(!usual.out.contains("OLD/USD") && usual.out.contains("add --all"), "{usual:?}");
+    assert_contains(&usual.err, "warning: too early");
+    for options in ["--all", "--status unfollowed", "--symbol OLD/USD", "--all --min-depth 0.4"] {
+        assert_contains(
+            &run(&cluster, &format!("{SCAN} {options}")).await.out,
+            "3 days  unfollowed",
+        );
+    }
+    assert_contains(&run(&cluster, &format!("{SCAN} -o csv")).await.out, "OLD/USD");
+}

@@ -117,3 +117,30 @@ async fn scan_shows_liquidity_and_keeps_its_filters_as_text() {
     assert!(!page.contains("\"><b>"));
     assert!(world.page("data?sort=x&order=y").await.contains("scan --sort 24h --order abs"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn scan_charts_its_leader_and_hides_rows_that_are_not_current() {
+    let row = |symbol: &str, hours: u64| {
+        let [time, as_of] = [0, hours].map(|it| hours_ago(it).to_string());
+        json!({
+            "venue": "kraken", "symbol": symbol, "time": time, "as_of": as_of, "last_trade": as_of, "price": 2.0,
+            "complete": true, "current": hours == 0,
+        })
+    };
+    let world = TestConsole::start(|it| {
+        serve(
+            it,
+            vec![source("ADA/USD"), source("ZEC/USD")],
+            vec![candle(2, true), candle(1, true)],
+        );
+        it.data.get_mut("/v1/data/factors").unwrap()["rows"] =
+            json!([row("ZEC/USD", 0), row("OLD/USD", 72)]);
+    })
+    .await;
+    let page = world.page("data").await;
+    for part in ["ZEC/USD · 1h candles", "aria-label=\"ZEC/USD from 1", "Show them"] {
+        assert!(page.contains(part), "{part} is not in {page}");
+    }
+    assert!(!page.contains("OLD/USD"));
+    assert!(world.page("data?status=any").await.contains("3 days ago"));
+}

@@ -175,6 +175,19 @@ async fn a_repair_overtakes_history_of_the_same_pair() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn candles_overtake_a_long_gap_of_the_same_pair() {
+    let (rest, server) = client(VenueId::Kraken, Vec::new());
+    let pages = async |priority, path| {
+        for _ in 0..5 {
+            rest.get(priority, "BTC/USD", path).await.unwrap();
+        }
+    };
+    tokio::join!(pages(Priority::LongGap, "/trades"), pages(Priority::LookBack, "/candles"));
+    let requests = server.requests.lock().unwrap();
+    assert!(requests[6..].iter().all(|it| it.1.contains("/trades")), "{requests:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn history_leaves_half_of_a_burst_to_live_requests() {
     let (rest, _) = client(VenueId::Binance, Vec::new());
     let history = keep_busy(&rest, Priority::LookBack, "/api/v3/klines");

@@ -1,6 +1,7 @@
 //! Tests of the data API.
 
 mod breaks;
+mod contradictions;
 mod factors;
 mod fetches;
 mod imports;
@@ -8,6 +9,7 @@ mod liquidity;
 mod origins;
 mod quality;
 mod retention;
+mod second_day;
 
 use axum::http::Method;
 use cryptorun_archive::import::batch::Group;

@@ -45,7 +45,7 @@ fn assign(lab: &TestWorkers, region: &str, symbols: &[&str]) {
     });
 }
 
-fn assign_all(lab: &TestWorkers, symbols: &[&str]) {
+pub fn assign_all(lab: &TestWorkers, symbols: &[&str]) {
     REGIONS.iter().for_each(|region| assign(lab, region, symbols));
 }
 

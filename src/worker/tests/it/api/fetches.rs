@@ -466,12 +466,22 @@ pub(super) async fn call_as_admin(
     route: &str,
     body: &Value,
 ) -> (u16, Value) {
+    send_as_admin(workers, region, method, route, body.to_string().into_bytes()).await
+}
+
+pub(super) async fn send_as_admin(
+    workers: &TestWorkers,
+    region: &str,
+    method: &str,
+    route: &str,
+    body: Vec<u8>,
+) -> (u16, Value) {
     let peer = Peer::named(([127, 0, 0, 1], 1).into(), user("ana"));
     let separator = if route.contains('?') { '&' } else { '?' };
     let uri = format!("/v1/cold/{route}{separator}scope=cold/global");
     let request = Request::builder().method(method).uri(uri).extension(ConnectInfo(peer));
-    let response = api_routes(admin_api(workers, region))
-        .oneshot(request.body(Body::from(body.to_string())).unwrap());
+    let response =
+        api_routes(admin_api(workers, region)).oneshot(request.body(Body::from(body)).unwrap());
     let response = tokio::spawn(response);
     tokio::time::sleep(Duration::from_millis(100)).await;
     while !response.is_finished() {

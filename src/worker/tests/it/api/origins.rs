@@ -22,7 +22,7 @@ pub(super) const LIVE_US: u64 = START_MS * 1000 + 57 * MINUTE_US;
 /// A market with twenty days of trades, of which two workers have recorded the last minutes.
 pub(super) struct Market {
     pub lab: TestWorkers,
-    earlier: Vec<Trade>,
+    pub earlier: Vec<Trade>,
 }
 
 impl Market {
@@ -111,7 +111,7 @@ impl Market {
     }
 
     /// Reads candles, and asserts that each one that is closed and not `unknown` equals the sum of the trades.
-    async fn candles(&self, interval: Interval) -> Vec<DataCandle> {
+    pub async fn candles(&self, interval: Interval) -> Vec<DataCandle> {
         let path = format!("/v1/data/candles?interval={interval}&since=30d");
         let rows = get::<DataCandles>(&self.lab, WEST, &path).await.rows;
         for row in rows.iter().filter(|it| it.closed && it.quality < Some(Quality::Unknown)) {

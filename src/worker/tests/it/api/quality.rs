@@ -370,7 +370,7 @@ async fn candles_since_2020(lab: &TestWorkers) -> usize {
 type SentEvent = (String, serde_json::Value, String);
 
 /// Reads the event stream for `seconds`.
-async fn collect_events(
+pub(super) async fn collect_events(
     lab: &TestWorkers,
     region: &str,
     after: &str,
