@@ -4,6 +4,7 @@
 mod columns;
 mod compression;
 mod encoder;
+pub mod freqtrade;
 mod rows;
 #[cfg(test)]
 mod tests;

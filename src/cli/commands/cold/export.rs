@@ -1,9 +1,13 @@
-//! `cold export`: writes trades or candles to a CSV, Parquet or Arrow file.
+//! `cold export`: writes trades or candles to a CSV, Parquet or Arrow file, or candles to freqtrade's data folder.
 
 use crate::commands::selection::{CopyArgs, SourceArgs, time_params};
 use crate::commands::warm::explain_older_worker;
+use crate::output::line_file::file_error;
 use crate::{CommandResult, Context, Exit, Failure};
+use bytes::Bytes;
 use clap::Args;
+use cryptorun_archive::export::freqtrade::{FreqtradeCounts, FreqtradeExport};
+use cryptorun_archive::file::FileError;
 use cryptorun_archive::interval::Interval;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
@@ -31,13 +35,13 @@ pub struct Export {
     /// Export the tables as they were at this time
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
     at: Option<WallTime>,
-    /// File format [default: parquet if --out ends in .parquet, arrow for .arrows, otherwise csv]
-    #[arg(long, value_parser = ["csv", "parquet", "arrow"])]
+    /// File format; freqtrade writes one Feather file of candles per venue and symbol [default: parquet if --out ends in .parquet, arrow for .arrows, otherwise csv]
+    #[arg(long, value_parser = ["csv", "parquet", "arrow", "freqtrade"])]
     format: Option<String>,
     /// Write prices and quantities as floating-point numbers instead of exact decimals
     #[arg(long)]
     float: bool,
-    /// File to write; it appears only when it is complete [default: standard output]
+    /// File to write, or the folder for freqtrade; a file appears only when it is complete [default: standard output]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Scope group, such as global in cold/global
@@ -47,8 +51,15 @@ pub struct Export {
     copy: CopyArgs,
 }
 
+impl Export {
+    /// Returns the path to write, or `None` for standard output.
+    fn out_path(&self) -> Option<&Path> {
+        self.out.as_deref().filter(|path| *path != Path::new("-"))
+    }
+}
+
 pub async fn run(args: Export, context: &mut Context) -> CommandResult {
-    let out = args.out.as_deref().filter(|path| *path != Path::new("-"));
+    let out = args.out_path();
     let extension = out.and_then(Path::extension).and_then(|it| it.to_str());
     let format =
         args.format.as_deref().unwrap_or(match extension.map(str::to_lowercase).as_deref() {
@@ -56,6 +67,9 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
             Some("arrows") => "arrow",
             _ => "csv",
         });
+    if format == "freqtrade" {
+        return export_for_freqtrade(Export { float: true, ..args }, context).await;
+    }
     if format != "csv" && out.is_none() && context.screen.terminal.stdout_terminal {
         let name = if format == "arrow" { "Arrow" } else { "Parquet" };
         return Err(Failure::usage_hint(
@@ -63,10 +77,69 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
             "name a file with --out",
         ));
     }
-    let cannot_write = |error: io::Error| {
-        crate::output::line_file::file_error("write", out.unwrap_or(Path::new("-")), &error)
-    };
+    let cannot_write =
+        |error: io::Error| file_error("write", out.unwrap_or(Path::new("-")), &error);
     let mut file = out.map(Output::create).transpose().map_err(cannot_write)?;
+    let written = download(&args, format, context, |chunk, context| {
+        match &mut file {
+            Some(file) => file.write(&chunk).map_err(cannot_write)?,
+            None => context.screen.write_bytes(&chunk)?,
+        }
+        Ok(())
+    })
+    .await?;
+    if let Some((file, path)) = file.zip(out) {
+        file.finish(path).map_err(cannot_write)?;
+        let size = HumanBytes(written);
+        context.screen.print_stderr(format_args!("wrote {size} to {}", path.display()));
+    }
+    Ok(Exit::Done)
+}
+
+async fn export_for_freqtrade(args: Export, context: &mut Context) -> CommandResult {
+    let Some((folder, interval)) = args.out_path().zip(args.interval) else {
+        return Err(Failure::usage_hint(
+            "--format freqtrade needs an interval and a folder",
+            "for example: --interval 1h --out user_data/data",
+        ));
+    };
+    let to_failure = |error| match error {
+        FileError::Disk(error) => file_error("write", folder, &error),
+        other => Failure::check_hint(
+            format!("cannot convert the worker's candles: {other}"),
+            "run it again, or use another copy with --region",
+        ),
+    };
+    let mut export =
+        FreqtradeExport::create(folder, interval).map_err(|error| to_failure(error.into()))?;
+    download(&args, "arrow", context, |chunk, _| export.write(chunk).map_err(to_failure)).await?;
+    let FreqtradeCounts { files, candles, incomplete } = export.finish().map_err(to_failure)?;
+    if files == 0 {
+        return Err(Failure::check_hint(
+            format!("no file was written, because the selection has no closed {interval} candle"),
+            "check --since and --until, or get history with: cryptorun cold fetch",
+        ));
+    }
+    let noun = if files == 1 { "file" } else { "files" };
+    context.screen.print_stderr(format_args!(
+        "wrote {candles} candles to {files} {noun} in {}",
+        folder.display()
+    ));
+    if incomplete > 0 {
+        context.screen.print_stderr(format_args!(
+            "{incomplete} of them may lack trades; --format csv shows which, in the column complete"
+        ));
+    }
+    Ok(Exit::Done)
+}
+
+/// Passes each chunk of the worker's response to `write`, and returns the number of bytes.
+async fn download(
+    args: &Export,
+    format: &str,
+    context: &mut Context,
+    mut write: impl FnMut(Bytes, &mut Context) -> Result<(), Failure>,
+) -> Result<u64, Failure> {
     let (worker, group) =
         args.copy.connect(Tier::Cold, &super::parse_cold_scope(&args.group).group, context).await?;
     let rows = args
@@ -83,7 +156,7 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
         .await
         .map_err(explain_older_worker)?;
     let shows_progress = context.screen.terminal.stderr_terminal
-        && (out.is_some() || !context.screen.terminal.stdout_terminal);
+        && (args.out_path().is_some() || !context.screen.terminal.stdout_terminal);
     let (bar, mut written) =
         (if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() }, 0);
     while let Some(chunk) = chunks.next().await {
@@ -93,20 +166,12 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
                 "the worker's log has the cause; run it again, or use another copy with --region",
             )
         })?;
-        match &mut file {
-            Some(file) => file.write(&chunk).map_err(cannot_write)?,
-            None => context.screen.write_bytes(&chunk)?,
-        }
         written += chunk.len() as u64;
+        write(chunk, context)?;
         bar.set_message(HumanBytes(written).to_string());
     }
     bar.finish_and_clear();
-    if let Some((file, path)) = file.zip(out) {
-        file.finish(path).map_err(cannot_write)?;
-        let size = HumanBytes(written);
-        context.screen.print_stderr(format_args!("wrote {size} to {}", path.display()));
-    }
-    Ok(Exit::Done)
+    Ok(written)
 }
 
 enum Output {
