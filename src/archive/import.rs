@@ -11,13 +11,13 @@
 pub mod batch;
 pub mod batch_file;
 pub mod batching;
+mod blocks;
 pub mod candle_batch;
 pub mod candle_collect;
 mod candle_columns;
 mod candle_interval;
 pub mod candle_rows;
 pub mod collect;
-mod columnar;
 pub mod columns;
 pub mod compare;
 mod dialect;
@@ -72,7 +72,7 @@ pub struct ImportOptions {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct ImportError {
-    /// The line number, or the row number in Parquet. `None` if the error concerns the whole file.
+    /// The line number, or the row number in a file without lines. `None` if the error concerns the whole file.
     pub line: Option<u64>,
     pub reason: String,
     /// Advice for the user, such as the option that resolves the error.

@@ -1,6 +1,6 @@
-//! Opens import files: plain or compressed text, Parquet, and the members of zip archives.
+//! Opens import files: plain or compressed text, Parquet, Feather, and the members of zip archives.
 
-use super::{ImportError, ImportOptions, instrument, json, quoted};
+use super::{ImportError, ImportOptions, instrument, json, quoted, text};
 use flate2::read::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 use tempfile::{NamedTempFile, TempPath};
 use zip::ZipArchive;
+
+/// The number of bytes at the start of a text in which JSON is recognised.
+const JSON_START_BYTES: u64 = 1_024;
 
 /// One table to import: a file, or a member of a zip archive.
 #[derive(Clone, Debug)]
@@ -30,7 +33,22 @@ pub struct ImportFile {
 
 pub enum Body<'a> {
     Text(Box<dyn Read + 'a>),
+    /// JSON in UTF-8, with one object per row.
+    JsonObjects(Box<dyn Read + 'a>),
     Parquet(File),
+    /// An Arrow IPC file or stream.
+    Feather(File),
+}
+
+impl Body<'_> {
+    pub(super) fn format_name(&self) -> &'static str {
+        match self {
+            Self::Text(_) => "text",
+            Self::JsonObjects(_) => "JSON",
+            Self::Parquet(_) => "Parquet",
+            Self::Feather(_) => "Feather",
+        }
+    }
 }
 
 /// Lists the tables in a file; `-` is standard input. A pipe is first copied to a temporary file.
@@ -135,9 +153,11 @@ impl ImportFile {
             let from = File::open(&self.path).map_err(read_error)?;
             let (magic, text) = peek_magic(CountingReader { from, bytes_read, compression: 1.0 })
                 .map_err(read_error)?;
+            let reopen = || File::open(&self.path).map_err(read_error);
             return match &magic {
-                b"PAR1" => act(Body::Parquet(File::open(&self.path).map_err(read_error)?)),
-                _ => act(Body::Text(decompress(magic, text)?)),
+                b"PAR1" => act(Body::Parquet(reopen()?)),
+                b"ARRO" | [0xFF, 0xFF, 0xFF, 0xFF] => act(Body::Feather(reopen()?)),
+                _ => act(decompress(magic, text)?),
             };
         };
         let from = archive.by_index(entry).map_err(zip_error)?;
@@ -148,7 +168,7 @@ impl ImportFile {
             b"PAR1" => {
                 Err(ImportError::for_whole_file("it is Parquet in an archive: unpack it first"))
             }
-            _ => act(Body::Text(decompress(magic, text)?)),
+            _ => act(decompress(magic, text)?),
         }
     }
 }
@@ -161,7 +181,7 @@ fn peek_magic<'a>(mut from: impl Read + 'a) -> io::Result<([u8; 4], impl Read + 
     Ok((magic, Cursor::new(first).chain(from)))
 }
 
-fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + 'a>, ImportError> {
+fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Body<'a>, ImportError> {
     let inner: Box<dyn Read> = match magic {
         [0x1F, 0x8B, ..] => Box::new(MultiGzDecoder::new(text)),
         [0x28, 0xB5, 0x2F, 0xFD] => Box::new(zstd::Decoder::new(text).map_err(read_error)?),
@@ -181,16 +201,29 @@ fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read +
             "unpack it first",
         ),
         b"PAR1" => unsupported("compressed Parquet", "unpack it first"),
-        b"ARRO" | b"FEA1" => unsupported(
-            "a Feather file",
-            "convert it with pandas.read_feather(FILE).to_parquet(NEW), or with: freqtrade convert-data \
-             --format-from feather --format-to parquet",
+        b"ARRO" | [0xFF, 0xFF, 0xFF, 0xFF] => {
+            unsupported("Feather in an archive", "unpack it first")
+        }
+        b"FEA1" => unsupported(
+            "version 1 of Feather",
+            "convert it with pandas.read_feather(FILE).to_feather(NEW)",
         ),
         [0xD0, 0xCF, 0x11, 0xE0] => unsupported("a spreadsheet", "save it as CSV"),
-        [b'[', ..] => Ok(Box::new(json::as_csv(text).map_err(read_error)?)),
-        [b'{', ..] => unsupported("JSON with objects", "convert it to CSV or Parquet"),
-        _ => Ok(Box::new(text)),
+        _ => detect_json(Box::new(text)).map_err(read_error),
     }
+}
+
+fn detect_json<'a>(from: Box<dyn Read + 'a>) -> io::Result<Body<'a>> {
+    let (mut from, mut start) = (text::decode_to_utf8(from)?, Vec::new());
+    from.by_ref().take(JSON_START_BYTES).read_to_end(&mut start)?;
+    let mut signs = start.iter().copied().filter(|it| !it.is_ascii_whitespace());
+    let signs = (signs.next(), signs.next());
+    let all = Box::new(Cursor::new(start).chain(from));
+    Ok(match signs {
+        (Some(b'{'), _) | (Some(b'['), Some(b'{')) => Body::JsonObjects(all),
+        (Some(b'['), _) => Body::Text(Box::new(json::as_csv(all)?)),
+        _ => Body::Text(all),
+    })
 }
 
 pub(super) fn read_error(error: io::Error) -> ImportError {

@@ -1,6 +1,6 @@
 //! Splits an import file into the cells of its rows, and parses the cells that trades and candles have in common.
 
-use super::columnar::ParquetRows;
+use super::blocks::{ArrowBlocks, BlockReader, BlockRows, JsonBlocks, ParquetBlocks};
 use super::columns::{ColumnRole, Columns, RowKind};
 use super::dialect::{self, Dialect};
 use super::files::{self, Body};
@@ -24,7 +24,9 @@ const SAMPLE_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DetectedFormat {
     pub kind: RowKind,
-    /// The column separator; `None` for Parquet.
+    /// `text`, `JSON`, `Parquet` or `Feather`.
+    pub format: &'static str,
+    /// The column separator; `None` unless the format is text.
     pub separator: Option<char>,
     pub decimal: DecimalSign,
     /// The name or number of the column for each role.
@@ -42,6 +44,7 @@ pub struct ImportTable<'a> {
     /// Whether an error has been found that concerns the whole file.
     pub(super) has_ended: bool,
     input: Input<'a>,
+    format: &'static str,
     columns: Columns,
     column_names: Option<Vec<String>>,
     /// The first rows, with all their cells.
@@ -67,35 +70,58 @@ type Source = (Cow<'static, str>, Symbol);
 
 enum Input<'a> {
     Text { records: Box<Records<'a>>, width: Option<usize> },
-    Parquet { table: ParquetRows, row: u64 },
+    Blocks { table: BlockRows<'a>, row: u64 },
+}
+
+/// A file whose header and first rows have been read.
+struct OpenedInput<'a> {
+    input: Input<'a>,
+    column_names: Option<Vec<String>>,
+    separator: Option<u8>,
+    sample: Vec<Vec<String>>,
+}
+
+impl<'a> OpenedInput<'a> {
+    fn new(body: Body<'a>, separator: Option<u8>) -> Result<Self, ImportError> {
+        let reader: Box<dyn BlockReader> = match body {
+            Body::Text(from) => return Self::from_text(from, separator),
+            Body::JsonObjects(from) => Box::new(JsonBlocks::open(from)?),
+            Body::Parquet(file) => Box::new(ParquetBlocks::open(file)?),
+            Body::Feather(file) => Box::new(ArrowBlocks::open(file)?),
+        };
+        let table = BlockRows::open(reader)?;
+        let (column_names, sample) = (Some(table.column_names.clone()), table.sample());
+        Ok(Self { input: Input::Blocks { table, row: 0 }, column_names, separator: None, sample })
+    }
+
+    fn from_text(from: Box<dyn Read + 'a>, separator: Option<u8>) -> Result<Self, ImportError> {
+        let (mut from, mut first) =
+            (text::decode_to_utf8(from).map_err(files::read_error)?, Vec::new());
+        let sampled = from.by_ref().take(SAMPLE_BYTES as u64).read_to_end(&mut first);
+        sampled.map_err(files::read_error)?;
+        let found = Dialect::detect(&first, first.len() < SAMPLE_BYTES, separator)?;
+        let reader = dialect::build_csv_reader(found.separator, &first);
+        let from: Box<dyn Read> = Box::new(Cursor::new(first).chain(from));
+        let mut records = Box::new(Records::new(&reader, found.separator, from));
+        for _ in 0..found.skipped_records {
+            records.advance()?;
+        }
+        let width = found.column_names.as_ref().or(found.sample_rows.first()).map(Vec::len);
+        Ok(Self {
+            input: Input::Text { records, width },
+            column_names: found.column_names,
+            separator: Some(found.separator),
+            sample: found.sample_rows,
+        })
+    }
 }
 
 impl<'a> ImportTable<'a> {
     /// Detects the format of the file called `name`, and prepares to read its rows.
     pub fn open(body: Body<'a>, name: &str, options: &ImportOptions) -> Result<Self, ImportError> {
-        let (mut input, column_names, separator, sample) = match body {
-            Body::Text(from) => {
-                let (mut from, mut first) =
-                    (text::decode_to_utf8(from).map_err(files::read_error)?, Vec::new());
-                let sampled = from.by_ref().take(SAMPLE_BYTES as u64).read_to_end(&mut first);
-                sampled.map_err(files::read_error)?;
-                let found = Dialect::detect(&first, first.len() < SAMPLE_BYTES, options.separator)?;
-                let reader = dialect::build_csv_reader(found.separator, &first);
-                let from: Box<dyn Read> = Box::new(Cursor::new(first).chain(from));
-                let mut records = Box::new(Records::new(&reader, found.separator, from));
-                for _ in 0..found.skipped_records {
-                    records.advance()?;
-                }
-                let width = found.column_names.as_ref().or(found.sample_rows.first()).map(Vec::len);
-                let input = Input::Text { records, width };
-                (input, found.column_names, Some(found.separator), found.sample_rows)
-            }
-            Body::Parquet(file) => {
-                let mut table = ParquetRows::open(file)?;
-                let (column_names, sample) = (table.column_names(), table.sample()?);
-                (Input::Parquet { table, row: 0 }, Some(column_names), None, sample)
-            }
-        };
+        let format = body.format_name();
+        let OpenedInput { mut input, column_names, separator, sample } =
+            OpenedInput::new(body, options.separator)?;
         let file_name = name.rsplit(['/', '\\']).next().unwrap_or(name).to_owned();
         let without_interval = candle_interval::split_name(&file_name).0;
         let pair_of = |cell: Option<&str>| match (cell, &options.venue) {
@@ -129,7 +155,7 @@ impl<'a> ImportTable<'a> {
         let has_candles = columns.kind == RowKind::Candles;
         let mut time_parser = TimeParser::new(options, columns.kind);
         time_parser.detect_day_order(of(ColumnRole::Date).chain(of(columns.time_role())));
-        if let Input::Parquet { table, .. } = &mut input {
+        if let Input::Blocks { table, .. } = &mut input {
             table.select_columns(columns.indexes.values().copied());
         }
         Ok(Self {
@@ -138,6 +164,7 @@ impl<'a> ImportTable<'a> {
             file_name,
             has_ended: false,
             input,
+            format,
             column_names,
             sample,
             separator,
@@ -169,6 +196,7 @@ impl<'a> ImportTable<'a> {
         let columns = self.role_columns.iter().map(|(role, at)| (role.as_str(), name(*at)));
         DetectedFormat {
             kind: self.kind(),
+            format: self.format,
             separator: self.separator.map(char::from),
             decimal: self.decimal_sign,
             columns: columns.collect(),
@@ -250,7 +278,7 @@ impl<'a> ImportTable<'a> {
     fn read_cells(&mut self) -> Result<Option<u64>, ImportError> {
         let set = |to: &mut String, cell: &str| trimmed(cell).clone_into(to);
         match &mut self.input {
-            Input::Parquet { table, row } => {
+            Input::Blocks { table, row } => {
                 let Some(cells) = table.next()? else { return Ok(None) };
                 self.cells.iter_mut().flatten().zip(cells).for_each(|(to, cell)| set(to, cell));
                 *row += 1;

@@ -43,7 +43,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Import {
-    /// CSV, Parquet or JSON files of trades or candles, optionally compressed with gzip, zip or zstd; - for standard input
+    /// CSV, JSON, Parquet or Feather files of trades or candles; text may be compressed with gzip, zip or zstd; - for standard input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
