@@ -37,6 +37,8 @@ pub mod table;
 mod tests;
 mod text;
 pub mod times;
+pub mod volumes;
+mod yahoo;
 
 use crate::interval::Interval;
 use columns::{ColumnOverrides, SidePerspective};
@@ -44,6 +46,7 @@ use cryptorun_core::types::symbol::Symbol;
 use numbers::DecimalSign;
 use source::VenueName;
 use times::{DayOrder, TimestampUnit, Zone};
+use volumes::VolumeUnit;
 
 /// The user's options for an import. Options that are not set are detected from the file.
 #[derive(Clone, Debug, Default)]
@@ -57,6 +60,7 @@ pub struct ImportOptions {
     pub zone: Option<Zone>,
     pub day_order: Option<DayOrder>,
     pub side_perspective: Option<SidePerspective>,
+    pub volume_unit: Option<VolumeUnit>,
     /// Identifies rows by their time, and ignores any id column.
     pub without_ids: bool,
     pub interval: Option<Interval>,

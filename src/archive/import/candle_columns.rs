@@ -16,18 +16,22 @@ const PRICE_ORDERS: [PriceOrder; 3] =
     [ColumnRole::CANDLE_PRICES, [Low, High, Open, Close], [Open, Close, High, Low]];
 /// The columns after the prices in Binance's klines.
 const BINANCE_ROLES: [ColumnRole; 5] = [Volume, CloseTime, QuoteVolume, Trades, TakerBuyVolume];
+/// The names of a volume that do not say which currency it counts.
+const PLAIN_VOLUME_NAMES: [&str; 2] = ["volume", "vol"];
 /// The ratio of high to low above which four numbers are not taken for the prices of a typical candle.
 const PRICE_RANGE_MAX: i128 = 10;
 
 /// Adds the roles that a header implies: volumes that are named after their currency, such as `Volume BTC`, and the
-/// time in pandas' unnamed index.
+/// time in pandas' unnamed index. A volume that names the base asset replaces any other.
 pub(super) fn add_implied_roles(
     indexes: &mut BTreeMap<ColumnRole, usize>,
     plain_names: &[String],
     pair: Option<&Symbol>,
 ) {
     for (column, name) in plain_names.iter().enumerate() {
-        let currency = name.strip_prefix("volume").or_else(|| name.strip_suffix("volume"));
+        let currency = PLAIN_VOLUME_NAMES
+            .iter()
+            .find_map(|it| name.strip_prefix(it).or_else(|| name.strip_suffix(it)));
         let means = |base: &str, quote: &str| {
             let named = format!("{base}/{quote}").to_ascii_uppercase().parse::<Symbol>().ok();
             named
@@ -37,7 +41,10 @@ pub(super) fn add_implied_roles(
         let role = match (currency, pair) {
             _ if indexes.values().any(|known| *known == column) => continue,
             _ if column == 0 && name.is_empty() && !indexes.contains_key(&CloseTime) => Time,
-            (Some(currency), Some(pair)) if means(currency, pair.quote()) => Volume,
+            (Some(currency), Some(pair)) if means(currency, pair.quote()) => {
+                indexes.insert(Volume, column);
+                continue;
+            }
             (Some(currency), Some(pair)) if means(pair.base(), currency) => QuoteVolume,
             // The rows will be refused for their unknown pair, which is the more helpful error.
             (Some(_), None) => Volume,
@@ -124,8 +131,10 @@ fn prices_of(row: &[String]) -> Option<[i128; 4]> {
 
 /// Returns whether nearly every candle begins nearer to the end of the one before it if open and close are exchanged.
 fn has_close_before_open(rows: &[Vec<String>]) -> bool {
+    // Numbers and dates that begin with the year sort as text.
+    let is_sortable = |time: &&String| time.bytes().take(4).all(|it| it.is_ascii_digit());
     let dated =
-        rows.iter().filter_map(|row| Some((row.first()?.parse::<u64>().ok()?, prices_of(row)?)));
+        rows.iter().filter_map(|row| Some((row.first().filter(is_sortable)?, prices_of(row)?)));
     let in_time_order: Vec<[i128; 4]> = dated.collect::<BTreeMap<_, _>>().into_values().collect();
     let (mut usual, mut exchanged) = (0, 0);
     for two in in_time_order.windows(2) {

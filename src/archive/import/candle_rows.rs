@@ -7,6 +7,7 @@ use super::columns::ColumnRole;
 use super::numbers::ExactDecimal;
 use super::table::{DetectedFormat, ImportTable};
 use super::times::TimeError;
+use super::volumes::is_quote_of;
 use crate::file::SCALE;
 use crate::import::candle_batch::check_candle;
 use crate::interval::Interval;
@@ -19,7 +20,7 @@ const BLANK_CELLS: [&str; 7] = ["", "nan", "null", "none", "na", "n/a", "#n/a"];
 /// A file is rejected once this many of its rows, and more than half of them, begin inside an interval.
 const UNALIGNED_ROWS_MAX: u64 = 100;
 
-/// A row of a file of candles, with its line number, or its row number in Parquet and JSON.
+/// A row of a file of candles, with its line number, or its row number in a file without lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CandleRow {
     pub line: u64,
@@ -232,13 +233,16 @@ fn read_values(
     let optional = |role| (!is_blank(role)).then(|| row.amount(role)).transpose();
     // pandas leaves the prices of an interval without rows blank, whether the market or the recorder was silent.
     if ColumnRole::CANDLE_PRICES.into_iter().all(is_blank)
-        && optional(ColumnRole::Volume)?.unwrap_or(0) == 0
+        && optional(volume_role(row))?.unwrap_or(0) == 0
     {
         return Ok(CandleState::Blank);
     }
     let [open, high, low, close] = ColumnRole::CANDLE_PRICES.map(|role| row.amount(role));
     (candle.open, candle.high, candle.low, candle.close) = (open?, high?, low?, close?);
-    candle.volume = row.amount(ColumnRole::Volume)?;
+    candle.volume = match volume_role(row) {
+        ColumnRole::Volume => row.amount(ColumnRole::Volume)?,
+        _ => row.converted_volume(mean_price(candle, optional(ColumnRole::Vwap)?))?,
+    };
     if candle.volume == 0 {
         return match [candle.high, candle.low, candle.close] == [candle.open; 3] {
             true => Ok(CandleState::Filler),
@@ -258,8 +262,21 @@ fn read_values(
     Ok(CandleState::Traded)
 }
 
+/// Returns the role of the column from which the volume is read or converted.
+fn volume_role(row: &ImportTable<'_>) -> ColumnRole {
+    if row.has_column(ColumnRole::Volume) { ColumnRole::Volume } else { ColumnRole::QuoteVolume }
+}
+
+/// Returns the row's VWAP, or else its typical price. A VWAP outside the candle is a chart's average of many candles.
+fn mean_price(candle: &TableCandle, vwap: Option<i128>) -> i128 {
+    let TableCandle { high, low, close, .. } = *candle;
+    // The sum of the prices could overflow.
+    let typical = high / 3 + low / 3 + close / 3 + (high % 3 + low % 3 + close % 3) / 3;
+    vwap.filter(|it| (low..=high).contains(it)).unwrap_or(typical)
+}
+
 fn impossible(row: &ImportTable<'_>, cause: impl std::fmt::Display) -> ImportError {
-    let roles = ColumnRole::CANDLE_PRICES.into_iter().chain([ColumnRole::Volume]);
+    let roles = ColumnRole::CANDLE_PRICES.into_iter().chain([volume_role(row)]);
     let values: Vec<String> =
         roles.map(|role| format!("{} {:.24}", role.as_str(), row.cell(role))).collect();
     ImportError::for_whole_file(format!("impossible candle ({}): {cause}", values.join(", ")))
@@ -270,10 +287,10 @@ fn impossible(row: &ImportTable<'_>, cause: impl std::fmt::Display) -> ImportErr
 fn check_quote_volume(row: &ImportTable<'_>, candle: &TableCandle) -> Result<(), ImportError> {
     let float = |value: i128| value as f64 / 10_f64.powi(SCALE.into());
     let Some(value) = candle.quote_volume.map(float) else { return Ok(()) };
-    let volume = float(candle.volume);
-    if (float(candle.low) * volume / 2.0 - 1.0..=float(candle.high) * volume * 2.0 + 1.0)
-        .contains(&value)
-    {
+    let [volume, low, high] = [candle.volume, candle.low, candle.high].map(float);
+    // Near a price of 1, exchanged volumes stay within the margin.
+    let is_exchanged = (volume - value).abs() > 1.0 && is_quote_of(volume, value, low, high);
+    if (low * volume / 2.0 - 1.0..=high * volume * 2.0 + 1.0).contains(&value) && !is_exchanged {
         return Ok(());
     }
     Err(row.invalid_cell(ColumnRole::QuoteVolume, "does not fit the candle's prices and volume").hint(

@@ -53,10 +53,12 @@ pub enum ColumnRole {
     Interval,
     /// A flag that is false for an unfinished candle.
     Closed,
+    /// The volume-weighted mean price, by which a quote volume is converted.
+    Vwap,
 }
 
 impl ColumnRole {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Id,
         Self::Date,
         Self::Time,
@@ -77,6 +79,7 @@ impl ColumnRole {
         Self::CloseTime,
         Self::Interval,
         Self::Closed,
+        Self::Vwap,
     ];
     /// The roles whose cells show the file's decimal separator.
     pub(super) const AMOUNTS: [Self; 7] =
@@ -105,6 +108,7 @@ impl ColumnRole {
             Self::CloseTime => "close_time",
             Self::Interval => "interval",
             Self::Closed => "closed",
+            Self::Vwap => "vwap",
         }
     }
 
@@ -162,6 +166,7 @@ impl ColumnRole {
             }
             Self::Interval => "interval timeframe",
             Self::Closed => "closed isclosed confirm",
+            Self::Vwap => "vwap weightedprice weightedaverage vw",
         };
         names.split(' ')
     }
@@ -297,7 +302,10 @@ impl Columns {
             indexes.remove(&ColumnRole::Date);
         }
         let has_individual_fills = has("quoteqty") && !has("aggtradeid");
-        Self { kind, indexes, has_individual_fills }.with_overrides(overrides, names, &plain)
+        let found = Self { kind, indexes, has_individual_fills }
+            .with_overrides(overrides, names, &plain)?;
+        found.check_repeated_names(names, rows, overrides)?;
+        Ok(found)
     }
 
     /// Detects the columns of a table without a header from its first rows.
@@ -371,7 +379,8 @@ impl Columns {
                         self.indexes.remove(role);
                         continue;
                     }
-                    let by_name = plain_names.iter().position(|it| *it == normalize_name(name));
+                    let similar = plain_names.iter().position(|it| *it == normalize_name(name));
+                    let by_name = names.iter().position(|it| it == name).or(similar);
                     let number = name.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
                     let Some(column) = by_name.or(number.filter(|it| *it < names.len())) else {
                         let (name, names) = (quoted(name), format_names(names));
@@ -391,14 +400,50 @@ impl Columns {
                 (&[self.time_role(), Open, High, Low, Close, Volume][..], CANDLE_COLUMNS_HINT)
             }
         };
-        match required.iter().find(|role| !self.indexes.contains_key(role)) {
+        let has = |role| self.indexes.contains_key(&role);
+        // A quote volume can be converted.
+        let is_present = |role| has(role) || role == Volume && has(ColumnRole::QuoteVolume);
+        match required.iter().find(|role| !is_present(**role)) {
             None => Ok(self),
             Some(role) => {
                 let reason =
                     format!("no {} column found among {}", role.as_str(), format_names(names));
+                // An example with positions could exchange prices that the header has in another order.
+                let hint = match has(Open) && count_known_names(names) > 0 {
+                    true => format!("name it: --columns {}=NAME", role.as_str()),
+                    false => hint.to_owned(),
+                };
                 Err(ImportError::for_whole_file(reason).hint(hint))
             }
         }
+    }
+
+    /// Refuses a header in which a role's name occurs twice with different values, as for two pairs side by side.
+    fn check_repeated_names(
+        &self,
+        names: &[String],
+        rows: &[Vec<String>],
+        overrides: Option<&ColumnOverrides>,
+    ) -> Result<(), ImportError> {
+        for (role, &column) in self.indexes.iter().filter(|it| !is_overridden(overrides, *it.0)) {
+            let name = &names[column];
+            let is_rival = |other: &usize| {
+                names[*other].eq_ignore_ascii_case(name)
+                    && rows.iter().any(|row| row.get(*other) != row.get(column))
+            };
+            if let Some(other) = (0..names.len()).find(is_rival).filter(|_| !name.is_empty()) {
+                let (role, rival) = (role.as_str(), &names[other]);
+                let reason = format!(
+                    "columns {} and {} may both be the {role}",
+                    quoted(name),
+                    quoted(rival)
+                );
+                let choice = if rival == name { "NUMBER" } else { "NAME" };
+                return Err(ImportError::for_whole_file(reason)
+                    .hint(format!("choose one: --columns {role}={choice}")));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -437,7 +482,7 @@ fn choose_kind(
     Err(ImportError::for_whole_file(reason).hint(TRADE_COLUMNS_HINT))
 }
 
-fn is_overridden(overrides: Option<&ColumnOverrides>, role: ColumnRole) -> bool {
+pub(super) fn is_overridden(overrides: Option<&ColumnOverrides>, role: ColumnRole) -> bool {
     match overrides {
         Some(ColumnOverrides::InOrder(_)) => true,
         Some(ColumnOverrides::Named(roles)) => roles.iter().any(|(named, _)| *named == role),
@@ -450,7 +495,7 @@ fn format_names(names: &[String]) -> String {
     format!("{}{}", shown.join(", "), if names.len() > 12 { ", …" } else { "" })
 }
 
-fn normalize_name(name: &str) -> String {
+pub(super) fn normalize_name(name: &str) -> String {
     // OKX's older files add each name in Chinese: `price/价格`.
     let name =
         name.split_once('/').filter(|(_, rest)| !rest.is_ascii()).map_or(name, |(first, _)| first);

@@ -1,6 +1,7 @@
 //! Detects a text file's CSV dialect: its separator, its header and where its rows begin.
 
 use super::columns::count_known_names;
+use super::yahoo::TickerHeader;
 use super::{ImportError, quoted};
 use csv::{ByteRecord, ReaderBuilder, Terminator};
 use std::collections::BTreeMap;
@@ -17,6 +18,8 @@ pub(super) struct Dialect {
     /// The number of records before the first data row, including the header.
     pub skipped_records: usize,
     pub column_names: Option<Vec<String>>,
+    /// The pair that a line of the header names.
+    pub ticker: Option<String>,
     pub sample_rows: Vec<Vec<String>>,
 }
 
@@ -46,17 +49,19 @@ impl Dialect {
             // A chart's export also has columns such as `50 EMA`.
             let is_named = !records[begins].iter().any(|cell| is_value(cell))
                 || count_known_names(&records[begins]) > COLUMNS_MIN;
-            let column_names = is_named.then(|| records[begins].clone());
+            let (column_names, ticker, first_row) = match TickerHeader::find(&records, begins)? {
+                _ if !is_named => (None, None, begins),
+                Some(header) => (Some(header.names), Some(header.ticker), header.end),
+                None => (Some(records[begins].clone()), None, begins + 1),
+            };
             // In concatenated files, data rows may precede the header. Such rows must be imported or rejected, never
             // skipped.
             let is_row = |cells: &Vec<String>| {
                 cells.iter().filter(|cell| is_value(cell)).count() >= COLUMNS_MIN
             };
-            let skipped_records =
-                records[..begins].iter().position(is_row).unwrap_or(begins + usize::from(is_named));
-            let sample_rows =
-                records.into_iter().skip(begins + usize::from(is_named)).filter(full).collect();
-            return Ok(Self { separator, skipped_records, column_names, sample_rows });
+            let skipped_records = records[..begins].iter().position(is_row).unwrap_or(first_row);
+            let sample_rows = records.into_iter().skip(first_row).filter(full).collect();
+            return Ok(Self { separator, skipped_records, column_names, ticker, sample_rows });
         }
         if !is_whole && !text.iter().any(|it| matches!(it, b'\n' | b'\r')) {
             return Err(ImportError::for_whole_file(

@@ -7,7 +7,7 @@ use super::table::{DetectedFormat, ImportTable};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker};
 
-/// A trade with its line number, or its row number in Parquet. The trade's id is 0 if the file has no ids.
+/// A trade with its line number, or its row number in a file without lines. The trade's id is 0 if the file has no ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportRow {
     pub line: u64,
@@ -32,7 +32,7 @@ impl<'a> ImportReader<'a> {
         let has_side_column =
             table.has_column(ColumnRole::Side) || table.has_column(ColumnRole::BuyerMaker);
         let has_signed_quantities = !has_side_column
-            && table.sample_cells(ColumnRole::Quantity).any(|cell| cell.starts_with('-'));
+            && table.sample_cells(amount_role(&table)).any(|cell| cell.starts_with('-'));
         Ok(Self { table, has_signed_quantities })
     }
 
@@ -70,18 +70,31 @@ impl Iterator for ImportReader<'_> {
     }
 }
 
+/// Returns the role of the column with a trade's size.
+fn amount_role(table: &ImportTable<'_>) -> ColumnRole {
+    if table.has_column(ColumnRole::Quantity) {
+        ColumnRole::Quantity
+    } else {
+        ColumnRole::QuoteVolume
+    }
+}
+
 fn parse_trade(
     row: &mut ImportTable<'_>,
     has_signed_quantities: bool,
 ) -> Result<TableTrade, ImportError> {
     let (venue, symbol) = row.source()?;
     let at_us = row.time(ColumnRole::Time)?;
-    let (price, quantity) = (row.amount(ColumnRole::Price)?, row.amount(ColumnRole::Quantity)?);
+    let price = row.amount(ColumnRole::Price)?;
     if price <= 0 {
         return Err(row.invalid_cell(ColumnRole::Price, "is not a valid price"));
     }
+    let quantity = match amount_role(row) {
+        ColumnRole::Quantity => row.amount(ColumnRole::Quantity)?,
+        _ => row.converted_volume(price)?,
+    };
     if quantity < 0 && !has_signed_quantities {
-        return Err(row.invalid_cell(ColumnRole::Quantity, "is negative"));
+        return Err(row.invalid_cell(amount_role(row), "is negative"));
     }
     let taker = if row.has_column(ColumnRole::BuyerMaker) {
         parse_buyer_maker(row.cell(ColumnRole::BuyerMaker))

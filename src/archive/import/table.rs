@@ -1,13 +1,14 @@
 //! Splits an import file into the cells of its rows, and parses the cells that trades and candles have in common.
 
 use super::blocks::{ArrowBlocks, BlockReader, BlockRows, JsonBlocks, ParquetBlocks};
-use super::columns::{ColumnRole, Columns, RowKind};
+use super::columns::{ColumnOverrides, ColumnRole, Columns, RowKind, is_overridden};
 use super::dialect::{self, Dialect};
 use super::files::{self, Body};
 use super::numbers::{DecimalSign, ExactDecimal};
 use super::records::Records;
 use super::source::VenueName;
 use super::times::{TimeError, TimeParser, TimestampUnit};
+use super::volumes::{self, VolumeEvidence};
 use super::{ImportError, ImportOptions, candle_interval, instrument, quoted, text, trimmed};
 use crate::file::row_batch::venue_name;
 use cryptorun_core::types::symbol::Symbol;
@@ -54,6 +55,8 @@ pub struct ImportTable<'a> {
     time_parser: TimeParser,
     /// The file's name without an interval, which could be mistaken for an asset.
     name_of_pair: String,
+    /// The pair that the header names, which stands in for a symbol column.
+    ticker: Option<String>,
     /// The previous row's venue and symbol cells, with the source parsed from them. This is a cache, because most rows
     /// have the same cells as the row before.
     last_source: Option<([String; 2], Source)>,
@@ -77,6 +80,7 @@ enum Input<'a> {
 struct OpenedInput<'a> {
     input: Input<'a>,
     column_names: Option<Vec<String>>,
+    ticker: Option<String>,
     separator: Option<u8>,
     sample: Vec<Vec<String>>,
 }
@@ -91,7 +95,13 @@ impl<'a> OpenedInput<'a> {
         };
         let table = BlockRows::open(reader)?;
         let (column_names, sample) = (Some(table.column_names.clone()), table.sample());
-        Ok(Self { input: Input::Blocks { table, row: 0 }, column_names, separator: None, sample })
+        Ok(Self {
+            input: Input::Blocks { table, row: 0 },
+            column_names,
+            ticker: None,
+            separator: None,
+            sample,
+        })
     }
 
     fn from_text(from: Box<dyn Read + 'a>, separator: Option<u8>) -> Result<Self, ImportError> {
@@ -110,6 +120,7 @@ impl<'a> OpenedInput<'a> {
         Ok(Self {
             input: Input::Text { records, width },
             column_names: found.column_names,
+            ticker: found.ticker,
             separator: Some(found.separator),
             sample: found.sample_rows,
         })
@@ -119,8 +130,13 @@ impl<'a> OpenedInput<'a> {
 impl<'a> ImportTable<'a> {
     /// Detects the format of the file called `name`, and prepares to read its rows.
     pub fn open(body: Body<'a>, name: &str, options: &ImportOptions) -> Result<Self, ImportError> {
+        let overrides = options.columns.as_ref();
+        if let (Body::JsonObjects(_), Some(ColumnOverrides::InOrder(_))) = (&body, overrides) {
+            return Err(ImportError::for_whole_file("the keys of JSON objects have no order")
+                .hint("name them: --columns time=KEY"));
+        }
         let format = body.format_name();
-        let OpenedInput { mut input, column_names, separator, sample } =
+        let OpenedInput { mut input, column_names, ticker, separator, sample } =
             OpenedInput::new(body, options.separator)?;
         let file_name = name.rsplit(['/', '\\']).next().unwrap_or(name).to_owned();
         let without_interval = candle_interval::split_name(&file_name).0;
@@ -132,7 +148,6 @@ impl<'a> ImportTable<'a> {
             }
             (cell, None) => cell?.parse().ok(),
         };
-        let overrides = options.columns.as_ref();
         let mut columns = match &column_names {
             Some(names) => Columns::from_header(names, &sample, overrides, &pair_of)?,
             None => Columns::from_rows(&sample, overrides)?,
@@ -154,7 +169,12 @@ impl<'a> ImportTable<'a> {
         };
         let has_candles = columns.kind == RowKind::Candles;
         let mut time_parser = TimeParser::new(options, columns.kind);
+        time_parser.detect_serial_places(of(columns.time_role()));
         time_parser.detect_day_order(of(ColumnRole::Date).chain(of(columns.time_role())));
+        let pair = pair_of(of(ColumnRole::Symbol).next().or(ticker.as_deref()));
+        let (names, has_yahoo_ticker) = (column_names.as_deref().unwrap_or(&[]), ticker.is_some());
+        VolumeEvidence { names, rows: &sample, decimal_sign, pair, has_yahoo_ticker, options }
+            .assign_roles(&mut columns)?;
         if let Input::Blocks { table, .. } = &mut input {
             table.select_columns(columns.indexes.values().copied());
         }
@@ -162,6 +182,7 @@ impl<'a> ImportTable<'a> {
             options: options.clone(),
             name_of_pair: if has_candles { without_interval } else { file_name.clone() },
             file_name,
+            ticker: ticker.filter(|_| !is_overridden(overrides, ColumnRole::Symbol)),
             has_ended: false,
             input,
             format,
@@ -246,6 +267,16 @@ impl<'a> ImportTable<'a> {
         number.to_table_units().ok_or_else(|| self.invalid_cell(role, "is too large"))
     }
 
+    /// Converts the row's quote volume to the base asset.
+    pub(super) fn converted_volume(&self, price: i128) -> Result<i128, ImportError> {
+        let role = ColumnRole::QuoteVolume;
+        match self.amount(role)? {
+            0 => Ok(0),
+            quote => volumes::to_base(quote, price)
+                .ok_or_else(|| self.invalid_cell(role, "cannot be divided by the row's price")),
+        }
+    }
+
     /// Returns the role of the column that dates the rows.
     pub(super) fn time_role(&self) -> ColumnRole {
         self.columns.time_role()
@@ -328,6 +359,7 @@ impl<'a> ImportTable<'a> {
         }
         let [venue, symbol] = cells.map(Option::unwrap_or_default);
         let of = [venue.to_owned(), symbol.to_owned()];
+        let symbol = self.ticker.as_deref().unwrap_or(symbol);
         let venue = match (&self.options.venue, venue) {
             (Some(given), "") => given.clone(),
             (None, "") => {

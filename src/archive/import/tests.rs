@@ -1,7 +1,9 @@
 //! Import tests with files in the formats of exchanges, recorders and spreadsheets.
 
+mod blocks;
 mod candles;
 mod spool;
+mod volumes;
 
 use super::files::{Body, list_import_files};
 use super::rows::{ImportReader, ImportRow};

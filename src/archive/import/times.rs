@@ -2,7 +2,7 @@
 //!
 //! The unit of a Unix timestamp is inferred from its length: seconds have 10 digits from 2001 to 2286, milliseconds 13,
 //! and so on. A local time needs a zone, and `01/02/2026` needs the order of day and month. If the file does not
-//! provide them, the user must.
+//! provide them, the user must. A number of five digits is a spreadsheet's serial date, which is a local time.
 
 use super::columns::RowKind;
 use super::numbers::{DecimalSign, ExactDecimal, NumberError};
@@ -17,6 +17,14 @@ use std::str::FromStr;
 const EARLIEST_US: u64 = 1_230_768_000_000_000;
 /// The end of the accepted times, in 2112. Later times do not fit a synthetic id (`batch::synthetic_id_at`).
 const END_US: u64 = 1 << 52;
+/// The serial date of 1970-01-01.
+const SERIAL_EPOCH_DAYS: i128 = 25_569;
+/// The serial dates from 2009 to 2112.
+const SERIAL_DAYS: std::ops::Range<u64> = 39_814..77_694;
+/// The decimal places with which a serial date shows seconds, and milliseconds.
+const SERIAL_SECOND_PLACES: u32 = 5;
+const SERIAL_MILLI_PLACES: u32 = 8;
+const DAY_US: i128 = 86_400_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampUnit {
@@ -24,10 +32,12 @@ pub enum TimestampUnit {
     Millis,
     Micros,
     Nanos,
+    /// A spreadsheet's serial date.
+    Days,
 }
 
 impl TimestampUnit {
-    /// Each unit, with the number of digits that a present-day timestamp has in that unit, and how many of those digits
+    /// Each unit of Unix time, with the number of digits that a present-day timestamp has, and how many of those digits
     /// are fractions of a second.
     const ALL: [(Self, u32, u32); 4] = [
         (Self::Seconds, 10, 0),
@@ -42,6 +52,7 @@ impl TimestampUnit {
             Self::Millis => "ms",
             Self::Micros => "µs",
             Self::Nanos => "ns",
+            Self::Days => "days since 1899-12-30",
         }
     }
 }
@@ -160,6 +171,8 @@ pub(super) struct TimeParser {
     latest_us: Option<u64>,
     /// Whether a date without a time means its midnight.
     accepts_days: bool,
+    /// The most decimal places among the first times. Spreadsheets omit trailing zeros, so one cell may have fewer.
+    serial_places: u32,
     /// The previous row's date with its parsed value; `last_zone` is the same for the time zone. Both are caches,
     /// because most rows repeat the date and zone of the row before.
     last_midnight: Option<((u16, u16, u16), u64)>,
@@ -194,14 +207,16 @@ impl TimeParser {
         self.day_order = self.day_order.or_else(|| unambiguous.take(1).next());
     }
 
+    /// Detects from sample cells how precise serial dates are.
+    pub fn detect_serial_places<'a>(&mut self, cells: impl Iterator<Item = &'a str>) {
+        let places = cells.filter_map(|cell| Some(read_number(cell).ok()?.scale));
+        self.serial_places = places.max().unwrap_or(0);
+    }
+
     pub fn read(&mut self, text: &str) -> Result<u64, TimeError> {
         let text = trimmed(text);
-        let number = match ExactDecimal::read(text, DecimalSign::Point) {
-            Err(NumberError::Malformed) => ExactDecimal::read(text, DecimalSign::Comma),
-            read => read,
-        };
-        let at = match number {
-            Ok(number) => self.parse_unix_time(number)?,
+        let at = match read_number(text) {
+            Ok(number) => self.parse_numeric_time(number)?,
             Err(NumberError::RoundedBySpreadsheet) => return Err(TimeError::RoundedBySpreadsheet),
             Err(NumberError::Malformed) => self.parse_date_time(text)?,
         };
@@ -212,8 +227,11 @@ impl TimeParser {
         }
     }
 
-    fn parse_unix_time(&mut self, number: ExactDecimal) -> Result<u64, TimeError> {
+    fn parse_numeric_time(&mut self, number: ExactDecimal) -> Result<u64, TimeError> {
         let whole = number.in_units(0).and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
+        if self.unit.is_none() && SERIAL_DAYS.contains(&whole) {
+            return self.parse_serial_date(number);
+        }
         let digits = whole.checked_ilog10().map_or(0, |log| log + 1);
         let fits = |(unit, len, _): &(TimestampUnit, u32, u32)| match self.unit {
             Some(given) => *unit == given,
@@ -224,6 +242,24 @@ impl TimeParser {
         self.last_unit = Some(unit);
         let seconds = ExactDecimal { scale: number.scale + places, ..number };
         seconds.in_units(6).and_then(|at| u64::try_from(at).ok()).ok_or(TimeError::OutOfRange)
+    }
+
+    /// Parses a number of days, rounded to the second or millisecond: 01:00 has no exact decimal fraction.
+    fn parse_serial_date(&mut self, days: ExactDecimal) -> Result<u64, TimeError> {
+        const PLACES: u32 = 15;
+        let step_us = match self.serial_places.max(days.scale) {
+            SERIAL_MILLI_PLACES.. => 1_000,
+            // A candle's time that is too coarse is refused as unaligned.
+            0 if !self.accepts_days => return Err(TimeError::DateWithoutTime),
+            ..SERIAL_SECOND_PLACES if !self.accepts_days => {
+                return Err(TimeError::RoundedBySpreadsheet);
+            }
+            _ => 1_000_000,
+        };
+        let days = days.in_units(PLACES).ok_or(TimeError::OutOfRange)?;
+        let local_us = days * DAY_US / 10_i128.pow(PLACES) - SERIAL_EPOCH_DAYS * DAY_US;
+        self.last_unit = Some(TimestampUnit::Days);
+        self.zone_for("")?.to_utc(((local_us + step_us / 2) / step_us * step_us) as u64)
     }
 
     fn parse_date_time(&mut self, text: &str) -> Result<u64, TimeError> {
@@ -255,13 +291,21 @@ impl TimeParser {
         let (clock, fraction) = clock.split_once(['.', ',']).unwrap_or((clock, "0"));
         let parts: Result<Vec<u64>, TimeError> =
             clock.split(':').map(|part| parse_number(part).map(u64::from)).collect();
+        // CryptoDataDownload writes `09-AM`.
+        let zone = zone
+            .strip_prefix('-')
+            .filter(|it| it.starts_with(['A', 'P', 'a', 'p']))
+            .unwrap_or(zone)
+            .trim();
+        let half = zone.get(..2).map(str::to_ascii_lowercase);
         let (hour, minute, second) = match parts?[..] {
+            [hour] if fraction == "0" && matches!(half.as_deref(), Some("am" | "pm")) => {
+                (hour, 0, 0)
+            }
             [hour, minute] => (hour, minute, 0),
             [hour, minute, second] => (hour, minute, second),
             _ => return Err(TimeError::Malformed),
         };
-        let zone = zone.trim();
-        let half = zone.get(..2).map(str::to_ascii_lowercase);
         let (hour, zone) = match half.as_deref() {
             Some("am") if (1..=12).contains(&hour) => (hour % 12, &zone[2..]),
             Some("pm") if (1..=12).contains(&hour) => (hour % 12 + 12, &zone[2..]),
@@ -302,6 +346,14 @@ impl TimeParser {
                 Ok(zone)
             }
         }
+    }
+}
+
+#[inline]
+fn read_number(text: &str) -> Result<ExactDecimal, NumberError> {
+    match ExactDecimal::read(text, DecimalSign::Point) {
+        Err(NumberError::Malformed) => ExactDecimal::read(text, DecimalSign::Comma),
+        read => read,
     }
 }
 
@@ -380,6 +432,24 @@ mod tests {
     }
 
     #[test]
+    fn serial_dates_and_bare_hours_are_local_times() {
+        let options = ImportOptions { zone: "+01:00".parse().ok(), ..ImportOptions::default() };
+        let mut times = TimeParser::new(&options, RowKind::Candles);
+        for (text, utc) in [
+            ("45292", "2023-12-31T23:00Z"),
+            ("45292.04167", "2024-01-01T00:00Z"),
+            ("45292,0833333333", "2024-01-01T01:00Z"),
+            ("45292.0833333218", "2024-01-01T00:59:59.999Z"),
+            ("2019-10-17 09-AM", "2019-10-17T08:00Z"),
+            ("2019-10-17 12-AM", "2019-10-16T23:00Z"),
+            ("2019-10-17 12-PM", "2019-10-17T11:00Z"),
+            ("2019-10-17 9 pm", "2019-10-17T20:00Z"),
+        ] {
+            assert_eq!(times.read(text), Ok(times.read(utc).unwrap()), "{text}");
+        }
+    }
+
+    #[test]
     fn ambiguous_or_invalid_times_are_rejected() {
         let mut times = TimeParser::default();
         for (text, expected_error) in [
@@ -387,7 +457,11 @@ mod tests {
             ("01/02/2026 03:04:05Z", TimeError::AmbiguousDayOrder),
             ("2026-01-02", TimeError::DateWithoutTime),
             ("1.76732E+12", TimeError::RoundedBySpreadsheet),
-            ("46024.127", TimeError::NoUnit),
+            ("46024.127", TimeError::RoundedBySpreadsheet),
+            ("46024.12784", TimeError::NoZone),
+            ("2026-01-02 13-PM", TimeError::Malformed),
+            ("2026-01-02 09-05", TimeError::Malformed),
+            ("2026-01-02 9.30 AM", TimeError::Malformed),
             ("176732304512", TimeError::NoUnit),
             ("1167323045", TimeError::OutOfRange),
             ("2026-02-30T00:00:00Z", TimeError::Malformed),

@@ -17,18 +17,18 @@ use std::sync::atomic::AtomicU64;
 
 /// 2024-01-01T00:00:00Z, a Monday.
 const START: u64 = 1_704_067_200;
-const HOUR: u64 = 3_600;
+pub(super) const HOUR: u64 = 3_600;
 const SECOND_US: u64 = 1_000_000;
 
 #[derive(Debug)]
-struct Imported {
+pub(super) struct Imported {
     groups: Vec<CandleGroup>,
     omissions: CandleOmissions,
-    unreadable: Vec<ImportError>,
+    pub(super) unreadable: Vec<ImportError>,
 }
 
 impl Imported {
-    fn rows(&self) -> Vec<TableCandle> {
+    pub(super) fn rows(&self) -> Vec<TableCandle> {
         let mut rows: Vec<_> = self.groups.iter().flat_map(|it| it.rows.clone()).collect();
         rows.sort_by_key(|it| it.open_us);
         rows
@@ -49,7 +49,11 @@ impl Imported {
     }
 }
 
-fn import(name: &str, text: &str, options: &ImportOptions) -> Result<Imported, ImportError> {
+pub(super) fn import(
+    name: &str,
+    text: &str,
+    options: &ImportOptions,
+) -> Result<Imported, ImportError> {
     import_saved_at(name, text, options, None)
 }
 
@@ -84,7 +88,7 @@ fn import_saved_at(
 
 /// Fills a pattern once for each of these steps of `seconds` since [`START`]. The prices of step `n` are 100 + `n`
 /// (open), 103.5 + `n`, 99 + `n` and 101 + `n` (close).
-fn rows(pattern: &str, seconds: u64, steps: impl IntoIterator<Item = u64>) -> String {
+pub(super) fn rows(pattern: &str, seconds: u64, steps: impl IntoIterator<Item = u64>) -> String {
     let row = |n: u64| {
         let at = START + n * seconds;
         let iso = WallTime(at * 1000).to_string();
@@ -110,7 +114,7 @@ fn ccxt(seconds: u64, steps: impl IntoIterator<Item = u64>) -> String {
     rows("{s}000,{ohlc},2", seconds, steps)
 }
 
-fn kraken() -> ImportOptions {
+pub(super) fn kraken() -> ImportOptions {
     ImportOptions { zone: "UTC".parse().ok(), ..options_for("kraken") }
 }
 

@@ -19,6 +19,7 @@ use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::reading::{FileReport, InputFilter, read_file};
 use cryptorun_archive::import::source::{self, VenueName};
 use cryptorun_archive::import::times::{DayOrder, TimestampUnit, Zone};
+use cryptorun_archive::import::volumes::VolumeUnit;
 use cryptorun_archive::import::{ImportError, ImportOptions};
 use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::symbol::Symbol;
@@ -82,6 +83,9 @@ pub struct Import {
     /// Meaning of the side column: taker or maker
     #[arg(long, value_name = "WHOSE")]
     side: Option<SidePerspective>,
+    /// Currency that volumes and quantities count: base, or quote to convert them to the base asset
+    #[arg(long, value_name = "UNIT")]
+    volume: Option<VolumeUnit>,
     /// Ignore trade ids and identify trades by their time
     #[arg(long)]
     without_ids: bool,
@@ -128,6 +132,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         zone: args.zone.clone(),
         day_order: args.dates,
         side_perspective: args.side,
+        volume_unit: args.volume,
         without_ids: args.without_ids,
         interval: args.interval,
         has_quiet_holes: args.quiet_holes,
