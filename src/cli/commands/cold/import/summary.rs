@@ -125,7 +125,7 @@ fn append_candle_omissions(text: &mut String, files: &[FileReport]) {
 fn append_file_summary(text: &mut String, file: &FileReport) {
     let kind = file.understood.as_ref().map_or("rows", |it| it.kind.as_str());
     let _ = writeln!(text, "{}: {} {kind}", one_line(&file.file), file.rows);
-    if let Some(DetectedFormat { separator, decimal, columns, unit, interval, .. }) =
+    if let Some(DetectedFormat { format, separator, decimal, columns, unit, interval, .. }) =
         &file.understood
     {
         let decimal = match decimal {
@@ -136,7 +136,7 @@ fn append_file_summary(text: &mut String, file: &FileReport) {
             Some(',') => "text, separated by commas".to_owned(),
             Some('\t') => "text, separated by tabs".to_owned(),
             Some(sign) => format!("text, separated by {sign}"),
-            None => "Parquet".to_owned(),
+            None => (*format).to_owned(),
         };
         let columns = columns.iter().map(|(role, name)| format!("{role} = {}", one_line(name)));
         let columns: Vec<String> = columns.collect();
