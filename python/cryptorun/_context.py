@@ -30,6 +30,10 @@ class Context:
         except OSError as error:
             raise ConfigurationError(f"cannot read {error.filename}: {error.strerror}") from error
 
+    def belongs_to_start(self) -> bool:
+        """Returns whether the certificate is in `deploy/users/NAME` of a data folder of `cryptorun start`."""
+        return any(os.path.exists(it / "start.lock") for it in self.cert.parents[3:4])
+
     def load_tls(self) -> ssl.SSLContext:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.minimum_version = ssl.TLSVersion.TLSv1_3

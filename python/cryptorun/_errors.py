@@ -1,5 +1,8 @@
-"""The package's exceptions."""
+"""The package's exceptions and warnings."""
 
+import inspect
+import warnings
+from collections.abc import Iterable
 from datetime import timedelta
 
 
@@ -38,9 +41,26 @@ class StaleData(Error):
         return f"the freshest data, in {self.region}, is {age:g} s old, and the limit is {limit:g} s"
 
 
+class FetchFailed(Error):
+    """A fetch was stopped, or a venue failed to deliver history that it offers."""
+
+
 class LeaseTimeout(Error):
     """This region was not granted the lease in time."""
 
 
 class LeaseLost(Error):
     """The lease has ended or moved, so the program must stop writing."""
+
+
+class DataWarning(UserWarning):
+    """A result covers less than was requested, or may mislead a backtest."""
+
+
+def warn(sentences: Iterable[str]) -> None:
+    """Attributes each warning to the first caller outside this package."""
+    frame, level = inspect.currentframe(), 1
+    while frame and frame.f_globals.get("__name__", "").startswith("cryptorun."):
+        frame, level = frame.f_back, level + 1
+    for sentence in sentences:
+        warnings.warn(sentence, DataWarning, stacklevel=level)

@@ -6,6 +6,7 @@ import os
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from typing import Any
 from urllib.parse import urlencode
 
 from ._context import Context
@@ -26,11 +27,24 @@ class Https:
         self._idle: dict[tuple[int, str], list[http.client.HTTPSConnection]] = {}
         self._lock = threading.Lock()
 
+    def __reduce__(self) -> tuple[type["Https"], tuple[Context]]:
+        """Pickles the addresses and the paths of the certificate files, but no key or connection."""
+        return Https, (self._context,)
+
+    def read_json(self, address: str, path: str, query: Query, silence_seconds: float, body: object = None) -> Any:
+        with self.request(address, path, query, silence_seconds, body) as response:
+            return json.load(response)
+
     @contextmanager
-    def get(self, address: str, path: str, query: Query, silence_seconds: float) -> Iterator[http.client.HTTPResponse]:
-        """Yields a successful response, and raises `Refused` for any other."""
+    def request(
+        self, address: str, path: str, query: Query, silence_seconds: float, body: object = None
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Yields a successful response, and raises `Refused` for any other.
+
+        A `body` is posted as JSON. The request may be sent twice, so it must be idempotent.
+        """
         target = f"{path}?{urlencode({key: value for key, value in query.items() if value is not None})}"
-        connection, response = self._send(address, target, silence_seconds)
+        connection, response = self._send(address, target, silence_seconds, body)
         try:
             if response.status != 200:
                 raise refusal(response)
@@ -52,7 +66,7 @@ class Https:
                 connection.close()
 
     def _send(
-        self, address: str, target: str, silence_seconds: float
+        self, address: str, target: str, silence_seconds: float, body: object
     ) -> tuple[http.client.HTTPSConnection, http.client.HTTPResponse]:
         while True:
             with self._lock:
@@ -61,7 +75,10 @@ class Https:
             connection = reused or self._connect(address)
             try:
                 connection.sock.settimeout(silence_seconds)
-                connection.request("GET", target)
+                if body is None:
+                    connection.request("GET", target)
+                else:
+                    connection.request("POST", target, json.dumps(body), {"Content-Type": "application/json"})
                 return connection, connection.getresponse()
             except BaseException as error:
                 connection.close()

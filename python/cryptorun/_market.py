@@ -2,19 +2,22 @@
 
 import os
 from collections.abc import Iterable
-from datetime import timedelta
+from functools import partial
 from typing import Literal, Self
 
-import pyarrow
-import pyarrow.ipc
-
 from . import _context
-from ._arguments import Names, Span, Time, format_names, format_span, format_time, parse_span
-from ._errors import StaleData
+from ._arguments import Names, Span, Time, format_names, list_names, parse_span, to_milliseconds
+from ._batches import Batches
+from ._errors import warn
+from ._fetch import Fetch, run_fetch
 from ._https import Query
-from ._regions import Attempt, Degraded, Regions
-from ._result import ResponseFile, Result, header_of
+from ._liquidity import read_liquidity
+from ._quiet import fill_quiet
+from ._reads import Reads, every_of
+from ._regions import Attempt, Regions
+from ._result import Result
 from ._stream import Stream
+from ._universe import read_universe
 
 
 def connect(
@@ -33,15 +36,12 @@ def connect(
     return Market(Regions(_context.resolve(context), region, parse_span("timeout", timeout).total_seconds()), group)
 
 
-class Market:
-    """Reads from any region that can serve a request. Threads may share one instance.
+class Market(Reads[Result]):
+    """Reads from any region that can serve a request. Threads may share one instance, and it can be pickled.
 
     Prices and quantities are floating-point numbers, or decimals with `exact=True`. `until` is exclusive. With
     `max_staleness`, a read raises `StaleData` unless a region has proven the selected sources that recently.
     """
-
-    def __init__(self, regions: Regions, group: str) -> None:
-        self._regions, self._group = regions, group
 
     def __enter__(self) -> Self:
         return self
@@ -53,75 +53,44 @@ class Market:
         """Closes the idle connections."""
         self._regions.https.close()
 
-    def candles(
+    def batches(self, rows: int = 100_000) -> Batches:
+        """Returns a reader whose `candles`, `trades` and `factors` yield results of at most `rows` rows."""
+        return Batches(self._regions, self._group, rows)
+
+    def universe(self, *, at: Time | None = None, history: bool = False) -> Result:
+        """Returns the spans in which the rule selected a pair: the present ones, those at a time, or all."""
+        return read_universe(self._regions, f"warm/{self._group}", at, history)
+
+    def liquidity(self, symbols: Names = None, *, venues: Names = None) -> Result:
+        """Returns the present spread and depths of one region's order books."""
+        return read_liquidity(self._regions, list_names("symbols", symbols), list_names("venues", venues))
+
+    def fetch(
         self,
         symbols: Names = None,
-        interval: str = "1m",
+        interval: str | None = None,
         *,
-        venues: Names = None,
-        since: Time | None = None,
+        since: Time,
         until: Time | None = None,
-        limit: int | None = None,
-        at: Time | None = None,
-        exact: bool = False,
-        max_staleness: Span | None = None,
-    ) -> Result:
-        """Returns candles; without `since` and `limit`, those of the last 200 intervals.
+        venues: Names = None,
+        trades: bool = False,
+        dry_run: bool = False,
+        wait: bool = True,
+    ) -> Fetch:
+        """Makes the cluster fetch candles or trades from the venues, as `cold fetch` does. Needs the admin role.
 
-        `limit` counts each symbol's candles. `at` reads the history tables as they were at that time.
+        The fetch continues if this program ends. History that a venue does not offer causes a `DataWarning`.
         """
-        query = {**self._sources(symbols, venues), **times(since=since, until=until, at=at), **numbers(exact)}
-        return self._read("candles", {**query, "interval": interval, "limit": limit}, max_staleness)
-
-    def trades(
-        self,
-        symbols: Names = None,
-        *,
-        venues: Names = None,
-        since: Time | None = None,
-        until: Time | None = None,
-        at: Time | None = None,
-        exact: bool = False,
-        max_staleness: Span | None = None,
-    ) -> Result:
-        """Returns trades by day and file; without `since`, those of the last hour."""
-        query = {**self._sources(symbols, venues), **times(since=since, until=until, at=at), **numbers(exact)}
-        return self._read("trades", query, max_staleness)
-
-    def factors(
-        self,
-        symbols: Names = None,
-        *,
-        venues: Names = None,
-        sort: str | None = None,
-        order: Literal["desc", "asc", "abs"] | None = None,
-        limit: int | None = None,
-        min_turnover: float | str | None = None,
-        status: Names = None,
-        traded_within: Span | None = None,
-        max_spread_bps: float | None = None,
-        min_depth: float | str | None = None,
-        as_of: Time | None = None,
-        since: Time | None = None,
-        until: Time | None = None,
-        every: str | None = None,
-        max_staleness: Span | None = None,
-    ) -> Result:
-        """Returns the latest factors, those of the minute `as_of`, or those of `every` interval from `since` on."""
-        query = {
-            **self._sources(symbols, venues),
-            **times(as_of=as_of, since=since, until=until),
-            "every": every,
-            "sort": sort,
-            "order": order,
-            "limit": limit,
-            "min_turnover": amount(min_turnover),
-            "status": format_names("status", status),
-            "traded_within": format_span("traded_within", traded_within),
-            "max_spread_bps": max_spread_bps,
-            "min_depth": amount(min_depth),
+        request = {
+            "kind": "trades" if trades else "candles",
+            "symbols": list_names("symbols", symbols),
+            "venues": list_names("venues", venues),
+            "interval": interval,
+            "since": to_milliseconds("since", since),
+            "until": None if until is None else to_milliseconds("until", until),
+            "dry_run": dry_run,
         }
-        return self._read("factors", query, max_staleness)
+        return run_fetch(self._regions, f"cold/{self._group}", request, wait)
 
     def coverage(self) -> Result:
         """Returns, for each scope and source of one region, how many trades are missing or lost."""
@@ -140,36 +109,20 @@ class Market:
         wanted = format_names("events", events) or ""
         return Stream(self._regions, self._sources(symbols, venues), interval, wanted, exact)
 
-    def _sources(self, symbols: Names, venues: Names) -> Query:
-        names = {"symbols": format_names("symbols", symbols), "venues": format_names("venues", venues)}
-        return {**names, "group": self._group}
-
     def _read(self, route: str, query: Query, max_staleness: Span | None) -> Result:
-        limit = None if max_staleness is None else parse_span("max_staleness", max_staleness)
+        result = self._read_without_warnings(route, query, max_staleness)
+        warn(result.warnings)
+        return result
 
+    def _read_filled(self, query: Query, max_staleness: Span | None) -> Result:
+        if query["at"] is not None:
+            raise ValueError("fill cannot be combined with at: past tables do not prove that an interval was quiet")
+        result = self._read("candles", query, max_staleness)
+        return fill_quiet(result, query, partial(self._read_without_warnings, "candles"))
+
+    def _read_without_warnings(self, route: str, query: Query, max_staleness: Span | None = None) -> Result:
         def read(attempt: Attempt) -> Result:
-            address, path = attempt.worker.address, f"/v1/data/{route}"
-            with self._regions.https.get(address, path, {**query, "format": "arrow"}, attempt.silence_seconds) as body:
-                reader = pyarrow.ipc.open_stream(ResponseFile(body))
-                header = header_of(reader.schema)
-                if limit is not None and (staleness := timedelta(milliseconds=header["staleness"])) > limit:
-                    raise StaleData(staleness, limit, header["region"])
-                if header.get("authority") == "degraded" and not attempt.accepts_degraded:
-                    raise Degraded("its copy is cut off from the writer")
-                table = reader.read_all()
-                body.read()
-            return Result(table)
+            with self._open(attempt, route, query, max_staleness) as reader:
+                return Result(reader.read_all(), every_of(query))
 
         return self._regions.call(read)
-
-
-def times(**named: Time | None) -> Query:
-    return {name: format_time(name, time) for name, time in named.items()}
-
-
-def numbers(exact: bool) -> Query:
-    return {"numbers": "exact" if exact else "float"}
-
-
-def amount(value: float | str | None) -> str | None:
-    return value if value is None or isinstance(value, str) else f"{value:.0f}"

@@ -1,15 +1,14 @@
 """Finds the workers of a cluster, and moves a request to another region when one cannot serve it."""
 
-import json
 import logging
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from ._context import Context
-from ._errors import Refused, StaleData, Unavailable
-from ._https import CONNECT_SECONDS, NETWORK_ERRORS, Https
+from ._errors import ConfigurationError, Refused, StaleData, Unavailable
+from ._https import CONNECT_SECONDS, NETWORK_ERRORS, Https, Query
 
 T = TypeVar("T")
 log = logging.getLogger("cryptorun")
@@ -80,22 +79,48 @@ class Regions:
                     continue
             raise_if_answered(errors or list(failures.values()))
             if time.monotonic() >= deadline:
-                causes = "; ".join(f"{address}: {error}" for address, error in failures.items())
-                raise Unavailable(f"no region responded within {self._timeout_seconds:g} s: {causes or 'no worker'}")
+                raise self._unavailable(failures)
             time.sleep(PAUSE_SECONDS)
             if any(isinstance(it, TimeoutError) for it in errors):
                 silence_seconds *= 2
             self._list_workers(failures)
 
+    def ask_worker(self, path: str, query: Query, body: object = None) -> Any:
+        """Returns the JSON response of the first worker that serves the request."""
+        return self.call(lambda it: self.https.read_json(it.worker.address, path, query, it.silence_seconds, body))
+
+    def ask_node(self, path: str, query: Query) -> Any:
+        """Returns the JSON response of the first node that serves the request."""
+        if not self._context.endpoints:
+            raise ConfigurationError(f"only nodes serve {path}; set CRYPTORUN_ENDPOINTS")
+        deadline = time.monotonic() + self._timeout_seconds
+        failures: dict[str, Exception] = {}
+        while True:
+            for endpoint in self._context.endpoints:
+                try:
+                    return self.https.read_json(endpoint, path, query, min(SILENCE_SECONDS, self._timeout_seconds))
+                except (*NETWORK_ERRORS, Refused) as error:
+                    failures[endpoint] = error
+            raise_if_answered(list(failures.values()))
+            if time.monotonic() >= deadline:
+                raise self._unavailable(failures)
+            time.sleep(PAUSE_SECONDS)
+
     def demote(self, worker: Worker) -> None:
         """Makes a worker that has failed the last one to be tried."""
         self._workers = sorted(self._workers, key=lambda it: it == worker)
 
+    def _unavailable(self, failures: dict[str, Exception]) -> Unavailable:
+        causes = "; ".join(f"{address}: {error}" for address, error in failures.items()) or "no worker"
+        is_stopped = failures and all(isinstance(it, ConnectionRefusedError) for it in failures.values())
+        if is_stopped and self._context.belongs_to_start():
+            causes += "; the cluster on this machine is stopped, so run `cryptorun start` again"
+        return Unavailable(f"no region responded within {self._timeout_seconds:g} s: {causes}")
+
     def _is_starting(self, worker: Worker) -> bool:
         """Returns whether a worker has no source at all, as in the first seconds of `cryptorun start`."""
         try:
-            with self.https.get(worker.address, "/v1/data/coverage", {}, SILENCE_SECONDS) as response:
-                return not json.load(response)
+            return not self.https.read_json(worker.address, "/v1/data/coverage", {}, SILENCE_SECONDS)
         except (*NETWORK_ERRORS, Refused):
             return False
 
@@ -103,8 +128,8 @@ class Regions:
         """Asks the nodes for the workers. The known workers are kept if no node lists any."""
         for endpoint in self._context.endpoints:
             try:
-                with self.https.get(endpoint, "/v1/sessions", {}, CONNECT_SECONDS) as response:
-                    sessions = sorted(json.load(response), key=lambda it: it["renewed"])
+                listed = self.https.read_json(endpoint, "/v1/sessions", {}, CONNECT_SECONDS)
+                sessions = sorted(listed, key=lambda it: it["renewed"])
             except (*NETWORK_ERRORS, Refused) as error:
                 failures[endpoint] = error
                 continue
@@ -125,6 +150,8 @@ def raise_if_answered(errors: list[Exception]) -> None:
     if stale := [it for it in errors if isinstance(it, StaleData)]:
         raise min(stale, key=lambda it: it.staleness)
     final = [it for it in errors if isinstance(it, Refused) and it.status < 500 and it.status != 429]
+    # A scope is without a writer only while it moves.
+    final = [it for it in final if it.name != "not_the_writer"]
     # A worker that does not store the scope says nothing about those that do.
     if about_request := [it for it in final if it.name != "no_scope"]:
         raise about_request[0]

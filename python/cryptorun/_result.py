@@ -2,26 +2,30 @@
 
 import http.client
 import json
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, cast
 
 import pyarrow
 
-from ._arguments import EPOCH
+from ._arguments import EPOCH, parse_span
+from ._frames import KEY_COLUMNS, index_by_time, widen
 
 if TYPE_CHECKING:
     import pandas
     import polars
 
+JSON_TIME = pyarrow.timestamp("ms", "UTC")
+
 
 class Result:
     """Rows as an Arrow table. Candles, factors and coverage also have a column `quality` for each row."""
 
-    def __init__(self, table: pyarrow.Table) -> None:
+    def __init__(self, table: pyarrow.Table, every: str | None = None) -> None:
         header = header_of(table.schema)
-        self._table = table
+        self._table, self._every = table, every
         self.region: str = header["region"]
-        """The region that served the rows."""
+        """The region that served the rows. Empty for the universe, which belongs to the whole cluster."""
         self.quality: str | None = header.get("quality")
         """The worst quality in the selection: `proven`, `provisional`, `unknown` or `lost`. `None` for coverage."""
         self.reason: str = header.get("reason", "")
@@ -37,6 +41,8 @@ class Result:
         """The venue, symbol and time of each minute whose candle is left out."""
         self.tables: dict[str, int] = header.get("tables", {})
         """The version of each history table that was read."""
+        self.warnings: list[str] = header.get("warnings", [])
+        """The sentences that were also issued as `DataWarning`."""
 
     def __len__(self) -> int:
         return int(self._table.num_rows)
@@ -52,8 +58,11 @@ class Result:
         """Returns the table, whose text columns are dictionaries."""
         return self._table
 
-    def to_pandas(self) -> "pandas.DataFrame":
-        """Returns a data frame whose `attrs` have the region, the quality and its reason."""
+    def to_pandas(self, *, time_index: bool = False) -> "pandas.DataFrame":
+        """Returns a data frame whose `attrs` have the region, the quality and its reason.
+
+        With `time_index`, the column `time` becomes a sorted index. It has a frequency if each interval has one row.
+        """
         import pandas
 
         # As categories, symbols would sort in the order of their arrival.
@@ -64,13 +73,32 @@ class Result:
             # Floating point, which pandas uses for integers with nulls, would round large ids.
             frame["id"] = table["id"].to_pandas(types_mapper=lambda _: pandas.Int64Dtype())
         frame.attrs.update(region=self.region, quality=self.quality, reason=self.reason)
-        return frame
+        return index_by_time(frame, self._step()) if time_index else frame
+
+    def wide(self, columns: str | Sequence[str] = "close", *, by_venue: bool = False) -> "pandas.DataFrame":
+        """Returns candles or factors with one row for each interval, and one column for each symbol.
+
+        An interval without a row is NaN, and so is a candle whose quality is `unknown` or `lost`. A list of `columns`
+        adds a level to the column labels. So does `by_venue`, which is required if a symbol has several venues.
+        """
+        names = [columns] if isinstance(columns, str) else list(columns)
+        if missing := [it for it in ["time", "quality", *names] if it not in self._table.column_names]:
+            known = ", ".join(self._table.column_names)
+            raise ValueError(f"a wide frame needs the column '{missing[0]}', and this result has: {known}")
+        used = [it for it in self._table.column_names if it in (*KEY_COLUMNS, *names)]
+        frame = Result(self._table.select(used)).to_pandas()
+        return widen(frame, columns if isinstance(columns, str) else names, by_venue, self._step())
 
     def to_polars(self) -> "polars.DataFrame":
         """Returns a data frame whose text columns are categorical. It needs the package `polars`."""
         import polars
 
         return cast(polars.DataFrame, polars.from_arrow(self._table, rechunk=False))
+
+    def _step(self) -> timedelta | None:
+        has_interval = len(self) and "interval" in self._table.column_names
+        text = self._table["interval"][0].as_py() if has_interval else self._every
+        return parse_span("every", text.lower()) if text else None
 
 
 class ResponseFile:
@@ -97,6 +125,11 @@ class ResponseFile:
 
     def close(self) -> None:
         """Leaves the response to its owner."""
+
+
+def result_of_json(rows: list[dict[str, Any]], columns: Mapping[str, pyarrow.DataType], **header: object) -> Result:
+    schema = pyarrow.schema(columns.items(), metadata={"cryptorun": json.dumps(header)})
+    return Result(pyarrow.Table.from_pylist(rows, schema))
 
 
 def header_of(schema: pyarrow.Schema) -> dict[str, Any]:

@@ -67,7 +67,7 @@ class Stream:
     def _open(self, attempt: Attempt) -> tuple[Worker, Iterator[dict[str, str]]]:
         self._connection.close()
         query = {**self._sources, "interval": self._interval, "events": self._wanted, "after": self._cursor}
-        request = self._regions.https.get(attempt.worker.address, "/v1/data/stream", query, SILENCE_SECONDS)
+        request = self._regions.https.request(attempt.worker.address, "/v1/data/stream", query, SILENCE_SECONDS)
         messages = read_messages(self._connection.enter_context(request))
         # The first message has only the position from which the stream starts.
         self._cursor = next(messages)["id"]
@@ -127,7 +127,7 @@ class Stream:
     def _read_rows(self, route: str, since: datetime, query: Query) -> list[dict[str, Any]]:
         def read(attempt: Attempt) -> list[dict[str, Any]]:
             address, parameters = attempt.worker.address, {**self._sources, **query, "since": format_time("", since)}
-            with self._regions.https.get(address, f"/v1/data/{route}", parameters, attempt.silence_seconds) as body:
+            with self._regions.https.request(address, f"/v1/data/{route}", parameters, attempt.silence_seconds) as body:
                 return list(json.load(body)["rows"])
 
         return self._regions.call(read)

@@ -8,7 +8,7 @@ import pandas
 import pytest
 
 import cryptorun
-from cryptorun._arguments import format_names, format_time, parse_span
+from cryptorun._arguments import format_amount, format_names, format_time, parse_span, to_milliseconds
 from cryptorun._context import resolve
 from cryptorun._events import Delivered
 
@@ -28,12 +28,20 @@ NOON = datetime(2026, 1, 10, 12, tzinfo=UTC)
 )
 def test_every_form_of_a_time_means_the_same_instant(time):
     assert datetime.fromisoformat(format_time("since", time)) == NOON
+    assert to_milliseconds("since", time) == 1_768_046_400_000
+
+
+def test_amounts_keep_their_fractions():
+    amounts = [0.4, numpy.float64(1e-7), 250_000.0, 1e16, "10k"]
+    assert [format_amount(it) for it in amounts] == ["0.4", "0.0000001", "250000", "10000000000000000", "10k"]
 
 
 def test_days_and_spans():
     assert format_time("since", date(2026, 1, 10)) == "2026-01-10"
     assert format_time("since", timedelta(hours=1)) == "3600000ms"
     assert parse_span("timeout", "1h 30m") == timedelta(minutes=90)
+    assert parse_span("since", "1y") == timedelta(days=365)
+    assert to_milliseconds("since", "2026-01-10") == 1_768_003_200_000
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,9 @@
 import gzip
 import io
 import json
+import pickle
 import shutil
+import socket
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
@@ -106,6 +108,67 @@ def test_factors_take_filters(ranked, market):
     assert len(market.factors(PAIRS, venues="kraken", min_turnover=1e15)) == 0
 
 
+def test_past_factors_are_a_wide_frame_of_the_requested_times(market):
+    wide = market.factors(PAIRS, venues="kraken", since=END - timedelta(hours=6), until=END).wide("price")
+    assert list(wide.columns) == PAIRS and wide.notna().all(axis=None) and wide.index.freq == timedelta(hours=1)
+    assert list(wide.index) == [END - timedelta(hours=it) for it in range(6, 0, -1)]
+
+
+def test_batches_and_a_pickled_client_give_the_same_rows(market):
+    query = {"venues": "kraken", "since": END - timedelta(days=1), "until": END}
+    whole = market.candles(PAIRS, "1h", **query).to_arrow().to_pylist()
+    # An abandoned response must not leave its rest on a connection that is used again.
+    next(market.batches(1).trades(**query))
+    batches = [it.to_arrow().to_pylist() for it in market.batches(20).candles(PAIRS, "1h", **query)]
+    assert batches == [whole[:20], whole[20:40], whole[40:]]
+    with pickle.loads(pickle.dumps(market)) as copy:
+        assert pickle.loads(pickle.dumps(copy.candles(PAIRS, "1h", **query))).to_arrow().to_pylist() == whole
+
+
+def test_a_range_before_the_stored_history_warns(market):
+    with pytest.warns(cryptorun.DataWarning, match="fetch"):
+        market.candles(PAIRS, "1d", venues="kraken", since="1y")
+    assert market.candles(PAIRS, "1h", venues="kraken", since="1d").warnings == []
+
+
+def test_liquidity_has_a_row_for_each_book(market):
+    def measured():
+        rows = market.liquidity(PAIRS, venues="kraken").to_arrow().to_pylist()
+        return all(it["time"] and it["spread_bps"] and it["bid_depth_2"] for it in rows) and rows
+
+    assert [it["symbol"] for it in wait_for("verified books", measured, 120)] == PAIRS
+    with pytest.raises(cryptorun.Refused):
+        market.liquidity("NONE/USD")
+
+
+def test_a_scope_without_a_rule_says_why_its_universe_is_empty(market):
+    with pytest.warns(cryptorun.DataWarning, match="no rule"):
+        assert market.universe().to_pandas().symbol.empty
+
+
+def test_a_fetch_finds_the_holder_and_waits_for_its_candles(world, act_as):
+    act_as("ana")
+    other = next(it for it in REGIONS if it != world.scope("cold/global")["holder"])
+    query = {"venues": "binance", "since": END - timedelta(days=20, hours=3), "until": END - timedelta(days=20)}
+    with cryptorun.connect(region=other) as market:
+        assert market.fetch("C003/USD", "1h", dry_run=True, **query).state == "planned"
+        fetch = market.fetch("C003/USD", "1h", **query)
+        assert (fetch.state, fetch.rows) == ("done", 3)
+        assert market.candles("C003/USD", "1h", **query).to_pandas().origin.tolist() == ["venue"] * 3
+
+
+def test_a_stopped_start_is_named_as_the_cause(world, tmp_path):
+    bundle = shutil.copytree(world.data / "pki/ana", tmp_path / "deploy/users/ana")
+    (tmp_path / "start.lock").touch()
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        context = {it: f"{it}.pem" for it in ("ca", "cert", "key")}
+        context["endpoints"] = f"127.0.0.1:{not_listening.getsockname()[1]}"
+        (bundle / "context.yaml").write_text(json.dumps(context))
+        with pytest.raises(cryptorun.Unavailable, match="run `cryptorun start`"):
+            cryptorun.connect(bundle, timeout="1ms").factors()
+
+
 def test_errors_have_their_own_types(market, act_as):
     with pytest.raises(cryptorun.Refused, match="no data of NONE/USD") as refused:
         market.trades("NONE/USD")
@@ -133,6 +196,8 @@ def test_the_examples_and_the_manual_run(ranked):
         ([REPOSITORY / "examples/scanner.py"], "BTC/USD"),
         ([REPOSITORY / "examples/backtest.py"], "momentum after fees"),
         (["-c", example("frames.py", "python.md")], "ETH/USD"),
+        (["-c", example("wide.py", "python.md")], "ETH/USD"),
+        (["-c", example("batches.py", "python.md")], "BTC"),
         (["-c", example("stream.py", "python.md")], "BTC/USD"),
     ]:
         output = subprocess.check_output([sys.executable, *arguments], text=True, timeout=60)

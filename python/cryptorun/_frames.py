@@ -1,0 +1,51 @@
+"""Reshapes data frames for research. pandas is imported on first use, because that takes a second."""
+
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import pandas
+
+# The columns that describe a row, as opposed to its values.
+KEY_COLUMNS = ("venue", "symbol", "time", "interval", "quality", "reason", "origin", "closed", "complete", "filled")
+
+
+def index_by_time(frame: "pandas.DataFrame", step: timedelta | None) -> "pandas.DataFrame":
+    if "time" not in frame:
+        raise ValueError("this result has no column 'time' to use as its index")
+    frame = frame.set_index("time").sort_index(kind="stable")
+    is_regular = step and (frame.index[1:] - frame.index[:-1] == step).all()
+    return with_frequency(frame, step) if is_regular else frame
+
+
+def widen(
+    frame: "pandas.DataFrame", columns: str | list[str], by_venue: bool, step: timedelta | None
+) -> "pandas.DataFrame":
+    if not by_venue:
+        require_one_venue(frame)
+    if "interval" in frame:
+        has_gaps = frame.quality.isin(["unknown", "lost"])
+        frame = frame.assign(**{it: frame[it].mask(has_gaps) for it in frame if it not in KEY_COLUMNS})
+    labels = ["venue", "symbol"] if by_venue else ["symbol"]
+    # Unlike `pivot`, this keeps the type of each column.
+    wide = with_frequency(frame.set_index(["time", *labels])[columns].unstack(labels).sort_index(axis="columns"), step)
+    wide.attrs.update(frame.attrs)
+    return wide
+
+
+def require_one_venue(frame: "pandas.DataFrame") -> None:
+    for symbol, venues in frame.groupby("symbol").venue.unique().items():
+        if len(venues) > 1:
+            raise ValueError(
+                f"{symbol} has rows of {', '.join(sorted(venues))}; read one venue with venues='{min(venues)}', "
+                "or pass by_venue=True for a column per venue and symbol"
+            )
+
+
+def with_frequency(frame: "pandas.DataFrame", step: timedelta | None) -> "pandas.DataFrame":
+    import pandas
+
+    if not step or frame.empty:
+        return frame
+    times = pandas.date_range(frame.index.min(), frame.index.max(), freq=step, name="time", unit=frame.index.unit)
+    return frame.reindex(times).set_axis(times)
