@@ -276,3 +276,16 @@ async fn candles_have_a_taker_volume_only_once_every_worker_can_decode_it() {
         assert_eq!(newest[0].taker_buy_volume.is_some(), has_volume);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn last_candle_of_a_removed_pair_stays_complete_under_a_new_holder() {
+    let lab = start(BTC).await;
+    assign_all(&lab, &BOTH);
+    lab.run(80, &BOTH).await;
+    assign_all(&lab, &[BTC]);
+    lab.run(70, &BOTH).await;
+    lab.grant(&warm(), WEST);
+    lab.run(10, &BOTH).await;
+    let last = lab.read_candles(WEST, SOL).await.0.pop().unwrap();
+    assert!(last.complete && last.trades == 60, "{last:?}");
+}

@@ -269,12 +269,19 @@ impl TierWriter for Feeder {
         let (newest, ids, damaged) = stored.await.map_err(FeederError::from)?;
         self.awaiting_repair = damaged.into_iter().map(|minute| (minute, Vec::new())).collect();
         let mut candles = Aggregator::new(self.settings);
+        // A removed source has no proof any more, but its last candle keeps the one that it had.
+        let mut complete_to = BTreeMap::<Source, WallTime>::new();
+        for candle in newest.iter().filter(|it| it.complete) {
+            let end = complete_to.entry(candle.source.clone()).or_default();
+            *end = WallTime(candle.end_us() / 1000).max(*end);
+        }
         candles.seed(newest).map_err(FeederError::from)?;
         self.prover.begin();
         for (source, ids) in &ids {
             candles.seed_older_ids(source, ids);
             let proof = self.prover.proofs().get(source).filter(|it| it.last_id.is_some());
-            let proven_to = proof.unwrap_or_default().proven_to;
+            let proven_to =
+                proof.map(|it| it.proven_to).or(complete_to.remove(source)).unwrap_or_default();
             candles.set_proof(source, self.prover.ledger().not_issued(source), proven_to);
         }
         self.candles = Some(candles);
