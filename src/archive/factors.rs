@@ -203,7 +203,8 @@ impl FactorInput<'_> {
         let first_us = self.hours.first().map_or(end_us, |it| it.candle.open_us);
         let lead =
             Some(start_us.max(self.breaks.confirmed_us)..first_us).filter(|it| !it.is_empty())?;
-        Some(match (self.gap_verdict)(Interval::Hour, lead, false).doubt()? {
+        let is_linked = self.hours.first().is_some_and(IntervalCandle::links_gaps);
+        Some(match (self.gap_verdict)(Interval::Hour, lead, is_linked).doubt()? {
             UnprovenReason::NotRecorded | UnprovenReason::Expired => UnprovenReason::Estimated,
             other => other,
         })
@@ -248,9 +249,7 @@ impl FactorInput<'_> {
         if since_us.max(hour) < cut {
             verdict = verdict.max(gap(interval, since_us.max(hour)..cut));
         }
-        if last.interval > Interval::Minute {
-            verdict = verdict.with_doubt(doubt_about_close(last.verdict));
-        }
+        verdict = verdict.with_doubt(doubt_about_close(last.verdict));
         if last.interval < Interval::Hour && self.is_contradicted(last) {
             verdict = verdict.max(UnprovenReason::Contradicted.into());
         }
@@ -324,10 +323,11 @@ impl Bar {
     }
 }
 
-/// Returns the doubt about an hourly candle if it also makes the closing price unreliable. Withheld or lost data does: it
-/// may include the hour's last minutes, which checking the time after the candle would not detect.
-fn doubt_about_close(hour: Verdict) -> Option<UnprovenReason> {
-    hour.doubt().filter(|it| *it >= UnprovenReason::Withheld || *it == UnprovenReason::Contradicted)
+/// Returns the doubt about a candle if it also applies to the closing price. That of a file does. So does withheld or
+/// lost data: it may include an hour's last minutes, which checking the time after the candle would not detect.
+fn doubt_about_close(candle: Verdict) -> Option<UnprovenReason> {
+    use UnprovenReason::{Contradicted, Imported, Lost, Withheld};
+    candle.doubt().filter(|it| matches!(it, Imported | Contradicted | Withheld | Lost))
 }
 
 /// Returns Wilder's moving average of a measure of consecutive bars, seeded with the mean of the first period.
@@ -489,6 +489,20 @@ mod tests {
         assert_eq!(with(Some(UnprovenReason::NotRecorded)), (true, Quality::Provisional));
         assert_eq!(with(Some(UnprovenReason::Unavailable)), (false, Quality::Unknown));
         assert_eq!(with(Some(UnprovenReason::Repairing)), (false, Quality::Unknown));
+    }
+
+    #[test]
+    fn price_from_a_file_is_provisional_and_void_outside_the_venues_hour() {
+        let hours: Vec<_> = (0..200).map(|n| hour(n, 100, 1)).collect();
+        let reason = |price| {
+            let mut minute = [candle(199 * HOUR, price, 1)];
+            (minute[0].candle.origin, minute[0].verdict) =
+                (CandleOrigin::File, UnprovenReason::Imported.into());
+            with_proven_gaps(200 * HOUR + HOUR / 2, &hours, nearby(Interval::Minute, &minute))
+                .reason
+        };
+        assert_eq!(reason(100), "imported without proof: return_1h");
+        assert_eq!(reason(103), "contradicted by the venue: return_1h");
     }
 
     #[test]

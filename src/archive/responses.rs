@@ -26,7 +26,7 @@ pub struct DataOrigin {
     pub position: Position,
     /// How old the data is: the time that has passed since `proven_to`.
     pub staleness: Millis,
-    /// Every trade of the selected sources before this time is stored, or is known to be lost.
+    /// Every trade of the selected sources before this time is stored, is in the venue's candles, or is known to be lost.
     #[serde(default)]
     pub proven_to: Option<WallTime>,
     /// The worst quality within the selected sources and times. Absent in responses of workers before 0.4.0.

@@ -452,3 +452,18 @@ fn stalled_holder_causes_an_emergency_request_once_data_is_old() {
     let ended = &world.machine.promotions()[&promotion.id];
     assert_eq!(ended.state, State::Ended(PromotionOutcome::Done), "{ended:#?}");
 }
+
+#[test]
+fn long_suspension_is_reported_as_a_sleep() {
+    use crate::controller::incident::{LocalView, incidents};
+    let headline = |edit: fn(&mut RegionReport)| {
+        let mut world = World::at_latest_version(crate::model::scope::Mode::Approve);
+        override_reports(&mut world, [|_| {}, edit, |_| {}]);
+        world.advance(Millis::secs(20));
+        let (wall, timers) = (world.wall(), world.effect_timers.clone());
+        let local = LocalView { region: EAST.into(), wall, conditions: Default::default(), timers };
+        incidents(&world.machine, &[only_diagnosis(&world)], &local).remove(0).headline
+    };
+    assert_eq!(headline(|it| it.stood_still = Millis(1500)), "us-west-2 is overloaded");
+    assert!(headline(|it| it.stood_still = Millis::secs(220)).contains("sleep"));
+}

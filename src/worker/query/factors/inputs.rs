@@ -99,6 +99,10 @@ pub fn compute(
     }
     fine.read(reader)?;
 
+    // A complete candle does not vouch for earlier ones that have expired or cannot be read.
+    let tables = reader.history.as_ref().filter(|it| !it.is_hidden);
+    let linked_from_us =
+        tables.and_then(|it| Some(it.first_us?.max(it.kept_from_us()))).unwrap_or(u64::MAX);
     let mut finder = BreakFinder::new(reader, members);
     let mut row = |(request, (references, last_hour)): (
         &FactorRequest<'_>,
@@ -122,8 +126,10 @@ pub fn compute(
             }
             None => finder.last_breaks(source, hours, ended.last(), as_of_us)?,
         };
-        let gap_verdict =
-            &|interval, times, is_linked| source.timeline.verdict_at(interval, times, is_linked);
+        let gap_verdict = &|interval, times: Range<u64>, is_linked| {
+            let is_linked = is_linked && times.start >= linked_from_us;
+            source.timeline.verdict_at(interval, times, is_linked)
+        };
         let input = FactorInput { as_of_us, hours, earlier_candle, nearby, gap_verdict, breaks };
         let Some(mut row) = factors::compute(&input) else { return Ok(None) };
         if let Some((lookup, hour)) = last_hour.as_ref().zip(hours.last().or(earlier_candle)) {

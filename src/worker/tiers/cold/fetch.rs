@@ -17,6 +17,7 @@ mod survey;
 use super::copier::Copier;
 use super::import::{BatchImportError, ImportJob, ImportJobResult};
 use super::versions::ImportRecord;
+use crate::ingest::model::Source;
 use crate::scope::job::Job;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
@@ -37,6 +38,8 @@ use tokio::sync::Notify;
 
 /// The key of the look-back among the running fetches, whose other keys are import ids.
 const LOOKBACK: &str = "";
+/// More missed trades than this delay a requested fetch noticeably.
+const BACKLOG_TRADES_MIN: u64 = 50_000;
 
 /// The link between the API and the holder's job.
 #[derive(Default)]
@@ -82,8 +85,13 @@ impl FetchScope {
     pub async fn list(&self) -> Result<Option<Vec<FetchStatus>>, StoreError> {
         let (records, mut all) = (self.records().await?, Vec::new());
         let running = lock(&self.copier.fetches.running).clone();
+        let missing =
+            |it: &Source| self.ledger.overdue_ids(it).without(&self.ledger.lost(it)).count();
+        let trades_left: u64 = self.sources.current().iter().map(missing).sum();
+        let backlog = (trades_left > BACKLOG_TRADES_MIN)
+            .then(|| format!("{trades_left} missed trades are fetched first"));
         if self.lookback().is_some() {
-            let (record, sources) = (lookback_record(&records), self.sources.current());
+            let record = lookback_record(&records);
             let idle =
                 || status_of(&FetchPlan { kind: FetchKind::Lookback, ..FetchPlan::default() });
             let status = match running.get(LOOKBACK) {
@@ -91,8 +99,7 @@ impl FetchScope {
                 Some(status) => status.clone(),
                 None => return Ok(None),
             };
-            let missing = |it| self.ledger.overdue_ids(it).without(&self.ledger.lost(it)).count();
-            let status = FetchStatus { trades_left: sources.iter().map(missing).sum(), ..status };
+            let status = FetchStatus { trades_left, ..status };
             all.push(record.map_or(status.clone(), |record| with_record(status, record)));
         }
         for record in records.iter().filter(|it| it.status.kind == ImportKind::Fetch) {
@@ -100,8 +107,11 @@ impl FetchScope {
             let current =
                 running.get(&record.status.id).filter(|_| stopped_state(record).is_none());
             // A fetch is done only when its last note is stored.
-            let current =
-                current.map(|it| FetchStatus { state: FetchState::Running, ..it.clone() });
+            let current = current.map(|it| FetchStatus {
+                state: FetchState::Running,
+                problem: it.problem.clone().or(backlog.clone()),
+                ..it.clone()
+            });
             all.extend(current.or(stored).map(|status| with_record(status, record)));
         }
         Ok(Some(all))

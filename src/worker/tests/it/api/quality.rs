@@ -148,7 +148,7 @@ async fn quiet_pair_is_fresh_only_while_the_venue_responds() {
     lab.run(200, &[]).await;
     assert!(reported_ages(&lab).await.iter().all(|age| *age < 25));
     let row = factors(&lab).await;
-    assert!(row.complete && row.status == "trading", "{row:?}");
+    assert!(row.is_current() && row.reason.starts_with("history too short"), "{row:?}");
 
     lab.state().is_venue_down = true;
     lab.run(200, &[BTC]).await;
