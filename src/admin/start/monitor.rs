@@ -126,8 +126,15 @@ impl Monitor<'_> {
         match problem {
             Some(problem) if self.failed_checks == FAILED_CHECKS_MIN => {
                 let (problem, option) = (one_line(&problem), self.context_option);
-                self.progress
-                    .print(&format!("warning: {problem}\n  see: cryptorun status{option}"));
+                let backlog = match self.progress.has_missed_trades() {
+                    true => {
+                        "\n  pairs count as stale until their missed trades are fetched; the scan has its own age"
+                    }
+                    false => "",
+                };
+                self.progress.print(&format!(
+                    "warning: {problem}{backlog}\n  see: cryptorun status{option}"
+                ));
             }
             None if was_reported => self.progress.print("the warning has ended"),
             _ => {}

@@ -33,7 +33,11 @@ impl LookbackProgress {
     }
 
     pub fn is_finished(&self) -> bool {
-        self.lines.is_finished && self.lines.most_trades == 0
+        self.lines.is_finished && !self.has_missed_trades()
+    }
+
+    pub fn has_missed_trades(&self) -> bool {
+        self.lines.most_trades > 0
     }
 
     /// Shows the status of the look-back, which is `None` if the scope has none.

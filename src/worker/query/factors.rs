@@ -42,7 +42,7 @@ pub const STATUSES: [&str; 5] = [TRADING, HALTED, DELISTED, UNFOLLOWED, IMPORTED
 pub struct Factors {
     pub row: FactorRow,
     pub symbol: Symbol,
-    /// The time up to which all the source's trades are known to be stored. For a pair that is trading, this is at most
+    /// The time up to which the source's prices are [known](known_to). For a pair that is trading, this is at most
     /// a minute after `row.as_of`, because later trades are not in a closed candle yet.
     pub proven_to: WallTime,
 }
@@ -144,7 +144,7 @@ impl LatestFactors {
         let with_status = |(source, row): (SourceView<'_>, FactorRow)| {
             let standing = members.standing_at(source, now, u64::MAX);
             let is_traded = standing.status == TRADING;
-            let mut proven_to = source.timeline.proven_to().unwrap_or(row.as_of);
+            let mut proven_to = known_to(source).unwrap_or(row.as_of);
             if is_traded {
                 proven_to = proven_to.min(row.as_of + Millis::mins(1));
             }
@@ -169,6 +169,13 @@ impl StoredHistory {
             break_decisions: breaks::decisions_of(reader, source).to_vec(),
         }
     }
+}
+
+/// Returns the time up to which a live source's trades are proven, or else the venue's candles reach. An earlier hole
+/// does not make its factors older, because those that need the hole are null.
+pub fn known_to(source: SourceView<'_>) -> Option<WallTime> {
+    let proven_to = source.timeline.proven_to()?;
+    Some(proven_to).max(source.timeline.fetched_to())
 }
 
 /// Adds a sample of spread and depth to a row.

@@ -197,6 +197,12 @@ impl Timeline {
         self.external.as_deref()
     }
 
+    /// Returns the end of the venue's last stored candle.
+    pub fn fetched_to(&self) -> Option<WallTime> {
+        let minute = self.external()?.minutes(Some(CandleOrigin::Venue), Interval::Week)?.last()?;
+        Some(WallTime((minute + 1) * MINUTE_US / 1000))
+    }
+
     pub fn live_from_us(&self) -> u64 {
         self.live_from_us
     }

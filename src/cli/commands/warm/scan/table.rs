@@ -99,7 +99,7 @@ fn input_cell(row: &FactorRow) -> Cell {
         .filter_map(|part| part.split(':').next())
         .filter(|it| !it.is_empty());
     let (state, tone) = match (row.status.as_str(), reasons.clone().find(|it| *it != ESTIMATED)) {
-        ("trading" | "imported", _) if row.in_universe == Some(false) && row.complete => {
+        (status, _) if row.in_universe == Some(false) && (row.complete || status == "trading") => {
             ("not in universe", Tone::Warn)
         }
         _ if row.complete => ("complete", Tone::Plain),

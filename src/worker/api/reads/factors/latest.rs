@@ -7,7 +7,7 @@ use super::{ReadableScopes, WorkerApi};
 use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::candles::CandleReader;
-use crate::query::factors::{Factors, LatestFactors, Memberships, add_liquidity};
+use crate::query::factors::{Factors, LatestFactors, Memberships, add_liquidity, known_to};
 use crate::query::history::TableSnapshot;
 use crate::query::timelines::QualitySummary;
 use crate::tiers::cold::last_replicated_seq;
@@ -224,5 +224,8 @@ impl WorkerApi {
 
 fn summarize(reader: &CandleReader, selection: &Selection) -> QualitySummary {
     let window = reader.now_us().saturating_sub(WINDOW_HOURS * Interval::Hour.micros())..u64::MAX;
-    reader.quality_summary(Interval::Hour, &selection.during(window))
+    let summary = reader.quality_summary(Interval::Hour, &selection.during(window));
+    let followed = reader.sources(selection).filter(|it| it.timeline.proof.is_some());
+    let proven_to = summary.proven_to.map(|it| followed.filter_map(known_to).min().unwrap_or(it));
+    QualitySummary { proven_to, ..summary }
 }
