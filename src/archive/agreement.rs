@@ -36,12 +36,12 @@ pub struct FileSeries {
 /// An interval whose trades are known. It has no candle if it had none.
 pub struct KnownInterval {
     pub times: Range<u64>,
-    pub candle: Option<Totals>,
+    pub candle: Option<ComparedValues>,
 }
 
 /// The values that are compared. The open is not among them, because many programs copy it from the previous close.
 #[derive(Clone, Copy, Debug)]
-pub struct Totals {
+pub struct ComparedValues {
     high: f64,
     low: f64,
     close: f64,
@@ -60,7 +60,7 @@ pub enum Agreement {
 
 struct Part {
     open_us: u64,
-    totals: Totals,
+    totals: ComparedValues,
     /// The number of gaps in the file up to the start of this part, and up to its end.
     gaps: (u64, u64),
 }
@@ -93,7 +93,8 @@ impl FileSeries {
         let minute = |it: &(TradeValues, u64)| Interval::Minute.floor(it.0.at_us);
         trades.sort_by_key(minute);
         let parts = trades.chunk_by(|a, b| minute(a) == minute(b)).filter_map(|all| {
-            let totals = all.iter().map(|it| Totals::from(it.0)).reduce(Totals::then)?;
+            let totals =
+                all.iter().map(|it| ComparedValues::from(it.0)).reduce(ComparedValues::then)?;
             Some(Part {
                 open_us: minute(all.first()?),
                 totals,
@@ -125,8 +126,8 @@ impl FileSeries {
         before(times.start)..before(times.end)
     }
 
-    fn sum(&self, times: &Range<u64>) -> Option<Totals> {
-        self.parts[self.indexes(times)].iter().map(|it| it.totals).reduce(Totals::then)
+    fn sum(&self, times: &Range<u64>) -> Option<ComparedValues> {
+        self.parts[self.indexes(times)].iter().map(|it| it.totals).reduce(ComparedValues::then)
     }
 
     /// Returns whether the file has a candle for every part of `times`, or consecutive ids across them.
@@ -139,37 +140,37 @@ impl FileSeries {
         around.is_some_and(|(before, after)| before.gaps.1 == after.gaps.0)
     }
 
-    fn equals(&self, own: Totals, other: Totals) -> bool {
+    fn equals(&self, own: ComparedValues, other: ComparedValues) -> bool {
         self.has_prices_of(own, other)
             && (own.volume - other.volume).abs() <= self.volume_margin(own, other)
     }
 
-    fn has_prices_of(&self, own: Totals, other: Totals) -> bool {
+    fn has_prices_of(&self, own: ComparedValues, other: ComparedValues) -> bool {
         let differences = [own.high - other.high, own.low - other.low, own.close - other.close];
         differences.iter().all(|it| it.abs() <= self.price_margin(other))
     }
 
-    fn fits_into(&self, own: Totals, other: Totals) -> bool {
+    fn fits_into(&self, own: ComparedValues, other: ComparedValues) -> bool {
         self.is_within_prices_of(own, other)
             && own.volume <= other.volume + self.volume_margin(own, other)
     }
 
-    fn is_within_prices_of(&self, own: Totals, other: Totals) -> bool {
+    fn is_within_prices_of(&self, own: ComparedValues, other: ComparedValues) -> bool {
         (own.high - other.high).max(other.low - own.low) <= self.price_margin(other)
     }
 
-    fn price_margin(&self, other: Totals) -> f64 {
+    fn price_margin(&self, other: ComparedValues) -> f64 {
         self.price_unit / 2.0 + other.high * PRICE_TOLERANCE
     }
 
-    fn volume_margin(&self, own: Totals, other: Totals) -> f64 {
+    fn volume_margin(&self, own: ComparedValues, other: ComparedValues) -> f64 {
         // A volume that was converted from a quote volume is only as exact as the price is constant.
         let conversion = own.quote_volume.map_or(0.0, |_| other.high / other.low - 1.0);
         self.volume_unit / 2.0 * own.rows as f64 + other.volume * (VOLUME_TOLERANCE + conversion)
     }
 }
 
-impl Totals {
+impl ComparedValues {
     fn then(self, next: Self) -> Self {
         Self {
             high: self.high.max(next.high),
@@ -182,14 +183,14 @@ impl Totals {
     }
 }
 
-impl From<&TableCandle> for Totals {
+impl From<&TableCandle> for ComparedValues {
     fn from(it: &TableCandle) -> Self {
         let [high, low, close, volume] = [it.high, it.low, it.close, it.volume].map(to_f64);
         Self { high, low, close, volume, quote_volume: it.quote_volume.map(to_f64), rows: 1 }
     }
 }
 
-impl From<TradeValues> for Totals {
+impl From<TradeValues> for ComparedValues {
     fn from(trade: TradeValues) -> Self {
         let (price, volume) = (to_f64(trade.price), to_f64(trade.quantity));
         Self { high: price, low: price, close: price, volume, quote_volume: None, rows: 1 }
@@ -207,7 +208,7 @@ pub fn compare_stored(own: Option<&TableCandle>, venue: Option<&TableCandle>) ->
         (Some(own), Some(venue)) => {
             let series = FileSeries::of_candles(Interval::Minute, std::slice::from_ref(own));
             let fits = if own.complete { FileSeries::equals } else { FileSeries::fits_into };
-            let own = Totals { quote_volume: None, ..own.into() };
+            let own = ComparedValues { quote_volume: None, ..own.into() };
             if fits(&series, own, venue.into()) {
                 Agreement::Partial
             } else {

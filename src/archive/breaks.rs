@@ -6,7 +6,7 @@
 use crate::break_decisions::BreakVerdict;
 use crate::interval::Interval;
 use crate::series::IntervalCandle;
-use cryptorun_core::types::quality::{Verdict, is_large_step};
+use cryptorun_core::types::quality::{DataVerdict, is_large_step};
 use cryptorun_core::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -73,7 +73,7 @@ pub struct BreakEvidence<'a> {
     /// The time from which the source was recorded live.
     pub live_from_us: u64,
     /// As in [`crate::factors::FactorInput`].
-    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> Verdict,
+    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> DataVerdict,
 }
 
 impl Interruption {

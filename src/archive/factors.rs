@@ -7,7 +7,7 @@ use crate::interval::Interval;
 use crate::responses::FactorRow;
 use crate::series::IntervalCandle;
 use crate::tables::candles::CandleOrigin;
-use cryptorun_core::types::quality::{UnprovenReason, Verdict};
+use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -39,7 +39,7 @@ pub struct FactorInput<'a> {
     pub nearby: [NearbyCandles<'a>; 6],
     /// Returns whether a time span without candles of an interval is known to have had no trades. The `bool` argument
     /// says whether trade ids link the span to a complete candle next to it.
-    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> Verdict,
+    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> DataVerdict,
     pub breaks: LastBreaks,
 }
 
@@ -65,7 +65,7 @@ pub struct NearbyCandles<'a> {
 #[derive(Clone, Copy)]
 struct Reference<'a> {
     candle: &'a IntervalCandle,
-    verdict: Verdict,
+    verdict: DataVerdict,
 }
 
 /// Returns the times at which prices are compared: `as_of_us`, then the start of each period in [`RETURN_HOURS`].
@@ -85,14 +85,14 @@ struct Bar {
     quote_volume: f64,
     /// Whether the candle had no quote volume, so that its typical price was used.
     is_quote_volume_estimated: bool,
-    verdict: Verdict,
+    verdict: DataVerdict,
 }
 
 /// Collects the verdict of each factor.
 struct Verdicts {
-    factors: BTreeMap<Verdict, Vec<&'static str>>,
+    factors: BTreeMap<DataVerdict, Vec<&'static str>>,
     /// The verdict of a factor that needs earlier candles than there are.
-    without_history: Verdict,
+    without_history: DataVerdict,
 }
 
 /// Computes a source's factors, or returns `None` if the source has no known price. The caller fills in the fields that
@@ -137,7 +137,7 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     };
     let bars = input.bars();
     let last = |count: usize| bars.len().checked_sub(count).map(|from| &bars[from..]);
-    let worst = |bars: &[Bar]| bars.iter().map(|it| it.verdict).collect::<Verdict>();
+    let worst = |bars: &[Bar]| bars.iter().map(|it| it.verdict).collect::<DataVerdict>();
     let sum = |bars: &[Bar], of: fn(&Bar) -> f64| bars.iter().map(of).sum::<f64>();
     let gain = wilder_average(&bars, |before, bar| (bar.close - before.close).max(0.0));
     let loss = wilder_average(&bars, |before, bar| (before.close - bar.close).max(0.0));
@@ -145,7 +145,7 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let atr =
         wilder_average(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close));
     // Only the close of the first hour is used, so recording may have begun within that hour.
-    let all = bars.split_first().map_or_else(Verdict::default, |(first, rest)| {
+    let all = bars.split_first().map_or_else(DataVerdict::default, |(first, rest)| {
         let across = first.verdict.doubt().filter(|it| *it == UnprovenReason::PriceBreak);
         worst(rest).with_doubt(doubt_about_close(first.verdict).max(across).max(lead))
     });
@@ -169,7 +169,7 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
         verdicts.record("relative_volume", last(DAY_HOURS + 1).map(relative_volume));
     let turnover = last(DAY_HOURS).map(turnover).map(|(value, verdict)| (Some(value), verdict));
     row.turnover_24h = verdicts.record("turnover_24h", turnover);
-    let verdict: Verdict = verdicts.factors.keys().copied().collect();
+    let verdict: DataVerdict = verdicts.factors.keys().copied().collect();
     let (complete, quality) = (verdict.is_proven(), Some(verdict.quality()));
     Some(FactorRow { complete, quality, reason: verdicts.text(), ..row })
 }
@@ -180,7 +180,7 @@ impl Verdicts {
     fn record(
         &mut self,
         name: &'static str,
-        factor: Option<(Option<f64>, Verdict)>,
+        factor: Option<(Option<f64>, DataVerdict)>,
     ) -> Option<f64> {
         let (value, verdict) = factor.unwrap_or((None, self.without_history));
         self.factors.entry(verdict).or_default().push(name);
@@ -309,7 +309,7 @@ impl Bar {
         }
     }
 
-    fn flat(close: f64, verdict: Verdict) -> Self {
+    fn flat(close: f64, verdict: DataVerdict) -> Self {
         let (volume, quote_volume, is_quote_volume_estimated) = Default::default();
         Self {
             high: close,
@@ -325,7 +325,7 @@ impl Bar {
 
 /// Returns the doubt about a candle if it also applies to the closing price. That of a file does. So does withheld or
 /// lost data: it may include an hour's last minutes, which checking the time after the candle would not detect.
-fn doubt_about_close(candle: Verdict) -> Option<UnprovenReason> {
+fn doubt_about_close(candle: DataVerdict) -> Option<UnprovenReason> {
     use UnprovenReason::{Contradicted, Imported, Lost, Withheld};
     candle.doubt().filter(|it| matches!(it, Imported | Contradicted | Withheld | Lost))
 }
@@ -358,11 +358,11 @@ mod tests {
     use crate::series::MinuteSum;
     use crate::tables::trades::TableTrade;
     use crate::tables::trades::tests::trade;
-    use cryptorun_core::types::quality::{Evidence, Quality};
+    use cryptorun_core::types::quality::{DataEvidence, Quality};
 
     const ONE: i128 = 1_000_000_000_000_000_000;
     const HOUR: u64 = 3_600_000_000;
-    const PROVEN: Verdict = Verdict::Proven(Evidence::TradeIds);
+    const PROVEN: DataVerdict = DataVerdict::Proven(DataEvidence::TradeIds);
 
     fn candle(at_us: u64, price: i128, quantity: i128) -> IntervalCandle {
         let trade = TableTrade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };

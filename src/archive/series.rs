@@ -8,7 +8,7 @@ use crate::interval::Interval;
 use crate::tables::candles::{CandleOrigin, TableCandle};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker, TradeValues};
-use cryptorun_core::types::quality::Verdict;
+use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::symbol::Symbol;
 use std::borrow::Cow;
 
@@ -24,11 +24,16 @@ pub struct IntervalCandle {
     /// Whether the candle's interval is over, so that only late trades can still change the candle.
     pub closed: bool,
     /// Proven exactly if `candle.complete` is true.
-    pub verdict: Verdict,
+    pub verdict: DataVerdict,
 }
 
 impl IntervalCandle {
-    pub fn new(interval: Interval, candle: TableCandle, closed: bool, verdict: Verdict) -> Self {
+    pub fn new(
+        interval: Interval,
+        candle: TableCandle,
+        closed: bool,
+        verdict: DataVerdict,
+    ) -> Self {
         let candle = TableCandle { complete: verdict.is_proven(), ..candle };
         Self { interval, candle, closed, verdict }
     }

@@ -1,6 +1,6 @@
 //! Finds the likely reason why a file contradicts the venue's candles.
 
-use super::{Agreement, FIRST_ROW_NUMBER_MAX, FileSeries, KnownInterval, Totals};
+use super::{Agreement, ComparedValues, FIRST_ROW_NUMBER_MAX, FileSeries, KnownInterval};
 use crate::interval::Interval;
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_core::types::time::WallTime;
@@ -91,11 +91,11 @@ impl FileSeries {
         differing: &[&KnownInterval],
         compared: usize,
     ) -> LikelyCause {
-        let most = |test: &dyn Fn(Totals, Totals) -> bool| {
+        let most = |test: &dyn Fn(ComparedValues, ComparedValues) -> bool| {
             let both = differing.iter().filter_map(|it| self.sum(&it.times).zip(it.candle));
             2 * both.filter(|(own, other)| test(*own, *other)).count() > differing.len()
         };
-        let counts_quote = |own: Totals, other: Totals| {
+        let counts_quote = |own: ComparedValues, other: ComparedValues| {
             let prices = other.low * (1.0 - MEAN_PRICE_TOLERANCE)
                 ..=other.high * (1.0 + MEAN_PRICE_TOLERANCE);
             self.has_prices_of(own, other) && prices.contains(&(own.volume / other.volume))
@@ -176,8 +176,8 @@ impl fmt::Display for LikelyCause {
     }
 }
 
-fn describe(totals: Option<Totals>) -> String {
-    let Some(Totals { high, low, close, volume, .. }) = totals else {
+fn describe(totals: Option<ComparedValues>) -> String {
+    let Some(ComparedValues { high, low, close, volume, .. }) = totals else {
         return "no trades".to_owned();
     };
     // Single precision hides the rounding errors of the sum.

@@ -9,7 +9,7 @@ use crate::responses::FactorRow;
 use crate::series::{IntervalCandle, MinuteSum};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker};
-use cryptorun_core::types::quality::{Quality, Verdict};
+use cryptorun_core::types::quality::{DataVerdict, Quality};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::{IdSpan, MissingTrades, SourceCoverage};
 
@@ -55,7 +55,7 @@ impl ExportRow for IntervalCandle {
 
     fn example() -> Self {
         let candle = MinuteSum::of(&TableTrade::example()).finish(|_| false);
-        Self::new(Interval::Minute, candle, true, Verdict::default())
+        Self::new(Interval::Minute, candle, true, DataVerdict::default())
     }
 }
 

@@ -23,14 +23,14 @@ pub enum Quality {
 /// Invariant: a verdict is proven only if it names its evidence. The default, and the combination of no verdicts, are
 /// unknown. Combining verdicts never improves one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
-    Proven(Evidence),
+pub enum DataVerdict {
+    Proven(DataEvidence),
     Unproven(UnprovenReason),
 }
 
 /// The evidence that no trade of a span is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Evidence {
+pub enum DataEvidence {
     /// The venue's ids are consecutive up to its next trade, or up to its latest one.
     TradeIds,
     /// The venue's own candles cover the span.
@@ -69,7 +69,7 @@ pub enum UnprovenReason {
     Lost,
 }
 
-impl Verdict {
+impl DataVerdict {
     /// Returns the worse of this verdict and a further doubt.
     #[must_use]
     pub fn with_doubt(self, doubt: Option<UnprovenReason>) -> Self {
@@ -102,20 +102,20 @@ impl Verdict {
     }
 }
 
-impl Default for Verdict {
+impl Default for DataVerdict {
     fn default() -> Self {
         Self::Unproven(UnprovenReason::Unavailable)
     }
 }
 
-impl From<UnprovenReason> for Verdict {
+impl From<UnprovenReason> for DataVerdict {
     fn from(reason: UnprovenReason) -> Self {
         Self::Unproven(reason)
     }
 }
 
 /// Combines the verdicts of a value's inputs.
-impl FromIterator<Self> for Verdict {
+impl FromIterator<Self> for DataVerdict {
     fn from_iter<I: IntoIterator<Item = Self>>(inputs: I) -> Self {
         inputs.into_iter().max().unwrap_or_default()
     }
@@ -196,12 +196,12 @@ mod tests {
 
     #[test]
     fn value_is_proven_only_if_it_has_inputs_and_all_are_proven() {
-        let of = |inputs: &[Verdict]| inputs.iter().copied().collect::<Verdict>().quality();
-        let proven = Verdict::Proven(Evidence::VenueCandles);
+        let of = |inputs: &[DataVerdict]| inputs.iter().copied().collect::<DataVerdict>().quality();
+        let proven = DataVerdict::Proven(DataEvidence::VenueCandles);
         assert_eq!(of(&[]), Quality::Unknown);
-        assert_eq!(of(&[proven, Verdict::default()]), Quality::Unknown);
+        assert_eq!(of(&[proven, DataVerdict::default()]), Quality::Unknown);
         assert_eq!(of(&[proven, UnprovenReason::ShortHistory.into()]), Quality::Provisional);
-        assert_eq!(of(&[proven, Verdict::Proven(Evidence::TradeIds)]), Quality::Proven);
-        assert_eq!(Verdict::default().with_doubt(None).quality(), Quality::Unknown);
+        assert_eq!(of(&[proven, DataVerdict::Proven(DataEvidence::TradeIds)]), Quality::Proven);
+        assert_eq!(DataVerdict::default().with_doubt(None).quality(), Quality::Unknown);
     }
 }

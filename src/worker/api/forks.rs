@@ -10,7 +10,7 @@ use axum::extract::Query;
 use cryptorun_core::model::reconcile::{Fates, ForksByRegion, digest as digest_of};
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::quality::{Evidence, UnprovenReason, Verdict};
+use cryptorun_core::types::quality::{DataEvidence, DataVerdict, UnprovenReason};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{CandleRow, ForkStatus, Journal, ReconciledRow, ReconciliationPlan};
 
@@ -100,7 +100,7 @@ pub(super) async fn journal(
 /// candle's quality comes from its own `complete` flag and state.
 fn fork_candle_row(candle: &Candle) -> CandleRow {
     let verdict = match candle.complete && candle.state != CandleState::Open {
-        true => Verdict::Proven(Evidence::TradeIds),
+        true => DataVerdict::Proven(DataEvidence::TradeIds),
         false => UnprovenReason::Unconfirmed.into(),
     };
     warm::candle_row(candle, verdict)

@@ -15,7 +15,7 @@ use axum::Json;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::types::quality::Verdict;
+use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
 use cryptorun_platform::settings::parse_past_time;
@@ -140,7 +140,7 @@ pub(super) fn unknown_symbol_error(symbol: &Symbol, others: &[Source]) -> ErrorR
     problem(400, "unknown_symbol", text)
 }
 
-pub(super) fn candle_row(candle: &Candle, verdict: Verdict) -> CandleRow {
+pub(super) fn candle_row(candle: &Candle, verdict: DataVerdict) -> CandleRow {
     let price = |mantissa: i64| render(i128::from(mantissa), candle.price_scale);
     CandleRow {
         venue: candle.source.venue.to_string(),

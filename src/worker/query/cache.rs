@@ -1,6 +1,6 @@
 //! An in-memory cache for reads of the cold tables. Files and table versions are immutable.
 
-use super::import_doubts::Comparisons;
+use super::import_doubts::VenueComparisons;
 use crate::tiers::quality::ExternalCover;
 use cryptorun_archive::delta::external_spans::ExternalSpans;
 use cryptorun_archive::delta::version::DataFile;
@@ -30,7 +30,7 @@ pub struct FileCache {
     /// Least recently used first.
     parts: Mutex<VecDeque<CachedPart>>,
     covers: Mutex<BTreeMap<ScopeId, CachedCovers>>,
-    comparisons: Mutex<BTreeMap<ScopeId, Arc<Comparisons>>>,
+    comparisons: Mutex<BTreeMap<ScopeId, Arc<VenueComparisons>>>,
 }
 
 /// A scope's spans, and the covers that were derived from them.
@@ -82,7 +82,7 @@ impl FileCache {
         Arc::clone(known)
     }
 
-    pub(super) fn comparisons(&self, scope: &ScopeId) -> Arc<Comparisons> {
+    pub(super) fn comparisons(&self, scope: &ScopeId) -> Arc<VenueComparisons> {
         Arc::clone(lock(&self.comparisons).entry(scope.clone()).or_default())
     }
 

@@ -22,7 +22,7 @@ use cryptorun_archive::series;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::quality::{UnprovenReason, Verdict};
+use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -186,7 +186,7 @@ impl CandleReader {
             // Whether imported trades are complete shows only in their candles.
             let has_trades = history.is_some_and(|all| all.ids.contains_key(&it.name()));
             if has_trades {
-                Verdict::from(UnprovenReason::Imported)
+                DataVerdict::from(UnprovenReason::Imported)
                     .with_doubt(verdict.doubt().filter(|it| *it == UnprovenReason::Contradicted))
             } else {
                 verdict

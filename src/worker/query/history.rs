@@ -2,7 +2,7 @@
 
 use super::QueryError;
 use super::cache::{self, ExternalCovers, FileCache};
-use super::import_doubts::Comparisons;
+use super::import_doubts::VenueComparisons;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::versions::{
@@ -28,7 +28,7 @@ pub struct TableSnapshot {
     copier: Arc<Copier>,
     cache: Arc<FileCache>,
     /// Shared by the snapshots of the latest versions.
-    pub(super) comparisons: Arc<Comparisons>,
+    pub(super) comparisons: Arc<VenueComparisons>,
     /// The number and time of each table's version.
     pub versions: BTreeMap<&'static str, (u64, WallTime)>,
     /// The ids of the trades that the tables hold at the snapshot's versions, by source.

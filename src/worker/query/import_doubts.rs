@@ -30,7 +30,7 @@ const INTERVALS: [Interval; 6] = [
 const SOURCES_PER_READ: usize = 64;
 
 /// The last comparison of each source of one scope.
-pub type Comparisons = Mutex<BTreeMap<String, Arc<Comparison>>>;
+pub type VenueComparisons = Mutex<BTreeMap<String, Arc<VenueComparison>>>;
 
 /// A source that may have imported trades.
 pub struct ImportedSource {
@@ -41,7 +41,7 @@ pub struct ImportedSource {
 
 /// The result of comparing one source, as sets of minutes.
 #[derive(Default)]
-pub struct Comparison {
+pub struct VenueComparison {
     /// The minutes to compare in each of the [`INTERVALS`], and the last change of the source's rows.
     inputs: ([IdSet; 6], Option<WallTime>),
     contradicted: IdSet,
@@ -69,7 +69,7 @@ impl TableSnapshot {
             let inputs = (self.comparable_minutes(name, minutes), changes.get(name).copied());
             match lock(&self.comparisons).get(name).filter(|it| it.inputs == inputs) {
                 Some(known) => _ = results.insert(name, Arc::clone(known)),
-                None => due.push((name, Comparison { inputs, ..Comparison::default() })),
+                None => due.push((name, VenueComparison { inputs, ..VenueComparison::default() })),
             }
         }
         for some in due.chunks_mut(SOURCES_PER_READ) {
@@ -123,7 +123,7 @@ impl TableSnapshot {
             && imported.last() < Some(live / 2)
     }
 
-    fn compare(&self, sources: &mut [(&String, Comparison)]) -> Result<(), QueryError> {
+    fn compare(&self, sources: &mut [(&String, VenueComparison)]) -> Result<(), QueryError> {
         let selection = Selection::of_sources(sources.iter().map(|it| it.0));
         for (index, interval) in INTERVALS.into_iter().enumerate() {
             let all: IdSet = sources.iter().flat_map(|it| it.1.inputs.0[index].ranges()).collect();
@@ -147,7 +147,7 @@ impl TableSnapshot {
     }
 }
 
-impl Comparison {
+impl VenueComparison {
     /// Compares the table's candle with the venue's, for each start of one of the [`INTERVALS`].
     fn add(&mut self, index: usize, candles: BTreeMap<u64, [Option<&TableCandle>; 2]>) {
         let mut is_linked = false;

@@ -10,14 +10,14 @@ use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::candles::{CandleStoreHandle, CandlesAtPosition};
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::quality::Verdict;
+use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::time::WallTime;
 use std::ops::Range;
 use std::sync::Arc;
 
 pub struct ServedMinutes {
     /// A candle is `complete` exactly if its verdict is proven.
-    pub rows: Vec<(Candle, Verdict)>,
+    pub rows: Vec<(Candle, DataVerdict)>,
     pub withheld_us: Vec<u64>,
     pub position: Position,
     /// The time up to which all the source's trades are known to be stored; `None` if the warm log's records do not

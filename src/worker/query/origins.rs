@@ -17,7 +17,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
-use cryptorun_core::types::quality::{Evidence, UnprovenReason, Verdict};
+use cryptorun_core::types::quality::{DataEvidence, DataVerdict, UnprovenReason};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -148,7 +148,7 @@ impl CandleReader {
                 source.and_then(|it| it.timeline.external()?.extent()).map_or(0, |it| it.end);
             let closed =
                 times.end <= source.map_or(self.now_us(), |it| it.closed_to_us.max(covered_to_us));
-            let verdict = Verdict::from_iter(parts.iter().map(|it| it.verdict))
+            let verdict = DataVerdict::from_iter(parts.iter().map(|it| it.verdict))
                 .with_doubt(self.worst_gap(source, &times, parts))
                 .with_doubt((!closed).then_some(UnprovenReason::Unconfirmed));
             IntervalCandle::new(interval, candle, closed, verdict)
@@ -255,7 +255,7 @@ fn overlapping_run<'a>(
 
 fn external_candle(interval: Interval, candle: TableCandle) -> IntervalCandle {
     let verdict = match candle.origin {
-        CandleOrigin::Venue => Verdict::Proven(Evidence::VenueCandles),
+        CandleOrigin::Venue => DataVerdict::Proven(DataEvidence::VenueCandles),
         CandleOrigin::Trades | CandleOrigin::File => UnprovenReason::Imported.into(),
     };
     IntervalCandle::new(interval, TableCandle { revision: 0, ..candle }, true, verdict)

@@ -13,7 +13,7 @@ use cryptorun_archive::responses::WithheldMinute;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_archive::tables::trades::synthetic_ids::{is_synthetic_id, synthetic_id_time};
 use cryptorun_core::model::slo::Objective;
-use cryptorun_core::types::quality::{UnprovenReason, Verdict};
+use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ const WITHHELD_MAX: usize = 1_000;
 pub struct QualitySummary {
     /// The time up to which all sources are known to have every trade; `None` if no source is recorded live.
     pub proven_to: Option<WallTime>,
-    pub verdict: Verdict,
+    pub verdict: DataVerdict,
     pub withheld: Vec<WithheldMinute>,
 }
 
@@ -156,7 +156,7 @@ pub fn summarize<'a>(
     interval: Interval,
     times: &Range<u64>,
     history: Option<&TableSnapshot>,
-    mut verdicts: Vec<Verdict>,
+    mut verdicts: Vec<DataVerdict>,
 ) -> QualitySummary {
     // Use only the sources that are still being recorded, if there are any. A source that is no longer recorded would
     // make every response for all symbols look stale.
@@ -178,7 +178,7 @@ pub fn summarize<'a>(
         });
         let verdict = timeline.verdict_at(interval, times.clone(), false);
         let at_best =
-            |reason| Verdict::Unproven(reason).with_doubt(timeline.live_unproven_reason(times));
+            |reason| DataVerdict::Unproven(reason).with_doubt(timeline.live_unproven_reason(times));
         verdicts.push(match verdict.doubt() {
             Some(UnprovenReason::NotRecorded) if is_imported => at_best(UnprovenReason::Imported),
             Some(UnprovenReason::Expired) if is_in_tables => at_best(UnprovenReason::Archived),

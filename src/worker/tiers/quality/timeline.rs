@@ -7,7 +7,7 @@ use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
-use cryptorun_core::types::quality::{Evidence, UnprovenReason, Verdict};
+use cryptorun_core::types::quality::{DataEvidence, DataVerdict, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 use std::sync::Arc;
@@ -239,13 +239,13 @@ impl Timeline {
 
     /// Judges the trades in `times`. Before live recording began, only a candle whose `complete` flag is set shows that
     /// no trade is missing. Set `is_linked` if such a candle covers or adjoins the range.
-    pub fn verdict(&self, times: Range<u64>, is_linked: bool) -> Verdict {
+    pub fn verdict(&self, times: Range<u64>, is_linked: bool) -> DataVerdict {
         let earlier = times.start..times.end.min(self.live_from_us);
         let is_within = |it: &Range<u64>| it.start <= times.start && times.end <= it.end;
         let verdict = match () {
-            () if times.start >= self.live_from_us => Verdict::Proven(Evidence::TradeIds),
+            () if times.start >= self.live_from_us => DataVerdict::Proven(DataEvidence::TradeIds),
             () if self.awaits_rebuild(&earlier) => UnprovenReason::Repairing.into(),
-            () if is_linked => Verdict::Proven(Evidence::TradeIds),
+            () if is_linked => DataVerdict::Proven(DataEvidence::TradeIds),
             () if self.are_tables_hidden => UnprovenReason::Unavailable.into(),
             () if self.imported_ranges.iter().any(is_within) => UnprovenReason::Imported.into(),
             () if times.start < self.expired_before_us => UnprovenReason::Expired.into(),
@@ -262,7 +262,12 @@ impl Timeline {
 
     /// Like [`Self::verdict`], for a reader of the candles of `interval`. Where trades prove nothing, the venue's
     /// candles prove a span, and those of a file make it provisional.
-    pub fn verdict_at(&self, interval: Interval, times: Range<u64>, is_linked: bool) -> Verdict {
+    pub fn verdict_at(
+        &self,
+        interval: Interval,
+        times: Range<u64>,
+        is_linked: bool,
+    ) -> DataVerdict {
         let by_trades = self.verdict(times.clone(), is_linked);
         let helps =
             |it: &&ExternalCover| !by_trades.is_proven() && it.overlaps(None, interval, &times);
@@ -275,19 +280,24 @@ impl Timeline {
         let of_files = |minutes| match of_trades(minutes) {
             verdict if verdict.voids_values() => {
                 let rest = uncovered(CandleOrigin::File, minutes).into_iter().map(of_trades);
-                rest.fold(UnprovenReason::Imported.into(), Verdict::max)
+                rest.fold(UnprovenReason::Imported.into(), DataVerdict::max)
             }
             verdict => verdict,
         };
         match uncovered(CandleOrigin::Venue, minutes_of(&times)) {
-            rest if rest.is_empty() => Verdict::Proven(Evidence::VenueCandles),
+            rest if rest.is_empty() => DataVerdict::Proven(DataEvidence::VenueCandles),
             rest => rest.into_iter().map(of_files).collect(),
         }
     }
 
     /// Judges the candle that spans `times`. Pass as `is_linked` the candle's stored `complete` flag, or true if this
     /// timeline [accounts for](Self::accounts_for) the candle.
-    pub fn candle_verdict(&self, times: Range<u64>, is_closed: bool, is_linked: bool) -> Verdict {
+    pub fn candle_verdict(
+        &self,
+        times: Range<u64>,
+        is_closed: bool,
+        is_linked: bool,
+    ) -> DataVerdict {
         let own = match (is_closed, is_linked) {
             (true, false) if times.start >= self.live_from_us => Some(UnprovenReason::Repairing),
             (true, _) => None,
