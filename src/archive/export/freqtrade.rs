@@ -4,7 +4,6 @@
 
 use crate::file::FileError;
 use crate::file::row_batch::RowBatch;
-use crate::import::source::VenueName;
 use crate::interval::Interval;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, Float64Array, RecordBatch, TimestampMillisecondArray};
@@ -75,7 +74,7 @@ impl FreqtradeExport {
     }
 
     fn write_batch(&mut self, batch: &RowBatch) -> Result<(), FileError> {
-        let venues = batch.labels("venue", VenueName::parse_canonical)?;
+        let venues = batch.labels("venue", |it| Some(it.to_owned()))?;
         let (symbols, complete) = (batch.symbols()?, batch.flags("complete")?);
         let mut rows_by_source = BTreeMap::<_, Vec<usize>>::new();
         // freqtrade would take an open candle for a final one.
@@ -89,11 +88,7 @@ impl FreqtradeExport {
         })
     }
 
-    fn file_of(
-        &mut self,
-        venue: &VenueName,
-        symbol: &Symbol,
-    ) -> Result<&mut StagedFeather, FileError> {
+    fn file_of(&mut self, venue: &str, symbol: &Symbol) -> Result<&mut StagedFeather, FileError> {
         let source = format!("{venue}:{symbol}");
         let folder = self.folder.join(path_component(ccxt_name(venue)));
         let name = format!("{}-{}.feather", path_component(symbol.as_str()), self.interval);
@@ -156,8 +151,8 @@ impl StagedFeather {
     }
 }
 
-fn ccxt_name(venue: &VenueName) -> &str {
-    match venue.as_str() {
+fn ccxt_name(venue: &str) -> &str {
+    match venue {
         "binance" => "binanceus",
         "binance.com" => "binance",
         other => other,

@@ -85,16 +85,16 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
     let path = format!("/v1/data/factors?{group}{}", args.query());
     // A series for a backtest need not fit in memory.
     if args.since.is_some() && context.format == Format::Csv {
-        // CSV has no place for warnings. They depend on the start alone, so an empty range has them too.
-        let empty = Scan { until: args.since, ..args.clone() };
-        let header =
-            worker.get::<DataFactors>(&format!("/v1/data/factors?{group}{}", empty.query())).await;
-        header.iter().for_each(|it| print_warnings(&it.origin, context));
         let mut parts =
             worker.download(&format!("{path}&format=csv")).await.map_err(explain_older_worker)?;
         while let Some(part) = parts.try_next().await.map_err(incomplete_response)? {
             context.screen.write_bytes(&part)?;
         }
+        // CSV has no place for warnings. They depend on the start alone, so an empty range has them too.
+        let empty = Scan { until: args.since, ..args.clone() };
+        let header =
+            worker.get::<DataFactors>(&format!("/v1/data/factors?{group}{}", empty.query())).await;
+        header.iter().for_each(|it| print_warnings(&it.origin, context));
         return Ok(Exit::Done);
     }
     let mut factors: DataFactors =

@@ -239,9 +239,13 @@ async fn only_open_gaps_are_restored_after_a_crash() {
     event_log.append(&[closed(gap(6, 6))]).await.expect("stored");
     let event_log = reopen_after_power_loss(&disk, settings());
     let resume = event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")].clone();
-    let missing = MissingIds { ids: IdRange { first: 2, last: 4 }, since_us: 1_000_000 };
+    // Trade 3 is stored, and is not fetched again.
+    let missing = [2, 4].map(|id| MissingIds {
+        ids: IdRange { first: id, last: id },
+        since_us: (id - 1) * 1_000_000,
+    });
     let last = TradeIdAndTime { id: 7, at_us: 7_000_000 };
-    assert_eq!(resume, ResumePoint { last, missing: vec![missing] });
+    assert_eq!(resume, ResumePoint { last, missing: missing.into() });
 }
 
 #[tokio::test(start_paused = true)]
