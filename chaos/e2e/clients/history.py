@@ -116,7 +116,7 @@ def compare_past_with_live(world: Demo, worker: Worker) -> None:
     record(worker, 150, served)
     past = worker.rows("factors", since=min(it[2] for it in served), every="1m")
     compared = [(it, served[it["venue"], it["symbol"], it["as_of"]]) for it in past if not it["revised"]]
-    values = [key for key in past[0] if key not in ("staleness", "quality", "reason", "complete")]
+    values = [key for key in past[0] if key not in ("time", "staleness", "quality", "reason", "complete")]
     wrong = [(row, it) for row, live in compared for it in live if any(row[key] != it[key] for key in values)]
     count = sum(bool(live) for _, live in compared)
     print(f"      {sum(it['revised'] for it in past)} of {len(past)} past rows are marked as revised")

@@ -53,8 +53,9 @@ def expected_factors(minutes: Any, as_of: Any) -> dict[str, float]:
 
 
 def replicated(row: dict[str, Any]) -> dict[str, Any]:
-    """Leaves out the age, which depends on the time of the request, and the values of the region's own order books."""
-    return {key: row[key] for key in row if key != "staleness" and "spread" not in key and "depth" not in key}
+    """Leaves out the columns that depend on the time of the request, and the values of the region's order books."""
+    own = ("staleness", "time")
+    return {key: row[key] for key in row if key not in own and "spread" not in key and "depth" not in key}
 
 
 def compare(world: Demo, when: str) -> None:

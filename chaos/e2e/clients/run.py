@@ -2,7 +2,8 @@
 
 `fencing` needs Debian's postgresql, `lease-bench` its etcd-server and etcd-client, and `dashboard` its prometheus. The
 parts about data and the console need the packages that `.ci/full` installs. `oracle` needs deltalake and pyarrow, and
-for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager.
+for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager. `scan-oracle` and
+`research` always need libfaketime.
 """
 
 import argparse
@@ -21,6 +22,7 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "lease-bench": ("lease_bench", "run", [20]),
     "reads": ("reads", "run", []),
     "history": ("history", "run", []),
+    "research": ("research", "run", []),
     "trino": ("trino", "run", []),
     "factor-bench": ("read_bench", "factors", []),
     "bulk-bench": ("bulk_bench", "run", [30_000_000]),
@@ -48,7 +50,7 @@ def run_oracle(options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=[*PARTS, "oracle", "signals"])
+    parser.add_argument("part", choices=[*PARTS, "oracle", "scan-oracle", "signals"])
     parser.add_argument("--program", type=Path, default=Path("target/release/cryptorun"))
     parser.add_argument("--size", type=int, help="the number of faults, hand-overs, rows or symbols")
     oracle = parser.add_argument_group("oracle")
@@ -57,10 +59,15 @@ def main() -> None:
     oracle.add_argument("--faults", metavar="NAME,...", help="inject these faults instead of drawn ones, or `none`")
     oracle.add_argument("--stop-early", action="store_true", help="end a seed at its first failure")
     oracle.add_argument("--plan", action="store_true", help="only print the schedules")
+    oracle.add_argument("--parallel", type=int, default=5, help="the seeds of scan-oracle that run side by side")
     options = parser.parse_args()
     try:
         if options.part == "oracle":
             return run_oracle(options)
+        if options.part == "scan-oracle":
+            from oracle import scan
+
+            return scan.run(options.program, options.seed, options.parallel, options.plan)
         if options.part == "signals":
             import signals
 

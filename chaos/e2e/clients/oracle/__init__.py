@@ -145,7 +145,7 @@ class Run:
             if reader.done():
                 reader.result()
         if self.options.stops_early and self.verdicts.findings:
-            raise Failure(self.summary())
+            raise Failure(self.verdicts.summary())
 
     def judge_healing(self) -> None:
         healed = time.time()
@@ -195,14 +195,10 @@ class Run:
         if done.returncode != 0 and not (self.stage.truth.losable and done.returncode == 1):
             yield "all regions", f"`data coverage` exits with {done.returncode}:\n{done.stdout}{done.stderr}"
 
-    def summary(self) -> str:
-        findings = sorted(self.verdicts.findings.items())
-        return "; ".join(f"({rule}) {route}: {kind}, {count} times" for (rule, route, kind), count in findings)
-
     def conclude(self) -> None:
         compared, routes = self.verdicts.compared, [*ROUTES, "table trades", "table candles"]
         if self.verdicts.findings:
-            raise Failure(self.summary())
+            raise Failure(self.verdicts.summary())
         if unjudged := [(region, route) for region in REGIONS for route in routes if not compared[region, route]]:
             raise Failure(f"nothing was compared for {unjudged}")
         if self.skipped and self.options.faults:

@@ -26,6 +26,7 @@ INTERVALS = {"1m": MINUTE, "5m": 5 * MINUTE, "15m": 15 * MINUTE, "1h": HOUR, "4h
 UNKNOWN_AFTER, DUE_IN_SCOPE = 30, 3 * WRITE_INTERVAL
 # Binance and OKX publish milliseconds, and Kraken's REST API rounds.
 TIME_PRECISION = 0.0011
+FACTORS = ["price", *RETURN_HOURS, *HOURLY_FACTORS, "turnover_24h"]
 FACTOR_PRECISION = 1e-9
 # Newer trades are not expected in a response, so that the recordings are seldom extended.
 RECENT = 8
@@ -47,21 +48,25 @@ class Read(NamedTuple):
 
 
 class Verdicts:
-    def __init__(self, zero: float) -> None:
-        self.zero, self.lock = zero, threading.Lock()
+    def __init__(self, zero: float, prefix: str = "") -> None:
+        self.zero, self.prefix, self.lock = zero, prefix, threading.Lock()
         self.findings: Counter[tuple[str, str, str]] = Counter()
         # By region and route: how much was compared with the truth.
         self.compared: Counter[tuple[str, str]] = Counter()
 
     def say(self, text: str, at: float | None = None) -> None:
         at = at or time.time()
-        print(f"{clock(at)} {at - self.zero:+5.0f} s  {text}", flush=True)
+        print(f"{self.prefix}{clock(at)} {at - self.zero:+5.0f} s  {text}\n", end="", flush=True)
 
     def fail(self, rule: str, read: Read, kind: str, text: str) -> None:
         with self.lock:
             self.findings[rule, read.route, kind] += 1
             if self.findings[rule, read.route, kind] <= PRINTED_MAX:
                 self.say(f"FAIL ({rule}) {read.region} {read.route}{read.query}: {kind}: {text}", read.at)
+
+    def summary(self) -> str:
+        findings = sorted(self.findings.items())
+        return "; ".join(f"({rule}) {route}: {kind}, {count} times" for (rule, route, kind), count in findings)
 
     def count(self, read: Read) -> None:
         with self.lock:
@@ -87,6 +92,14 @@ def start_of(candle: Row) -> int:
 
 def is_complete(row: Row) -> bool:
     return bool(row.get("complete")) or row.get("quality") == "proven"
+
+
+def proven_factors(row: Row) -> list[str]:
+    """Returns all factors of a proven row, and those of a provisional row that its reason does not name."""
+    if is_complete(row):
+        return FACTORS
+    doubted = {name for part in row["reason"].split("; ") for name in part.partition(": ")[2].split(", ")}
+    return [it for it in FACTORS if it not in doubted] if row["quality"] == "provisional" else []
 
 
 def is_fetched(candle: Row) -> bool:
@@ -222,7 +235,8 @@ class Rules:
         recording, hour = self.truth[source], floor(as_of, HOUR)
         last = recording.last_before(as_of)
         true = {"price": float(last.price)} if last else {}
-        judged = ["price"] if is_complete(row) else []
+        proven = proven_factors(row)
+        judged = ["price"] if "price" in proven else []
         for name, hours in RETURN_HOURS.items():
             # A provisional price may be old, but the price that it is divided by must be the true one.
             if row[name] is not None and (earlier := recording.last_before(as_of - hours * HOUR)):
@@ -230,8 +244,9 @@ class Rules:
             judged.append(name)
         # An hour that closed during the run may be provisional.
         # A region has the last days of a pair that trades less often than the others, but not all 200 hours.
-        if source in SOURCES and (is_complete(row) or hour <= self.truth.began or source not in self.truth.imported):
-            judged += HOURLY_FACTORS
+        if source in SOURCES:
+            is_settled = hour <= self.truth.began or source not in self.truth.imported
+            judged += [it for it in HOURLY_FACTORS if is_settled or it in proven]
             if any(row[it] is not None for it in HOURLY_FACTORS):
                 true |= hourly_factors(recording, hour)
         wrong = [

@@ -9,6 +9,7 @@ import math
 import threading
 import time
 from bisect import bisect_left
+from collections.abc import Iterable
 from contextlib import closing
 from decimal import Decimal
 from itertools import pairwise
@@ -143,24 +144,30 @@ class Recording:
         """Returns the factors of the closed hours before `end`; none for a pair that no region has for so long."""
         if end - WINDOW_HOURS * HOUR < self.oldest:
             return {}
-        bars: list[dict[str, float]] = []
-        for start in range(end - WINDOW_HOURS * HOUR, end, HOUR):
-            if candle := self.candle(start, HOUR):
-                bars.append({name: float(value) for name, value in candle.items()})
-            elif bars:
-                close = bars[-1]["close"]
-                bars.append({"high": close, "low": close, "close": close, "volume": 0, "quote_volume": 0})
-        steps = [(before["close"], bar) for before, bar in pairwise(bars)]
-        gain = wilder([max(bar["close"] - close, 0) for close, bar in steps])
-        loss = wilder([max(close - bar["close"], 0) for close, bar in steps])
-        volumes = [it["volume"] for it in bars]
-        quotients = {
-            "rsi": (100 * gain, gain + loss),
-            "atr": (wilder([max(bar["high"], close) - min(bar["low"], close) for close, bar in steps]), 1),
-            "vwap": (math.fsum(it["quote_volume"] for it in bars[-24:]), math.fsum(volumes[-24:])),
-            "relative_volume": (24 * math.fsum(volumes[-1:]), math.fsum(volumes[-25:-1])),
-        }
-        return {name: part / whole for name, (part, whole) in quotients.items() if whole}
+        return factors_of_hours(self.candle(it, HOUR) for it in range(end - WINDOW_HOURS * HOUR, end, HOUR))
+
+
+def factors_of_hours(hours: Iterable[dict[str, Decimal] | None]) -> dict[str, float]:
+    """Computes the factors of consecutive hourly candles. `None` stands for an hour without trades."""
+    bars: list[dict[str, float]] = []
+    for candle in hours:
+        if candle:
+            bars.append({name: float(value) for name, value in candle.items()})
+        elif bars:
+            close = bars[-1]["close"]
+            bars.append({"high": close, "low": close, "close": close, "volume": 0, "quote_volume": 0})
+    steps = [(before["close"], bar) for before, bar in pairwise(bars)]
+    gain = wilder([max(bar["close"] - close, 0) for close, bar in steps])
+    loss = wilder([max(close - bar["close"], 0) for close, bar in steps])
+    volumes = [it["volume"] for it in bars]
+    quotients = {
+        "rsi": (100 * gain, gain + loss),
+        "atr": (wilder([max(bar["high"], close) - min(bar["low"], close) for close, bar in steps]), 1),
+        "vwap": (math.fsum(it["quote_volume"] for it in bars[-24:]), math.fsum(volumes[-24:])),
+        "turnover_24h": (math.fsum(it["quote_volume"] for it in bars[-24:]), 1),
+        "relative_volume": (24 * math.fsum(volumes[-1:]), math.fsum(volumes[-25:-1])),
+    }
+    return {name: part / whole for name, (part, whole) in quotients.items() if whole}
 
 
 def wilder(values: list[float]) -> float:
