@@ -13,7 +13,7 @@ use crate::tiers::cold;
 use crate::tiers::cold::closed::{self, first_unclosed_minute, to_table_candle};
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Timeline, minutes_of};
-use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_archive::breaks::Interruption;
 use cryptorun_archive::file::scan::{Selection, parse_source};
@@ -46,7 +46,7 @@ pub struct CandleReader {
     /// Whether the warm scope's records state how far each source's trades are complete. Records of older cluster
     /// versions do not.
     has_completeness_proofs: bool,
-    /// By source, the closed minutes that the tables lack or have in an older revision; `None` if too many to list.
+    /// By source, the minutes that the tables lack or have in an older revision; `None` if too many to list.
     revised_minutes: OnceLock<Option<BTreeMap<Source, IdSet>>>,
     /// The current time. For a source that exists only in the cold tables, a candle counts as closed if it ends by this
     /// time.
@@ -396,8 +396,7 @@ impl CandleReader {
             let (batches, is_all) = warm
                 .query_blocking(|store| closed::unarchived_batches(store, &history.warm_records))?;
             let mut revised = BTreeMap::<Source, IdSet>::new();
-            let rows = batches.into_iter().flat_map(|it| it.rows);
-            for row in rows.filter(|it| it.state != CandleState::Open) {
+            for row in batches.into_iter().flat_map(|it| it.rows) {
                 revised.entry(row.source).or_default().insert(row.open_us / MINUTE_US);
             }
             self.revised_minutes.get_or_init(|| is_all.then_some(revised));

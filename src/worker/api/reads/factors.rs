@@ -134,7 +134,6 @@ impl WorkerApi {
 
     async fn serve_past_factors(
         &self,
-
         read: FactorsRead,
         every: Option<Interval>,
     ) -> ApiResult<Response> {

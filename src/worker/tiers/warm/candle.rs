@@ -140,6 +140,9 @@ struct Series {
     /// changed.
     recheck_from_us: Option<u64>,
     watermark_us: u64,
+    /// The open time of the newest closed candle that was loaded. Earlier intervals have closed too, which the watermark
+    /// does not show just after a start.
+    closed_before_us: u64,
     /// Candles that open before this time are only in the store.
     floor_us: u64,
     buckets: BTreeMap<u64, Bucket>,
@@ -199,6 +202,9 @@ impl Aggregator {
             for (candle, ids) in candles {
                 series.counted_ids.insert_all(&ids);
                 let was_seen_closed = candle.state != CandleState::Open;
+                if was_seen_closed {
+                    series.closed_before_us = series.closed_before_us.max(candle.open_us);
+                }
                 series
                     .buckets
                     .insert(candle.open_us, Bucket { candle, ids, dirty: false, was_seen_closed });
@@ -219,7 +225,7 @@ impl Aggregator {
         if open_us < series.floor_us && !series.buckets.contains_key(&open_us) {
             return Ok(ApplyOutcome::Evicted { open_us });
         }
-        let late = series.watermark_us >= closes_at;
+        let late = series.watermark_us >= closes_at || open_us < series.closed_before_us;
         match series.buckets.get_mut(&open_us) {
             Some(bucket) => bucket.candle.add(trade)?,
             None => {
@@ -368,7 +374,7 @@ impl Aggregator {
         series.counted_ids.insert_all(&ids);
         series.recheck_from_us = Some(0);
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
-        let closed = series.watermark_us >= closes_at;
+        let closed = series.watermark_us >= closes_at || open_us < series.closed_before_us;
         let state = if closed { CandleState::Closed } else { CandleState::Open };
         let (state, revision) = known.map_or((state, 0), |b| (b.candle.state, b.candle.revision));
         let was_seen_closed = known.is_some_and(|bucket| bucket.was_seen_closed);

@@ -191,6 +191,16 @@ fn trade_older_than_the_seed_starts_no_candle() {
     assert_eq!(successor.drain(true), []);
 }
 
+/// The cold tier archives no open candle, and would take the hour around it for complete.
+#[test]
+fn repaired_minute_before_a_closed_candle_is_not_open_after_a_start() {
+    let mut successor = aggregator();
+    successor.seed(close_all(aggregator_with((0..60).chain(120..180).map(trade)))).expect("sound");
+    successor.apply(&trade(60)).expect("small numbers");
+    let repaired = successor.drain(true).into_iter().find(|it| it.open_us == MINUTE);
+    assert_eq!(repaired.map(|it| it.state), Some(CandleState::Revised));
+}
+
 #[test]
 fn evicted_candle_can_be_reloaded_and_revised() {
     let settings = CandleSettings { closed_candles_kept: 1, ..CandleSettings::default() };
