@@ -10,6 +10,8 @@ use std::fmt;
 pub const SHIFT_MAX_US: u64 = 14 * 3_600_000_000;
 /// A quote volume divided by the base volume lies within this share of the candle's prices.
 const MEAN_PRICE_TOLERANCE: f64 = 0.01;
+/// In fewer intervals, missing rows may give that ratio by chance.
+const QUOTE_INTERVALS_MIN: usize = 3;
 
 /// A file's disagreement with the venue.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -50,8 +52,19 @@ impl LikelyCause {
 impl FileSeries {
     /// Compares the file with `known`, which should reach [`SHIFT_MAX_US`] beyond it.
     pub fn find_contradiction(&self, known: &[KnownInterval]) -> Option<Contradiction> {
-        let differing: Vec<_> =
-            known.iter().filter(|it| self.compare(it) == Agreement::Contradicts).collect();
+        let with = |agreement| known.iter().filter(move |it| self.compare(it) == agreement);
+        let mut differing: Vec<_> = with(Agreement::Contradicts).collect();
+        // At a price below 1, the quote volumes of a thin pair fit into the venue's candles, as if rows were missing.
+        let counts_quote = |it: &&KnownInterval| {
+            self.sum(&it.times)
+                .zip(it.candle)
+                .is_some_and(|(own, other)| self.counts_quote(own, other))
+        };
+        let in_quote: Vec<_> = with(Agreement::Partial).filter(counts_quote).collect();
+        let with_rows = known.iter().filter(|it| self.sum(&it.times).is_some()).count();
+        if in_quote.len() >= QUOTE_INTERVALS_MIN && 2 * in_quote.len() > with_rows {
+            differing.extend(in_quote);
+        }
         let Some(first) = differing.iter().min_by_key(|it| it.times.start) else {
             return self.find_earlier_trades(known);
         };
@@ -95,11 +108,6 @@ impl FileSeries {
             let both = differing.iter().filter_map(|it| self.sum(&it.times).zip(it.candle));
             2 * both.filter(|(own, other)| test(*own, *other)).count() > differing.len()
         };
-        let counts_quote = |own: ComparedValues, other: ComparedValues| {
-            let prices = other.low * (1.0 - MEAN_PRICE_TOLERANCE)
-                ..=other.high * (1.0 + MEAN_PRICE_TOLERANCE);
-            self.has_prices_of(own, other) && prices.contains(&(own.volume / other.volume))
-        };
         let lacks_trades = |it: &&KnownInterval| {
             it.candle.is_some_and(|other| {
                 self.sum(&it.times)
@@ -114,12 +122,20 @@ impl FileSeries {
                 LikelyCause::CloseTimes
             }
             Some(minutes) => LikelyCause::TimeShift(minutes),
-            None if is_widespread && most(&counts_quote) => LikelyCause::QuoteVolume,
+            None if is_widespread && most(&|own, other| self.counts_quote(own, other)) => {
+                LikelyCause::QuoteVolume
+            }
             None if has_ids && differing.iter().all(lacks_trades) => LikelyCause::RowNumbers,
             None if !is_widespread => LikelyCause::SomeRows,
             None if most(&|own, other| self.has_prices_of(own, other)) => LikelyCause::OtherVolumes,
             None => LikelyCause::OtherMarket,
         }
+    }
+
+    fn counts_quote(&self, own: ComparedValues, other: ComparedValues) -> bool {
+        let prices =
+            other.low * (1.0 - MEAN_PRICE_TOLERANCE)..=other.high * (1.0 + MEAN_PRICE_TOLERANCE);
+        self.has_prices_of(own, other) && prices.contains(&(own.volume / other.volume))
     }
 
     /// Returns the shift, in minutes, under which most of the differing rows equal the venue's candles.

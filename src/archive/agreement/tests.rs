@@ -62,6 +62,27 @@ fn right_candles_agree_even_if_rounded_converted_or_incomplete() {
 }
 
 #[test]
+fn quote_volumes_of_a_thin_pair_below_a_price_of_one_are_named() {
+    let cheap = |it: TableCandle| {
+        let [open, high, low, close] = [it.open, it.high, it.low, it.close].map(|it| it / 1_000);
+        TableCandle { open, high, low, close, ..it }
+    };
+    let mut rows: Vec<_> =
+        candles(Interval::Minute, 24..48).into_iter().step_by(3).map(cheap).collect();
+    let known = |it: &TableCandle| KnownInterval {
+        times: it.open_us..it.open_us + HOUR_US,
+        candle: Some(it.into()),
+    };
+    let known: Vec<_> = roll_up(Interval::Hour, &rows).iter().map(known).collect();
+    let cause = |rows: &[TableCandle]| {
+        FileSeries::of_candles(Interval::Minute, rows).find_contradiction(&known).map(|it| it.cause)
+    };
+    assert_eq!(cause(&rows), None);
+    rows.iter_mut().for_each(|it| it.volume = it.volume / CENT * (it.close / 100));
+    assert_eq!(cause(&rows), Some(LikelyCause::QuoteVolume));
+}
+
+#[test]
 fn each_mistake_in_a_file_of_candles_is_named() {
     use LikelyCause::*;
     for interval in [Interval::Minute, Interval::FiveMinutes, Interval::Hour] {
