@@ -31,4 +31,4 @@ def file_content(kind: str, lists: VenueLists, since: int, until: int) -> tuple[
 
 def import_options(kind: str) -> list[str]:
     """Names the interval, because the rows of a thin pair are too far apart to show it."""
-    return [] if kind in TRADE_FILES else ["--interval", "1h" if kind == "hours" else "1m"]
+    return ["--side=taker"] if kind in TRADE_FILES else ["--interval", "1h" if kind == "hours" else "1m"]

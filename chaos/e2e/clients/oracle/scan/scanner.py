@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import time
 from collections.abc import Callable
 from itertools import count, cycle, product
@@ -18,6 +19,12 @@ from .rules import FRESH_SECONDS, Response, ScanRules
 STARTING_PAUSE_SECONDS, PAUSE_SECONDS = 0.05, 0.5
 STARTING_SCANS, SCANS_PER_HISTORY_READ = 30, 8
 WAIT_SECONDS_MAX = 300
+
+
+def lacking_factors(row: Row) -> list[str]:
+    """A factor that depends on a wrong import stays withheld until that import is reverted."""
+    withheld = re.search(r"contradicted by the venue: ([^;]*)", row["reason"])
+    return [it for it in FACTORS if row.get(it) is None and not (withheld and it in withheld[1].split(", "))]
 
 
 class Scanner:
@@ -53,8 +60,7 @@ class Scanner:
     def has_every_factor(self) -> bool:
         rows = [self.latest.get(it) for it in self.rules.membership.pairs]
         return self.scans_since_start >= STARTING_SCANS and all(
-            it and None not in map(it.get, FACTORS) and self.host.now() - seconds(it["as_of"]) < FRESH_SECONDS
-            for it in rows
+            it and not lacking_factors(it) and self.host.now() - seconds(it["as_of"]) < FRESH_SECONDS for it in rows
         )
 
     def scan(self) -> None:

@@ -60,7 +60,10 @@ class Scenario:
                 self.host.stop()
                 self.start_following(pairs - {symbol})
             case "right import":
-                self.import_beside_candles(self.plan.right_file, symbol)
+                # A right file would conflict with the wrong one that the joining pair has.
+                self.import_beside_candles(
+                    self.plan.right_file, self.draw.choice(sorted(pairs - {self.plan.joining_pair}))
+                )
             case "wrong import":
                 self.import_beside_candles(self.plan.wrong_file, symbol)
             case "import and join":
