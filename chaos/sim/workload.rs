@@ -315,6 +315,8 @@ async fn request(call: UserCall<'_>) {
 pub(crate) fn build_promotion_request(kind: Option<Kind>, to: &str) -> PromotionRequest {
     PromotionRequest {
         at: None,
+        every: None,
+        window: None,
         kind,
         tier: Tier::Warm,
         group: "global".to_owned(),

@@ -946,9 +946,29 @@ tests:
     interval: 1m
     input_series:
       - { series: 'cryptorun_backup_age_seconds{region="us-east-1"}', values: '171600+60x99 0+60x49' }
+      - { series: 'cryptorun_backup_age_seconds{region="eu-west-1"}', values: '0+60x149' }
     promql_expr_test:
       - *silent
       - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunBackupOld"}', value: 1 }] }
+      - *cleared
+  - name: a resident scope has no backup, while another region's is fresh
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_backup_age_seconds{region="us-east-1"}', values: '_x19 0+60x129' }
+      - { series: 'cryptorun_scope_backup_age_seconds{region="us-east-1",tier="warm",group="global"}', values: 'Inf+0x19 0+60x129' }
+      - { series: 'cryptorun_scope_backup_age_seconds{region="eu-west-1",tier="warm",group="global"}', values: 'Inf+0x149' }
+      - { series: 'cryptorun_scope_backup_age_seconds{region="eu-west-1",tier="warm",group="eu"}', values: 'Inf+0x99 0+60x49' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunBackupOld"}', value: 1 }] }
+      - *cleared
+  - name: a verification finds damage, and the next backup replaces it
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_backup_damaged_files{region="us-east-1"}', values: '0x19 2x59 0x69' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunBackupDamaged"}', value: 1 }] }
       - *cleared
   - name: a disk at 97 % pages once for the node and the worker on it
     interval: 1m

@@ -10,6 +10,9 @@ use cryptorun_core::model::command::*;
 use cryptorun_core::model::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::drain::{Drain, Stage};
+use cryptorun_core::model::drill::{
+    Drill, DrillEvent, DrillMove, DrillPlan, DrillReport, DrillResult, RecordDrill,
+};
 use cryptorun_core::model::enrollment::{Enrollment, Invitation, Invite, Join};
 use cryptorun_core::model::incident::{CloseIncident, IncidentRecord, OpenIncident};
 use cryptorun_core::model::job::JobRun;
@@ -304,6 +307,11 @@ pub fn commands() -> Vec<Command> {
             certificate: "a chain".to_owned(),
         }),
         Command::Revoke(Revoke { certificates: revoked() }),
+        Command::RecordDrill(RecordDrill {
+            scope: warm_scope(),
+            due: WallTime(20),
+            event: DrillEvent::Ended { result: DrillResult::Failed, why: Some(why()) },
+        }),
         Command::RecordUniverse(cryptorun_core::model::command::RecordUniverse {
             session: session(),
             change: UniverseChange {
@@ -330,7 +338,7 @@ pub fn commands() -> Vec<Command> {
     ]
 }
 
-/// Returns a request for each change of the roster and of the members, with its name.
+/// Returns a request for each change of the roster and of the members, and for a drill, with its name.
 pub fn signed_changes() -> Vec<(&'static str, Command)> {
     let (ana, ben) = (|| OperatorId::from("ana"), || OperatorId::from("ben"));
     let page = Some("https://approve.example.org".to_owned());
@@ -353,6 +361,7 @@ pub fn signed_changes() -> Vec<(&'static str, Command)> {
         of_roster.into_iter().map(|(name, change)| (name, RuleDiff::Roster(change))).chain([
             ("MembersSet", RuleDiff::Members(MemberChange::Set(address()))),
             ("MembersRemove", RuleDiff::Members(MemberChange::Remove { region: west(), node: 2 })),
+            ("ProposeDrill", RuleDiff::Drill(drill().plan)),
         ]);
     changes
         .map(|(name, change)| (name, Command::ProposeRules(ProposeRules { change, reason: None })))
@@ -407,7 +416,7 @@ fn revoked() -> BTreeSet<RevokedCertificate> {
     [RevokedCertificate { issuer: "c0ffee".to_owned(), serial: "0a".to_owned() }].into()
 }
 
-fn records_of_version_5() -> [Record; 7] {
+fn records_of_version_5() -> [Record; 8] {
     let invitation = Invitation {
         invite: invite(),
         by: "ana".into(),
@@ -457,7 +466,45 @@ fn records_of_version_5() -> [Record; 7] {
             exit_code: Some(7),
             succeeded_at: Some(WallTime(10)),
         }),
+        Record::Drill(drill()),
     ]
+}
+
+fn drill() -> Drill {
+    let (every, window) = (Millis::days(7), Millis::mins(30));
+    let moved = DrillMove {
+        promotion: PromotionId(3),
+        to: west(),
+        requested_at: WallTime(21),
+        ended_at: Some(WallTime(25)),
+        write_pause_ms: Some(2),
+        fresh_ms: Some(3),
+        failure: Some("too late".to_owned()),
+    };
+    let report = DrillReport {
+        ended: Stamp::default(),
+        result: DrillResult::Passed,
+        why: None,
+        moves: vec![moved.clone()],
+        fresh_target: Some(Millis::mins(1)),
+    };
+    Drill {
+        plan: DrillPlan {
+            scope: warm_scope(),
+            home: east(),
+            to: west(),
+            at: WallTime(20),
+            every,
+            window,
+        },
+        rule: RuleId(4),
+        by: OperatorId::from("ana"),
+        people: Default::default(),
+        due: WallTime(20),
+        moves: vec![moved],
+        last: Some(report),
+        failed: None,
+    }
 }
 
 fn incident() -> OpenIncident {

@@ -1,4 +1,6 @@
-//! `cryptorun backup`: takes, lists and restores the backups of this host's worker.
+//! `cryptorun backup`: takes, lists, verifies and restores the backups of this host's worker.
+
+mod summary;
 
 use crate::process::runtime;
 use clap::{Args, Subcommand};
@@ -7,16 +9,19 @@ use cryptorun_cli::output::screen::Screen;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::Platform;
 use cryptorun_platform::tls::{TlsStore, error_chain};
-use cryptorun_view::args::{ClientArgs, shell_quote};
+use cryptorun_view::args::ClientArgs;
 use cryptorun_view::failure::Failure;
-use cryptorun_worker::app::backup::{Backups, CLUSTER_STATE, Destination, Manifest};
+use cryptorun_worker::app::backup::{
+    BackupAccess, BackupRequest, Backups, CLUSTER_STATE, Catalog, DefaultBackup, Destination,
+    Manifest,
+};
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
-use serde::Serialize;
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use summary::{CreatedSummary, RestoredSummary, Summary, VerifiedSummary};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -48,26 +53,21 @@ enum Verb {
         #[arg(long)]
         data_only: bool,
     },
-    /// List the backups, oldest first
+    /// List the backups, oldest first, with the data that each holds
     List,
+    /// Read a backup back, and name its damaged files
+    Verify {
+        /// The backup's name; the last complete one by default
+        name: Option<String>,
+    },
     /// Restore a backup into the data folder of the stopped worker
     Restore {
-        /// The backup's name; the newest by default
+        /// The backup's name; the last complete one by default, unless another has data that it lacks
         name: Option<String>,
         /// Move the folder's present contents aside
         #[arg(long)]
         replace: bool,
     },
-}
-
-/// The summary of a backup that the commands print.
-#[derive(Serialize)]
-struct Summary {
-    name: String,
-    at: WallTime,
-    files: usize,
-    bytes: u64,
-    has_cluster_state: bool,
 }
 
 struct BackupCommand<'a> {
@@ -82,6 +82,7 @@ pub fn run(args: &BackupArgs) -> ExitCode {
     let result = BackupCommand::open(args).and_then(|mut job| match &args.verb {
         Verb::Create { data_only } => job.create(*data_only),
         Verb::List => job.list(),
+        Verb::Verify { name } => job.verify(name.as_deref()),
         Verb::Restore { name, replace } => job.restore(name.as_deref(), *replace),
     });
     let Err(failure) = result else { return ExitCode::SUCCESS };
@@ -101,18 +102,20 @@ impl<'a> BackupCommand<'a> {
             );
             Failure::usage_hint("no place for backups is set", hint)
         })?;
-        // Only the owner of the data folder may run this command, because the worker could not use files that another
-        // user has created.
-        if std::fs::metadata(&settings.data)
-            .is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
-        {
+        let access = match args.verb {
+            Verb::Create { .. } => BackupAccess::Create,
+            Verb::Restore { .. } => BackupAccess::Restore,
+            Verb::List | Verb::Verify { .. } => BackupAccess::Read,
+        };
+        if access != BackupAccess::Read && belongs_to_another_user(&settings) {
             let problem = format!("{} belongs to another user", settings.data.display());
             let hint = "run this as the worker's user, for example with sudo -u";
             return Err(Failure::usage_hint(problem, hint));
         }
         let tls =
             TlsStore::load(settings.tls.clone()).map_err(|it| Failure::usage(error_chain(&it)))?;
-        let backups = Backups::open(&settings.data, &destination, &tls.id()).map_err(io_failure)?;
+        let backups =
+            Backups::open(&settings.data, &destination, &tls.id(), access).map_err(io_failure)?;
         let now = Platform::real(settings.data.clone()).clock.wall();
         Ok(Self { args, settings, backups, now, screen: Screen::of_process() })
     }
@@ -130,94 +133,143 @@ impl<'a> BackupCommand<'a> {
                 .map_err(io_failure)?
                 .block_on(cryptorun_cli::save_cluster_state(&self.args.client, &file)),
         };
-        let created = self.backups.create(self.now, &mut progress_reporter(&mut self.screen));
-        let (manifest, new_bytes) = created.map_err(io_failure)?;
-        let address = self.backups.address();
-        show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
-            format!("{}, {} new\nin {address}\n", it.to_line(), megabytes(new_bytes))
-        })?;
+        let problems = state.is_err().then(|| "the cluster's state could not be read".to_owned());
+        let request = BackupRequest {
+            at: self.now,
+            problems: problems.into_iter().collect(),
+            has_bucket: self.settings.bucket.is_some(),
+        };
+        let created = self.backups.create(request, &mut progress_reporter(&mut self.screen));
+        let (created, address) = (created.map_err(io_failure)?, self.backups.address());
+        let summary = CreatedSummary::of(&created);
+        show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text(&address))?;
         state?;
-        self.backups
-            .mark_complete_and_prune(&manifest, self.settings.backup.keep)
-            .map_err(io_failure)
+        self.backups.finish(&created, self.settings.backup.keep).map_err(io_failure)?;
+        match created.manifest.problems().first() {
+            Some(problem) => Err(Failure::check_hint(
+                format!("the backup is not complete: {problem}"),
+                "no backup was deleted; on a new host, restore first: cryptorun backup list",
+            )),
+            None => Ok(()),
+        }
     }
 
     fn list(&mut self) -> Result<(), Failure> {
-        let read = |name: &String| self.backups.manifest(name).map(|it| Summary::of(&it));
-        let all: Vec<Summary> =
-            self.backup_names()?.iter().map(read).collect::<Result<_, _>>().map_err(io_failure)?;
+        let catalog = self.catalog()?;
+        let all: Vec<Summary> = catalog.backups.values().map(Summary::of).collect();
         show(self.args.client.output, &mut self.screen, &all, |all, _| {
-            all.iter().map(|it| it.to_line() + "\n").collect()
-        })
+            all.iter().map(|it| it.to_line() + "\n" + &it.contents()).collect()
+        })?;
+        self.warn_of_unreadable(&catalog);
+        match all.is_empty() {
+            true => Err(io_failure("no backup is readable")),
+            false => Ok(()),
+        }
+    }
+
+    fn verify(&mut self, name: Option<&str>) -> Result<(), Failure> {
+        let catalog = self.catalog()?;
+        self.warn_of_unreadable(&catalog);
+        let manifest =
+            self.manifest(&catalog, name.or(catalog.newest().map(|it| it.0.as_str())))?;
+        let damaged = self.backups.verify(&manifest, &mut progress_reporter(&mut self.screen));
+        let damaged = damaged.map_err(io_failure)?;
+        let recorded = match belongs_to_another_user(&self.settings) {
+            true => Ok(false),
+            false => self.backups.record_verification(&manifest, &damaged, self.now),
+        };
+        if let Err(error) = &recorded {
+            self.screen
+                .print_stderr(format_args!("warning: the result could not be recorded: {error}"));
+        }
+        let (count, summary) = (damaged.len(), VerifiedSummary::of(&manifest, damaged, self.now));
+        show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text())?;
+        let hint = match recorded {
+            Ok(true) => "a new backup replaces what the worker still has: cryptorun backup create",
+            _ => {
+                "verify it as the worker's user on its host, so that the next backup replaces these files"
+            }
+        };
+        match (count, manifest.problems().first()) {
+            (0, None) => Ok(()),
+            (0, Some(problem)) => {
+                Err(io_failure(format!("the backup is intact, but not complete: {problem}")))
+            }
+            _ => Err(Failure::check_hint(
+                format!("backup {} has damaged files: {count}", manifest.name()),
+                hint,
+            )),
+        }
     }
 
     fn restore(&mut self, name: Option<&str>, replace: bool) -> Result<(), Failure> {
-        let names = self.backup_names()?;
-        let Some(name) = names.iter().rfind(|it| name.is_none_or(|name| name == *it)) else {
-            let hint = format!("choose from {}", names.join(", "));
-            return Err(Failure::usage_hint("there is no such backup", hint));
+        let catalog = self.catalog()?;
+        self.warn_of_unreadable(&catalog);
+        let name = match (name, catalog.default_backup()) {
+            (Some(name), _) => Some(name.to_owned()),
+            (None, DefaultBackup::Is(name)) => Some(name),
+            (None, DefaultBackup::None) => None,
+            (None, DefaultBackup::Unclear { newest, other, why }) => {
+                return Err(Failure::check_hint(
+                    format!("backup {other} has {why}, which the default backup {newest} lacks"),
+                    format!(
+                        "compare them with `cryptorun backup list`, and name one: cryptorun backup restore {other}"
+                    ),
+                ));
+            }
         };
-        let manifest = self.backups.manifest(name).map_err(io_failure)?;
-        let aside = self.backups.restore(
+        let manifest = self.manifest(&catalog, name.as_deref())?;
+        let restored = self.backups.restore(
             &manifest,
             replace,
             self.now,
             &mut progress_reporter(&mut self.screen),
         );
-        let (aside, state) = (aside.map_err(io_failure)?, self.settings.data.join(CLUSTER_STATE));
-        show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
-            let mut text = format!("restored {}\n", it.to_line());
-            if let Some(folder) = aside {
-                text += &format!("the earlier contents are in {}\n", folder.display());
-            }
-            if it.has_cluster_state {
-                let path = state.to_string_lossy();
-                text += &format!("the cluster's state is in {}\n", shell_quote(&path));
-            }
-            text
-        })
+        let summary = RestoredSummary::of(&manifest, restored.map_err(io_failure)?);
+        let state = self.settings.data.join(CLUSTER_STATE);
+        show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text(&state))
     }
 
-    fn backup_names(&self) -> Result<Vec<String>, Failure> {
-        let names = self.backups.backup_names().map_err(io_failure)?;
-        if names.is_empty() {
+    fn catalog(&self) -> Result<Catalog, Failure> {
+        let catalog = self.backups.catalog().map_err(io_failure)?;
+        if catalog.names().is_empty() {
             return Err(io_failure(format!("{} has no backup", self.backups.address())));
         }
-        Ok(names)
+        Ok(catalog)
+    }
+
+    fn manifest(&self, catalog: &Catalog, name: Option<&str>) -> Result<Manifest, Failure> {
+        let (name, names) =
+            (name.ok_or_else(|| io_failure("no backup is readable"))?, catalog.names());
+        if !names.contains(name) {
+            let hint = format!("choose from {}", Vec::from_iter(names).join(", "));
+            return Err(Failure::usage_hint("there is no such backup", hint));
+        }
+        self.backups.manifest(name).map_err(io_failure)
+    }
+
+    fn warn_of_unreadable(&mut self, catalog: &Catalog) {
+        for error in catalog.unreadable.values() {
+            self.screen.print_stderr(format_args!("warning: {error}"));
+        }
     }
 }
 
-impl Summary {
-    fn of(manifest: &Manifest) -> Self {
-        Self {
-            name: manifest.name(),
-            at: manifest.at,
-            files: manifest.files.len(),
-            bytes: manifest.bytes(),
-            has_cluster_state: manifest.has_cluster_state(),
-        }
-    }
-
-    fn to_line(&self) -> String {
-        let with = if self.has_cluster_state { "with" } else { "without" };
-        let (name, files, size) = (&self.name, self.files, megabytes(self.bytes));
-        format!("backup {name}: {files} files {with} the cluster's state, {size}")
-    }
+/// Only the owner of the data folder may write to it, because the worker could not use files of another user.
+fn belongs_to_another_user(settings: &WorkerSettings) -> bool {
+    std::fs::metadata(&settings.data)
+        .is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
 }
 
 fn progress_reporter(screen: &mut Screen) -> impl FnMut(&str) {
-    let (mut shown, mut files) = (Instant::now(), 0_u64);
+    let (mut shown, mut steps) = (Instant::now(), 0_u64);
     move |path| {
-        files += 1;
+        steps += 1;
         if shown.elapsed() >= PROGRESS_INTERVAL {
             shown = Instant::now();
-            screen.print_stderr(format_args!("file {files}: {path}"));
+            screen.print_stderr(format_args!("step {steps}: {path}"));
         }
     }
-}
-
-fn megabytes(bytes: u64) -> String {
-    format!("{} MB", bytes.div_ceil(1_000_000))
 }
 
 fn io_failure(error: impl Display) -> Failure {

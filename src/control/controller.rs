@@ -258,6 +258,9 @@ fn dedup_key(command: &Command) -> String {
         Command::Rollback(c) => format!("{name} {} {:?}", c.scope, c.promotion),
         Command::StepFailed(c) => format!("{name} {} {} {}", c.promotion, c.step, c.attempt),
         Command::StepDone(c) => format!("{name} {} {} {}", c.promotion, c.step, c.attempt),
+        Command::RecordDrill(c) => {
+            format!("{name} {} {} {:?}", c.scope, c.due, std::mem::discriminant(&c.event))
+        }
         Command::SetLink(c) => format!("{name} {}", c.region),
         other => format!("{other:?}"),
     }

@@ -1,6 +1,7 @@
 //! Pure functions over the state machine: the commands, directives and notifications that are due next.
 
 pub mod directive;
+mod drills;
 pub mod dry_run;
 pub mod effects;
 pub mod explain;

@@ -29,6 +29,7 @@ pub mod decide;
 pub mod diagnose;
 pub mod drain_plan;
 mod drains;
+mod drills;
 mod duplicates;
 mod enrollment;
 mod incidents;
@@ -69,6 +70,7 @@ use crate::model::break_glass::BrokenGlass;
 use crate::model::command::{Command, CommandResult, Entry, Found, Initialize, Outcome, codec};
 use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
 use crate::model::drain::Drain;
+use crate::model::drill::Drill;
 use crate::model::enrollment::Enrollment;
 use crate::model::incident::IncidentRecord;
 use crate::model::job::JobRun;
@@ -122,6 +124,7 @@ pub struct Machine {
     pub(crate) signing: SigningState,
     pub(crate) universes: BTreeMap<(ScopeId, String), Universe>,
     pub(crate) job_runs: BTreeMap<ScopeId, JobRun>,
+    pub(crate) drills: BTreeMap<ScopeId, Drill>,
     pub(crate) index: index::Index,
 }
 
@@ -165,6 +168,9 @@ impl fmt::Debug for Machine {
         }
         if !self.job_runs.is_empty() {
             fields.field("job_runs", &self.job_runs);
+        }
+        if !self.drills.is_empty() {
+            fields.field("drills", &self.drills);
         }
         fields.finish()
     }
@@ -435,6 +441,7 @@ impl Machine {
             Command::Join(join) => self.join(context, join),
             Command::DeliverCertificate(delivery) => self.deliver_certificate(context, delivery),
             Command::Revoke(revoke) => self.revoke(context, revoke),
+            Command::RecordDrill(record) => self.record_drill(context, record),
             Command::RecordUniverse(record) => self.record_universe(context, record),
         }
     }
@@ -609,6 +616,7 @@ impl Machine {
             RecordKey::Revocations => {
                 Some(&self.signing.revoked).filter(|it| !it.is_empty()).map(RecordRef::Revocations)
             }
+            RecordKey::Drill(scope) => self.drills.get(scope).map(RecordRef::Drill),
             RecordKey::Job(scope) => self.job_runs.get(scope).map(RecordRef::Job),
             RecordKey::Universe(scope, venue) => {
                 self.universes.get(&(scope.clone(), venue.clone())).map(RecordRef::Universe)
@@ -652,6 +660,7 @@ impl Machine {
             self.universes.keys().cloned().map(|(id, venue)| RecordKey::Universe(id, venue)),
         );
         keys.extend(self.job_runs.keys().cloned().map(RecordKey::Job));
+        keys.extend(self.drills.keys().cloned().map(RecordKey::Drill));
         keys
     }
 
@@ -714,6 +723,7 @@ impl Machine {
             Record::Proof(it) => drop(self.signing.proofs.insert(it.scope.clone(), it)),
             Record::Enrollment(enrollment) => self.signing.enrollment = enrollment,
             Record::Revocations(revoked) => self.signing.revoked = revoked,
+            Record::Drill(it) => drop(self.drills.insert(it.plan.scope.clone(), it)),
             Record::Job(it) => drop(self.job_runs.insert(it.scope.clone(), it)),
             Record::Universe(it) => {
                 drop(self.universes.insert((it.scope.clone(), it.venue.clone()), it));

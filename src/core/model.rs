@@ -4,6 +4,7 @@
 
 pub mod application;
 pub mod audit;
+pub mod backup_state;
 pub mod break_glass;
 pub mod change;
 pub mod checks;
@@ -12,6 +13,7 @@ pub mod config;
 pub mod data_act;
 pub mod decision;
 pub mod drain;
+pub mod drill;
 pub mod enrollment;
 pub mod fresh_pairs;
 pub mod held_leases;
@@ -19,6 +21,7 @@ pub mod incident;
 pub mod job;
 pub mod loss;
 pub mod membership;
+pub mod newer_history;
 pub mod node_condition;
 pub mod notify;
 pub mod plan;

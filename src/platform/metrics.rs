@@ -161,6 +161,10 @@ families! {
     Gauge no_progress_seconds = "cryptorun_no_progress_seconds" ["tier", "group"];
     /// Time since the start of the worker's last complete backup.
     Gauge backup_age_seconds = "cryptorun_backup_age_seconds" ["region"];
+    /// Time since the start of the worker's last complete backup of a scope; infinite if there is none.
+    Gauge scope_backup_age_seconds = "cryptorun_scope_backup_age_seconds" ["region", "tier", "group"];
+    /// Files of the worker's last complete backup that a verification found damaged.
+    Gauge backup_damaged_files = "cryptorun_backup_damaged_files" ["region"];
     /// Bytes that this process can still write to the volume of its data folder.
     Gauge disk_free_bytes = "cryptorun_disk_free_bytes" [];
     /// Size of the volume of this process's data folder.

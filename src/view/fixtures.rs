@@ -101,6 +101,8 @@ pub fn scope(id: ScopeId, holder: &str, regions: &[&str]) -> ScopeStatus {
         |name: &&str| Candidate { region: region(name), ready: true, why: None, proof_age };
     ScopeStatus {
         last_run: None,
+        backups: Default::default(),
+        drill: None,
         job: false,
         scope: id,
         mode: Mode::Approve,

@@ -3,6 +3,7 @@
 pub mod decision;
 pub mod incident;
 pub mod promotion;
+pub mod readiness;
 pub mod status;
 pub mod table;
 pub mod text;

@@ -161,6 +161,8 @@ impl ClusterDriver<'_> {
             reason: Some("a reason of some length, as people give one".to_owned()),
             plan: None,
             at: None,
+            every: None,
+            window: None,
             dry_run: false,
         };
         let accepted: Accepted = post(&self.ana, "/v1/promotions", &request).await?;

@@ -125,6 +125,13 @@ impl RequiredApprovals {
                         && *at <= promotion.opened.wall
                         && signed(&rule.id)
                 }
+                RuleDiff::Drill(plan) => {
+                    let ends = [&promotion.from, &promotion.to];
+                    plan.scope == promotion.scope
+                        && (ends == [&plan.home, &plan.to] || ends == [&plan.to, &plan.home])
+                        && plan.at <= promotion.opened.wall
+                        && signed(&rule.id)
+                }
                 _ => false,
             };
             if !machine.drains().values().any(drains) && !machine.rules().values().any(moves) {

@@ -164,6 +164,8 @@ async fn run(api: &Service, line: &str) -> Result<bool, CommandError> {
                 reason: Some(REASON.to_owned()),
                 plan: None,
                 at: None,
+                every: None,
+                window: None,
                 dry_run: false,
             };
             if let Outcome::Promotion { id, .. } =

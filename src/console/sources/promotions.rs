@@ -80,6 +80,8 @@ pub fn move_request(page: &PageAddress) -> Result<PromotionRequest, Failure> {
         reason: None,
         plan: None,
         at: None,
+        every: None,
+        window: None,
         dry_run: true,
     })
 }

@@ -11,13 +11,14 @@ use cryptorun_core::model::command::{
     Approve, BreakGlass, Cancel, Command, Deny, PauseScope, ProposeRules, RequestPromotion,
     ReviewGlass, Unpause,
 };
+use cryptorun_core::model::drill::DrillPlan;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::scope::{PAUSE_MAX, ScopeId, Tier};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
     Accepted, DryRun, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
 };
@@ -48,7 +49,7 @@ impl Service {
                 plan.map(|named| check_plan_hash(named, decision.plan.hash())).transpose()?;
             // A dry run needs no reason from the user, so supply a placeholder.
             let reason = request.reason.clone().or_else(|| Some("a dry run".to_owned()));
-            let command = command(resolved, request.at, reason, plan)?;
+            let command = command(machine, resolved, request, reason, plan)?;
             let refusal = dry_run::try_command(machine, &caller.actor, command).err();
             Ok(views::dry_run(machine, decision, refusal))
         })
@@ -69,7 +70,7 @@ impl Service {
             let check =
                 |named| check_plan_hash(named, decide(machine, &resolved.proposed)?.plan.hash());
             let plan = request.plan.as_deref().map(check).transpose()?;
-            command(resolved, request.at, request.reason.clone(), plan)
+            command(machine, resolved, request, request.reason.clone(), plan)
         })?;
         self.submit(caller, key, command).await
     }
@@ -212,13 +213,17 @@ impl Service {
 }
 
 /// Builds the command for a promotion request or its dry run. If the request has a start time (`at`), the command
-/// proposes a scheduled switchover.
+/// proposes a scheduled switchover, or with `every` a drill.
 fn command(
+    machine: &Machine,
     ResolvedRequest { proposed, from }: ResolvedRequest,
-    at: Option<WallTime>,
+    &PromotionRequest { at, every, window, .. }: &PromotionRequest,
     reason: Option<String>,
     plan: Option<Hash>,
 ) -> ApiResult<Command> {
+    if every.is_some() && at.is_none() || window.is_some() && every.is_none() {
+        return Err(RequestFailure::bad_request("a drill needs both `at` and `every`"));
+    }
     let Some(at) = at else {
         let MoveRequest { kind, scope, to, .. } = proposed;
         let request = RequestPromotion { kind, scope, from, to, reason, plan };
@@ -230,7 +235,18 @@ fn command(
             proposed.kind
         )));
     }
-    let change = RuleDiff::Switchover { scope: proposed.scope, to: proposed.to, at };
+    let MoveRequest { scope, to, .. } = proposed;
+    let change = match every {
+        Some(every) => {
+            let assigned = machine.scopes().get(&scope).map(|it| it.assigned.clone());
+            let (home, window) = (
+                from.or(assigned).unwrap_or_else(|| to.clone()),
+                DrillPlan::window_or_default(every, window),
+            );
+            RuleDiff::Drill(DrillPlan { scope, home, to, at, every, window })
+        }
+        None => RuleDiff::Switchover { scope, to, at },
+    };
     Ok(Command::ProposeRules(ProposeRules { change, reason }))
 }
 

@@ -5,6 +5,7 @@ use cryptorun_core::machine::decide::{MoveRequest, applicable_kind, decide, miss
 use cryptorun_core::model::application::PROGRAM_CHECK;
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::decision::{Predicate, Verdict};
+use cryptorun_core::model::drill::Drill;
 use cryptorun_core::model::fresh_pairs::FreshPairs;
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::promotion::Kind;
@@ -54,6 +55,11 @@ pub fn scope_status(
         residency: scope.policy.residency.clone(),
         job: machine.is_job(scope),
         last_run: machine.last_job_run(scope).cloned(),
+        backups: sinks_of(machine, &scope.id)
+            .into_iter()
+            .filter_map(|(region, (_, report))| Some((region, report.backup()?)))
+            .collect(),
+        drill: machine.drills().get(&scope.id).map(Drill::status),
     }
 }
 

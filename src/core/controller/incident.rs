@@ -55,7 +55,7 @@ pub struct ActiveIncident {
     pub subject: String,
     /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
     /// `node_behind`, `node_wiped`, `node_disk_slow`, `node_disk_hung`, `commits_slow`, `nodes_diverged`,
-    /// `restore_waiting`, `job_failed` or `unknown`.
+    /// `restore_waiting`, `job_failed`, `drill_failed` or `unknown`.
     pub cause: String,
     /// `page` if the incident has a measured effect on users, and otherwise `ticket` or `info`.
     pub severity: Severity,
@@ -272,6 +272,7 @@ impl Group<'_> {
             Cause::Node(_, NodeCondition::DiskSlow) => "node_disk_slow",
             Cause::SlowCommits => "commits_slow",
             Cause::Restore => "restore_waiting",
+            Cause::DrillFailed(..) => "drill_failed",
             Cause::Unknown => match self.main_effect().map(|it| &it.kind) {
                 Some(EffectKind::JobFailed) => "job_failed",
                 Some(EffectKind::MoveOverdue(_)) => "promotion_overdue",
@@ -285,7 +286,10 @@ impl Group<'_> {
         let (severity, confirmed) = self.urgency(machine);
         let recorded = machine.open_incident(&self.subject).filter(|_| !self.effects.is_empty());
         let recorded = recorded.map(|it| machine.now().log.since(it.began.log));
-        let lasting = self.duration().max(recorded.unwrap_or_default());
+        let lasting = match self.cause {
+            Cause::DrillFailed(_, report) => machine.now().log.since(report.ended.log),
+            _ => self.duration().max(recorded.unwrap_or_default()),
+        };
         let scopes = self.scopes(machine);
         let (action, command) = action::next_action(machine, self, &scopes, local);
         ActiveIncident {

@@ -6,7 +6,7 @@
 
 mod validation;
 
-use crate::controller::{feed_stand_in, scheduler};
+use crate::controller::{drills, feed_stand_in, scheduler};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::machine::diagnose::{self, Diagnosis};
 use crate::machine::{Machine, drain_plan, traffic};
@@ -48,11 +48,24 @@ pub fn due_commands(machine: &Machine) -> Vec<Command> {
         }
         if !moving {
             commands.extend(regrant(machine, scope));
-            commands.extend(request_failover(machine, scope));
-            commands.extend(request_automatic_switchover(machine, scope));
+            // A drill's failover is already approved, so users are not asked for another one.
+            match drills::next_command(machine, scope) {
+                Some(command) if is_drill_step_possible(machine, &command) => {
+                    commands.push(command)
+                }
+                _ => {
+                    commands.extend(request_failover(machine, scope));
+                    commands.extend(request_automatic_switchover(machine, scope));
+                }
+            }
         }
     }
     commands
+}
+
+/// Returns whether `apply` would accept a drill's command. A refused one must not hold up a failover.
+fn is_drill_step_possible(machine: &Machine, command: &Command) -> bool {
+    apply_as_controller(&mut machine.clone_without_history(), 0, command).is_ok()
 }
 
 /// Returns whether any promotion is running and not yet granted. Writes to its scope have stopped or soon will, and its
@@ -128,7 +141,12 @@ fn request_automatic_switchover(machine: &Machine, scope: &Scope) -> Option<Comm
     Some(promotion_request(scope, Kind::Switchover, to, reason))
 }
 
-fn promotion_request(scope: &Scope, kind: Kind, to: RegionName, reason: String) -> Command {
+pub(super) fn promotion_request(
+    scope: &Scope,
+    kind: Kind,
+    to: RegionName,
+    reason: String,
+) -> Command {
     let (scope, from, reason) = (scope.id.clone(), Some(scope.assigned.clone()), Some(reason));
     Command::RequestPromotion(RequestPromotion { kind, scope, from, to, reason, plan: None })
 }

@@ -5,11 +5,13 @@
 //! are in its forks, and are counted.
 
 use super::{ApplyContext, Machine};
+use crate::model::loss::format_row_count;
 use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::record::Review;
 use crate::model::report::{Fork, ScopeReport};
-use crate::model::scope::ScopeId;
+use crate::model::scope::{ScopeId, Tier};
 use crate::model::session::SessionKey;
+use crate::types::feature::NEWER_HISTORY_SINCE;
 use crate::types::token::Token;
 
 /// Returns whether a sink's token or forks have changed, so that a promotion's loss may have become known.
@@ -78,11 +80,21 @@ impl Machine {
         }
         let is_open_here = |review: &Review| review.scope == *id && review.decided.is_none();
         let has_review = self.open_reviews().any(is_open_here);
+        self.change_scope(context, id, |scope| {
+            scope.apart.insert(region.clone(), fork.to_seq);
+        });
+        // A cold scope is never written without a lease, so this fork holds the history that survived a restore.
+        if id.tier == Tier::Cold && self.has_cluster_version(NEWER_HISTORY_SINCE) {
+            let detail = format!(
+                "the tables in {region} were newer than the restored state; their versions are kept as {} ({})",
+                fork.name,
+                format_row_count(id.tier, fork.rows)
+            );
+            self.append_audit(context, "kept_newer_history", &id.to_string(), &detail);
+            return;
+        }
         let what =
             format!("{region} went on without a lease; what it wrote is kept as {}", fork.name);
-        self.change_scope(context, id, |scope| {
-            scope.apart.insert(region, fork.to_seq);
-        });
         let detail = format!("{what} ({} rows)", fork.rows);
         self.append_audit(context, "wrote_apart", &id.to_string(), &detail);
         if !has_review {

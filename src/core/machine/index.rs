@@ -407,6 +407,7 @@ impl Machine {
             drains: self.drains.clone(),
             unreviewed_break_glass: self.unreviewed_break_glass.clone(),
             schedule: self.schedule.clone(),
+            drills: self.drills.clone(),
             reconciliations: self.reconciliations.clone(),
             retired_scopes: BTreeMap::new(),
             incidents: self.incidents.clone(),

@@ -9,10 +9,12 @@ use crate::model::command::{
     Cancel, CommandResult, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
 use crate::model::decision::Decision;
+use crate::model::drill::is_drill_request;
 use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, describe_differences};
+use crate::model::rules::inherited_approvals;
 use crate::model::scope::{Mode, Phase, Scope};
 use crate::model::statement::{ProposalId, SignedStatement};
 use crate::model::users::{Actor, OperatorId, Role};
@@ -30,6 +32,7 @@ impl Machine {
     ) -> CommandResult {
         let scope = self.scope(&request.scope)?;
         let mut signed_in_advance = None;
+        let is_of_drill = is_drill_request(context.actor, request.reason.as_deref());
         let (by, people) = match context.actor {
             Actor::Person(id) => {
                 self.require_role(id, Role::Operator, &request.scope, Some(&request.to))?;
@@ -38,6 +41,12 @@ impl Machine {
                 // With signed approvals only a signature counts, and the statement follows from the request.
                 let own = self.roster().is_none().then(|| (id.clone(), approval));
                 (Requester::Person(id.clone()), own.into_iter().collect())
+            }
+            Actor::Controller if is_of_drill => {
+                let drill = self.covering_drill(request)?;
+                signed_in_advance = self.advance_approval(drill.rule, scope, &request.to)?;
+                let people = inherited_approvals(&drill.people, drill.rule, context.at);
+                (Requester::PreApproved(drill.by.clone()), people)
             }
             Actor::Controller => {
                 match self.preapproved_requester_and_approvals(scope, &request.to, context) {
@@ -69,8 +78,11 @@ impl Machine {
         if let Some(named) = request.plan.filter(|named| *named != plan) {
             return Err(Refusal::PlanChanged { named: named.short(), current: plan.short() });
         }
+        if is_of_drill {
+            self.begin_drill_move(context, request, PromotionId(self.clock.next_promotion));
+        }
         let id = self.open_promotion(context, request, decision, people, signed_in_advance);
-        if *context.actor == Actor::Controller && request.kind == Kind::Switchover {
+        if *context.actor == Actor::Controller && request.kind == Kind::Switchover && !is_of_drill {
             self.unschedule(context, &request.scope);
         }
         let people_missing = self.promotion(id)?.approvals_missing();
@@ -216,6 +228,7 @@ impl Machine {
             promotion.ended = Some(at);
         });
         self.append_end_audit(context, action, id, &detail);
+        self.end_drill_move(context, id);
     }
 
     pub(super) fn step_started(

@@ -183,6 +183,7 @@ impl Machine {
             | Record::Enrollment(_)
             | Record::Drain(_)
             | Record::Scheduled(_)
+            | Record::Drill(_)
             | Record::Reconciliation(_)
             | Record::Clock(_)
             | Record::Cluster(_)

@@ -133,7 +133,8 @@ impl Machine {
                     .drains
                     .values()
                     .map(|it| it.rule)
-                    .chain(self.schedule.values().map(|it| it.rule));
+                    .chain(self.schedule.values().map(|it| it.rule))
+                    .chain(self.drills.values().map(|it| it.rule));
                 let unsigned = comma_list(unsigned);
                 require(unsigned.is_empty(), || {
                     format!(

@@ -6,6 +6,7 @@ use crate::model::command::{
     ApproveRules, CancelRules, CommandResult, DenyRules, Outcome, ProposeRules,
 };
 use crate::model::config::CLUSTER_VERSION;
+use crate::model::drill::DrillPlan;
 use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
@@ -225,6 +226,7 @@ impl Machine {
             RuleDiff::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))
             }
+            RuleDiff::Drill(plan) => self.add_drill(context, rule, plan),
             RuleDiff::Configuration { edits } => self.configure(context, edits, rule.id),
         }
     }
@@ -250,7 +252,9 @@ impl Machine {
         cancel: &CancelRules,
     ) -> CommandResult {
         let by = context.require_user(Role::Operator)?;
-        if self.cancel_scheduled(context, &by, cancel.rule)? {
+        if self.cancel_scheduled(context, &by, cancel.rule)?
+            || self.cancel_drill(context, &by, cancel.rule)?
+        {
             return Ok(Outcome::Done);
         }
         let rule = self.waiting_rule(cancel.rule)?;
@@ -297,7 +301,9 @@ impl Machine {
     ) -> Option<rules::RuleOutcome> {
         let void = |why: String| rules::RuleOutcome::Void { why };
         match &rule.change {
-            RuleDiff::Switchover { at, .. } if context.at.wall >= *at => {
+            RuleDiff::Switchover { at, .. } | RuleDiff::Drill(DrillPlan { at, .. })
+                if context.at.wall >= *at =>
+            {
                 Some(rules::RuleOutcome::Expired)
             }
             RuleDiff::Configuration { edits } => {
@@ -308,6 +314,7 @@ impl Machine {
             RuleDiff::ClusterVersion { .. }
             | RuleDiff::Drain { .. }
             | RuleDiff::Switchover { .. }
+            | RuleDiff::Drill(_)
             | RuleDiff::Members(_)
             | RuleDiff::Adopt => self
                 .revoked_rule_approver(rule)
@@ -399,6 +406,7 @@ impl Machine {
             RuleDiff::Configuration { edits } => {
                 self.validate_placement(&self.edited_config(edits)?)
             }
+            RuleDiff::Drill(plan) => self.may_add_drill(plan),
             RuleDiff::Adopt => self.may_adopt(),
             RuleDiff::Members(change) => self.validate_member_change(change),
             RuleDiff::Roster(_) => Ok(()), // `roster_after` checks it.

@@ -261,6 +261,7 @@ impl Machine {
                 self.is_waiting(request)
                     || self.drains.values().any(|drain| drain.rule == id)
                     || self.schedule.values().any(|scheduled| scheduled.rule == id)
+                    || self.drills.values().any(|drill| drill.rule == id)
             }
         };
         let requests = self.signing.statements.keys().copied();

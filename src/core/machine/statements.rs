@@ -131,7 +131,9 @@ impl Machine {
             RuleDiff::Roster(RosterChange::Suspend { .. }) => 1,
             RuleDiff::Members(_) => quorum,
             // Their switchovers inherit the approvals, so a new cluster's lower quorum would not suffice.
-            RuleDiff::Drain { .. } | RuleDiff::Switchover { .. } => configured.max(1),
+            RuleDiff::Drain { .. } | RuleDiff::Switchover { .. } | RuleDiff::Drill(_) => {
+                configured.max(1)
+            }
             _ if statement.get("entry").is_some() => quorum,
             _ => configured.clamp(1, quorum),
         }
@@ -143,6 +145,7 @@ impl Machine {
             RuleDiff::Restore { .. } => action::RESTORE,
             RuleDiff::Drain { .. } => action::DRAIN,
             RuleDiff::Switchover { .. } => action::SCHEDULE,
+            RuleDiff::Drill(_) => action::DRILL,
             RuleDiff::Configuration { .. } => action::CONFIGURE,
             RuleDiff::Adopt => action::ADOPT,
             RuleDiff::Roster(_) => action::CHANGE_ROSTER,
@@ -176,6 +179,11 @@ impl Machine {
             RuleDiff::Switchover { scope, to, .. } => {
                 statement.push("scope", scope);
                 statement.push("to", to);
+            }
+            RuleDiff::Drill(plan) => {
+                statement.push("scope", &plan.scope);
+                statement.push("to", &plan.to);
+                statement.push("home", &plan.home);
             }
             RuleDiff::Drain { region, span } => {
                 statement.push("region", region);

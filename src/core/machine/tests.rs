@@ -8,6 +8,7 @@ mod configuration;
 mod coverage;
 mod diagnoses;
 mod drains;
+mod drills;
 mod found_by_simulation;
 mod liveness;
 mod operator_actions;

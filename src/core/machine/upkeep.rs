@@ -373,6 +373,7 @@ impl Machine {
         self.forget_receipts(context);
         self.forget_incidents(context);
         self.forget_job_runs(context);
+        self.forget_drills(context);
         self.forget_statements(context);
         self.forget_invitations(context);
         while self.promotions.len() > MAX_PROMOTIONS_KEPT {

@@ -362,6 +362,19 @@ impl ScopeReport {
     pub fn cache_token(&self) -> Option<Token> {
         self.checks.keys().find_map(|key| key.strip_prefix(CACHE_TOKEN_PREFIX)?.parse().ok())
     }
+
+    /// Adds a key that consists of a name and numbers.
+    pub(super) fn set_numbers(&mut self, name: &str, numbers: &[u64]) {
+        let key = numbers.iter().fold(name.to_owned(), |key, number| format!("{key} {number}"));
+        self.checks.insert(key, Verdict::Yes);
+    }
+
+    /// Returns the first `N` numbers of the key with this name. A later release may add more.
+    pub(super) fn numbers<const N: usize>(&self, name: &str) -> Option<[u64; N]> {
+        let rest = self.checks.keys().find_map(|key| key.strip_prefix(name)?.strip_prefix(' '))?;
+        let numbers: Option<Vec<u64>> = rest.split(' ').take(N).map(|it| it.parse().ok()).collect();
+        numbers?.try_into().ok()
+    }
 }
 
 /// Splits a key into the check's name and the cause.

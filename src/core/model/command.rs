@@ -9,6 +9,7 @@ pub mod signing;
 
 use crate::model::config::edit::Edit;
 use crate::model::config::{ClusterConfig, ClusterId};
+use crate::model::drill::RecordDrill;
 use crate::model::enrollment::{Invite, Join};
 use crate::model::incident::{CloseIncident, OpenIncident};
 use crate::model::notify::{CallKey, Receipt};
@@ -25,7 +26,7 @@ use crate::model::trade_comparison::ComparedTrades;
 use crate::model::universe::UniverseChange;
 use crate::model::users::Actor;
 use crate::types::feature::{
-    INCIDENTS_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
+    DRILLS_SINCE, INCIDENTS_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
 };
 use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
@@ -161,6 +162,8 @@ pub enum Command {
     Revoke(Revoke),
     /// Records the pairs that enter and leave a scope under its approved rule.
     RecordUniverse(RecordUniverse),
+    /// Records a measurement or the result of a drill.
+    RecordDrill(RecordDrill),
 }
 
 impl Command {
@@ -187,6 +190,7 @@ impl Command {
             | Self::DeliverCertificate(_) => SIGNED_APPROVALS_SINCE,
             Self::Revoke(_) => REVOCATIONS_SINCE,
             Self::RecordUniverse(_) => UNIVERSE_SINCE,
+            Self::RecordDrill(_) => DRILLS_SINCE,
             Self::ProposeRules(request) => match &request.change {
                 rules::RuleDiff::ClusterVersion { .. } | rules::RuleDiff::Restore { .. } => 1,
                 rules::RuleDiff::Drain { .. } | rules::RuleDiff::Switchover { .. } => 2,
@@ -194,6 +198,7 @@ impl Command {
                     edits.iter().map(Edit::min_cluster_version).fold(2, u32::max)
                 }
                 rules::RuleDiff::Adopt => 4,
+                rules::RuleDiff::Drill(_) => DRILLS_SINCE,
                 rules::RuleDiff::Roster(_) | rules::RuleDiff::Members(_) => SIGNED_APPROVALS_SINCE,
             },
             _ => 1,
@@ -292,6 +297,7 @@ impl Command {
             Self::DeliverCertificate(_) => "deliver_certificate",
             Self::Revoke(_) => "revoke",
             Self::RecordUniverse(_) => "record_universe",
+            Self::RecordDrill(_) => "record_drill",
         }
     }
 }

@@ -5,6 +5,7 @@
 //! no return. After `Reserve`, a promotion always ends as `done`, `rolled_back` or `superseded`.
 
 use crate::model::decision::{PredicateName, Verdict};
+use crate::model::drill::is_drill_request;
 use crate::model::loss::Loss;
 use crate::model::plan::{Plan, Step};
 use crate::model::scope::ScopeId;
@@ -348,9 +349,14 @@ impl Promotion {
 
     /// Returns whether the promotion needs no approvals of its own. That is true of a scheduled switchover and of a
     /// move for a region drain, which are both approved in advance, and of a change of the feed that serves a region.
-    /// These are the only switchovers that the controller requests.
+    /// These and the moves of a drill are the only switchovers that the controller requests.
     pub fn is_preapproved(&self) -> bool {
-        self.requester == Actor::Controller && self.kind == Kind::Switchover
+        self.requester == Actor::Controller && self.kind == Kind::Switchover || self.is_of_drill()
+    }
+
+    /// Returns whether a drill requested the promotion. Only the reason says so, because this is a released format.
+    pub fn is_of_drill(&self) -> bool {
+        is_drill_request(&self.requester, self.reason.as_deref())
     }
 
     pub fn was_rolled_back(&self) -> bool {

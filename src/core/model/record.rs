@@ -5,6 +5,7 @@ use crate::model::audit::{AuditEntry, AuditHead, Mark};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::config::Cluster;
 use crate::model::drain::Drain;
+use crate::model::drill::Drill;
 use crate::model::enrollment::Enrollment;
 use crate::model::incident::IncidentRecord;
 use crate::model::job::JobRun;
@@ -81,6 +82,8 @@ pub enum RecordKey {
     Universe(ScopeId, String),
     /// The last period of a scheduled job.
     Job(ScopeId),
+    /// A recurring drill.
+    Drill(ScopeId),
 }
 
 /// The content of a record. Values exist only briefly on their way to or from storage, so the enum's size matters
@@ -116,6 +119,7 @@ pub enum Record {
     Revocations(BTreeSet<RevokedCertificate>),
     Universe(Universe),
     Job(JobRun),
+    Drill(Drill),
 }
 
 macro_rules! borrowed {
@@ -153,7 +157,7 @@ borrowed! {
     Receipt(Receipt), Drain(Drain), Glass(BrokenGlass), Scheduled(Scheduled),
     Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope), Incident(IncidentRecord),
     Roster(RosterRecord), Statement(RequestStatement), Proof(MoveProof), Enrollment(Enrollment),
-    Revocations(BTreeSet<RevokedCertificate>), Universe(Universe), Job(JobRun),
+    Revocations(BTreeSet<RevokedCertificate>), Universe(Universe), Job(JobRun), Drill(Drill),
 }
 
 /// The state machine's time and id counters.

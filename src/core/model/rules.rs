@@ -5,6 +5,7 @@
 
 use crate::model::config::ClusterId;
 use crate::model::config::edit::Edit;
+use crate::model::drill::DrillPlan;
 use crate::model::membership::MemberChange;
 use crate::model::promotion::Approval;
 use crate::model::roster::change::RosterChange;
@@ -76,13 +77,15 @@ pub enum RuleDiff {
     Roster(RosterChange),
     /// Permits a change of the voters.
     Members(MemberChange),
+    /// Schedules a recurring switchover and its return.
+    Drill(DrillPlan),
 }
 
 impl RuleDiff {
     /// Returns the role that a user needs to propose this change.
     pub fn proposer_role(&self) -> Role {
         match self {
-            Self::Drain { .. } | Self::Switchover { .. } => Role::Operator,
+            Self::Drain { .. } | Self::Switchover { .. } | Self::Drill(_) => Role::Operator,
             Self::ClusterVersion { .. }
             | Self::Restore { .. }
             | Self::Configuration { .. }
@@ -108,7 +111,7 @@ impl RuleDiff {
 
     /// Returns whether the last approval only schedules this change, so that it can still be cancelled afterwards.
     pub fn is_scheduled(&self) -> bool {
-        matches!(self, Self::Switchover { .. })
+        matches!(self, Self::Switchover { .. } | Self::Drill(_))
     }
 }
 
@@ -127,6 +130,7 @@ impl fmt::Display for RuleDiff {
             Self::Adopt => f.write_str("adopt the workers' data from an earlier cluster"),
             Self::Roster(change) => change.fmt(f),
             Self::Members(change) => change.fmt(f),
+            Self::Drill(plan) => plan.fmt(f),
             Self::Drain { region, span } => write!(f, "drain {region} for {span} at most"),
             Self::Switchover { scope, to, at } => write!(f, "move {scope} to {to} at {at}"),
             Self::Configuration { edits } => {

@@ -67,6 +67,7 @@ pub mod action {
     pub const REVIEW: &str = "review break glass";
     pub const SCHEDULE: &str = "schedule switchover";
     pub const DRAIN: &str = "drain";
+    pub const DRILL: &str = "drill";
     pub const RESTORE: &str = "restore";
     pub const ADOPT: &str = "adopt";
     pub const CONFIGURE: &str = "configure";

@@ -93,3 +93,7 @@ pub const ENDED_SESSION_WAITS_SINCE: u32 = 6;
 pub const JOB_RESULTS_SINCE: u32 = 6;
 /// First version in which a table version may hold a user's decision about a price break.
 pub const PRICE_BREAKS_SINCE: u32 = 6;
+/// First version that counts a table's newer history in a possible loss, and audits its fork as such.
+pub const NEWER_HISTORY_SINCE: u32 = 6;
+/// First version that has recurring drills.
+pub const DRILLS_SINCE: u32 = 6;

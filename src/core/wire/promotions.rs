@@ -36,6 +36,12 @@ pub struct PromotionRequest {
     /// The time of a scheduled switchover.
     #[serde(default)]
     pub at: Option<WallTime>,
+    /// Makes the scheduled switchover a drill, which returns and recurs at this interval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub every: Option<Millis>,
+    /// The time within which each run of a drill starts and returns; 30 minutes, or the interval if that is shorter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<Millis>,
     /// Evaluates the request without changing anything. This is the default.
     #[serde(default = "default_dry_run")]
     pub dry_run: bool,

@@ -75,6 +75,12 @@ pub struct ScopeStatus {
     /// The result of the job's last period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_run: Option<crate::model::job::JobRun>,
+    /// The last complete backup of each region that takes backups.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: BTreeMap<RegionName, crate::model::backup_state::BackupState>,
+    /// The scope's recurring drill.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<crate::model::drill::DrillStatus>,
 }
 
 /// One sink of a scope, as last reported.

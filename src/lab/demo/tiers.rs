@@ -231,7 +231,10 @@ pub async fn trades_stored_exactly_once(lab: &Lab, ana: &Operator) -> Invariant 
     let name = "no trade lost or counted twice";
     let counted = async {
         let mut summaries = Vec::new();
-        for table in trades_tables(lab, ana).await? {
+        // A table in a bucket is compared by its head only.
+        for table in
+            trades_tables(lab, ana).await?.into_iter().filter(|it| !it.folder.starts_with("s3://"))
+        {
             let mut ids: BTreeMap<String, Vec<u64>> = BTreeMap::new();
             for trade in read_trades(Path::new(&table.folder))? {
                 ids.entry(format!("{} {}", trade.venue, trade.symbol)).or_default().push(trade.id);

@@ -386,8 +386,8 @@ pub fn next_holder_text(scope: &ScopeStatus) -> String {
     }
 }
 
-/// Renders the notes below the table: paused failovers, sinks that are not yet fenced off from the old holder, forks
-/// and open requests.
+/// Renders the notes below the table: paused failovers, sinks that are not yet fenced off from the old holder, forks,
+/// backups, drills and open requests.
 fn notes(status: &Status) -> String {
     let mut text = String::new();
     for scope in &status.scopes {
@@ -413,6 +413,7 @@ fn notes(status: &Status) -> String {
             text.push_str(&format!("fork {} of {} rows kept in {region}\n", fork.name, fork.rows));
         }
     }
+    text.extend(super::readiness::readiness_lines(status).into_iter().map(|line| line + "\n"));
     if !status.open.is_empty() {
         text.push_str(&format!("open: {}\n", list(&status.open)));
     }

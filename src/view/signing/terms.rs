@@ -113,6 +113,7 @@ impl Terms {
             (Some(RuleDiff::Restore { .. }), _) => action::RESTORE,
             (Some(RuleDiff::Drain { .. }), _) => action::DRAIN,
             (Some(RuleDiff::Switchover { .. }), _) => action::SCHEDULE,
+            (Some(RuleDiff::Drill(_)), _) => action::DRILL,
             (Some(RuleDiff::Configuration { .. }), _) => action::CONFIGURE,
             (Some(RuleDiff::Adopt), _) => action::ADOPT,
             (Some(RuleDiff::Roster(_)), _) => action::CHANGE_ROSTER,
@@ -138,6 +139,11 @@ fn check_change(statement: &Statement, change: &RuleDiff) -> Result<(), String> 
         RuleDiff::Switchover { scope, to, .. } => {
             expect(statement, "scope", [scope])?;
             expect(statement, "to", [to])?;
+        }
+        RuleDiff::Drill(plan) => {
+            expect(statement, "scope", [&plan.scope])?;
+            expect(statement, "to", [&plan.to])?;
+            expect(statement, "home", [&plan.home])?;
         }
         RuleDiff::Drain { region, span } => {
             expect(statement, "region", [region])?;

@@ -65,7 +65,7 @@ pub(super) async fn mark_lost(
     Ok(Json(LostFile { scope, table, file: file.path(), rows, first, last }))
 }
 
-/// Discards the versions in the tables' Delta Lake logs that are newer than the latest version that this worker knows.
+/// Unpublishes the versions in the tables' Delta Lake logs that this worker's state lacks. They stay in a fork.
 pub(super) async fn roll_back(
     ApiCall { api, peer }: ApiCall,
     Query(q): Query<RollBackQuery>,

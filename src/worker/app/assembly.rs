@@ -86,7 +86,6 @@ pub struct Worker {
     pub shared: WorkerState,
     /// Set while the worker must reload to add or remove a scope: how long it waits for its turn.
     pub reload_after: watch::Receiver<Option<Duration>>,
-    #[cfg(feature = "test-util")]
     pub(crate) reporter: Arc<ReportSources>,
     scope_jobs: Vec<Job>,
     /// Named background jobs, which are stopped together with the scopes.
@@ -145,6 +144,7 @@ impl Worker {
             scopes: OnceLock::new(),
             feeds: reports.collect(),
             idle_at: Default::default(),
+            backups: Default::default(),
             is_probing_disk: Arc::default(),
             disk_space,
         });
@@ -240,7 +240,6 @@ impl Worker {
         Ok(Self {
             shared,
             reload_after,
-            #[cfg(feature = "test-util")]
             reporter,
             scope_jobs: runners,
             jobs,

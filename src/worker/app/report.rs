@@ -10,6 +10,7 @@ use crate::tiers::handle::ScopeHandle;
 use crate::tiers::quality::overdue_after;
 use cryptorun_client::session::client::Reporter;
 use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::backup_state::BackupState;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::fresh_pairs::FreshPairs;
 use cryptorun_core::model::report::{DiskState, FeedState, ScopeReport, WorkerReport};
@@ -47,6 +48,8 @@ pub struct ReportSources {
     pub feeds: BTreeMap<String, Feed>,
     /// When each feed that has not been live since was last seen without pairs.
     pub idle_at: Mutex<BTreeMap<String, BootTime>>,
+    /// The last backup of each scope, if this worker takes backups.
+    pub backups: Mutex<BTreeMap<ScopeId, BackupState>>,
     /// Whether a disk write probe is in progress.
     pub is_probing_disk: Arc<AtomicBool>,
     pub disk_space: SpaceWatch,
@@ -120,6 +123,11 @@ impl ReportSources {
                 });
                 pairs.iter().for_each(|pairs| report.add_fresh_pairs(pairs));
             }
+        }
+        if let Some(backup) = lock(&self.backups).get(handle.sink.scope())
+            && self.session.has_cluster_version(PROOFS_SINCE)
+        {
+            report.set_backup(*backup);
         }
         if handle.is_excluded() && self.session.has_cluster_version(EXCLUDED_COPIES_SINCE) {
             report.set_excluded();

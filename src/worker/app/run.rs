@@ -6,6 +6,7 @@ use crate::api::{self, WorkerApi};
 use crate::app::assembly::{Environment, Worker};
 use crate::app::assignment::{KnownAssignment, wait_for_reload};
 use crate::app::backup;
+use crate::app::report::ReportSources;
 use crate::app::settings::{WorkerSettings, read_worker};
 use crate::replication::access;
 use crate::storage::event_log::EventLogError;
@@ -37,6 +38,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The time allowed at shutdown for writing the last batches, releasing leases and sending the last responses.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the record of the last backup is read.
+const BACKUP_STATE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long shutdown waits for bucket requests before cancelling them, which leaves time to release the leases.
 const TABLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -128,6 +131,9 @@ pub async fn run(
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
     let revocations = ports.clone().run_until_cancelled_owned(revocations);
     spawn.spawn("revocations", Box::pin(async { _ = revocations.await }));
+    let backups = report_backups(settings.clone(), Arc::clone(&worker.reporter), platform.clone());
+    let backups = ports.clone().run_until_cancelled_owned(backups);
+    spawn.spawn("backups", Box::pin(async { _ = backups.await }));
     let service = Arc::new(worker.data_service().with_shutdown(ports.clone()));
     let listeners = [
         spawn.spawn("data", Box::pin(serve_framed(data_port, service, ports.clone()))),
@@ -176,6 +182,23 @@ pub async fn run(
     if shutdown.is_draining() { ended.and(Ok(WorkerStopReason::ShutdownRequested)) } else { ended }
 }
 
+/// Keeps the state of the last backup in the worker's reports. A report does not read it itself, because a disk may hang.
+async fn report_backups(
+    settings: WorkerSettings,
+    reporter: Arc<ReportSources>,
+    platform: Platform,
+) {
+    let settings = Arc::new(settings);
+    loop {
+        let settings = Arc::clone(&settings);
+        let states =
+            crate::run_blocking(&*platform.spawn, move || backup::backup_states(&settings));
+        let states = states.await.unwrap_or_default();
+        *cryptorun_platform::lock(&reporter.backups) = states;
+        tokio::time::sleep(BACKUP_STATE_INTERVAL).await;
+    }
+}
+
 fn environment(
     settings: &WorkerSettings,
     platform: &Platform,
@@ -185,7 +208,7 @@ fn environment(
     let metrics = Metrics::new();
     tls.export(&metrics);
     metrics.export_disk(settings.data.clone());
-    backup::export_backup_age(&metrics, settings, Arc::clone(&platform.clock));
+    backup::export_backup_metrics(&metrics, settings, Arc::clone(&platform.clock));
     let framed = FramedPeers::new(
         tls,
         Expect::workers(&id.cluster),
@@ -230,7 +253,7 @@ fn lock_data_folder(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock
 
 /// Returns an id derived from the host's boot id and the lock file's inode. A cloned host or folder gets a different
 /// id.
-fn instance_id(data: &Path) -> u32 {
+pub(super) fn instance_id(data: &Path) -> u32 {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let lock = std::fs::metadata(data.join("lock")).map(|file| (file.dev(), file.ino())).ok();
     let Hash([a, b, c, d, ..]) = Hash::of(format!("{kernel} {lock:?}").as_bytes());

@@ -31,7 +31,7 @@ pub mod samples;
 pub mod sharing;
 pub mod storage;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod throttle;
 pub mod transfer;
 mod validator;

@@ -396,7 +396,8 @@ impl ScopeHistory {
     fn use_statement(&mut self, proof: &MoveProof) -> Result<(), Doubt> {
         let Some(SignedStatement { statement, .. }) = &proof.signed else { return Ok(()) };
         let is_outdated = statement.parse::<Token>("epoch").is_some_and(|it| it < self.moved_at);
-        require(!is_outdated && self.used.insert(use_of(statement, &proof.to)), MoveError::Replayed)
+        let mut is_new = || use_of(statement, &proof.to).is_none_or(|it| self.used.insert(it));
+        require(!is_outdated && is_new(), MoveError::Replayed)
     }
 }
 

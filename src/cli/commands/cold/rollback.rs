@@ -30,7 +30,9 @@ pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
     if !versions.is_empty() {
         let description = describe(&versions);
         if !args.yes && !context.screen.terminal.interactive {
-            let hint = "another region's newer state makes this unnecessary: cryptorun data checks";
+            let hint = format!(
+                "to keep their rows, merge them instead: cryptorun reconcile plan --tier {scope}"
+            );
             let message = format!("discarding {description} in a script needs --yes");
             return Err(Failure::usage_hint(message, hint));
         }
@@ -44,7 +46,7 @@ pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
         true => format!(
             "the tables of {scope} are not newer than the worker's state; nothing was changed\n"
         ),
-        false => format!("discarded {}\n", describe(versions)),
+        false => format!("discarded {}; a fork keeps them for a later merge\n", describe(versions)),
     })?;
     Ok(Exit::Done)
 }

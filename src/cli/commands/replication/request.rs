@@ -8,12 +8,14 @@ use crate::{CommandResult, Context, Exit, Failure};
 use clap::{ArgAction, Args};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::format_duration;
+use cryptorun_core::model::drill::DrillPlan;
 use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, State};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::{RegionName, resolve};
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{DryRun, Problem, PromotionRequest, ScopeStatus};
 use cryptorun_view::args::{ScopeArgs, WaitArgs};
 use cryptorun_view::client::query;
@@ -52,12 +54,19 @@ pub struct PromotionArgs {
     wait: WaitArgs,
 }
 
-/// Requests a promotion. `verb` is the command name to print, `kind` requires a specific kind, and `at` schedules the
-/// promotion, to be approved in advance.
+/// The time of a switchover that is approved in advance, and how it recurs if it is a drill.
+#[derive(Clone, Copy)]
+pub struct MoveSchedule {
+    pub at: WallTime,
+    pub every: Option<Millis>,
+    pub window: Option<Millis>,
+}
+
+/// Requests a promotion. `verb` is the command name to print, and `kind` requires a specific kind.
 pub async fn run(
     verb: &str,
     kind: Option<Kind>,
-    at: Option<WallTime>,
+    schedule: Option<MoveSchedule>,
     args: PromotionArgs,
     context: &mut Context,
 ) -> CommandResult {
@@ -75,7 +84,9 @@ pub async fn run(
         to: args.to.to_string(),
         reason: args.reason.clone().filter(|r| !r.trim().is_empty()),
         plan: args.plan.clone(),
-        at,
+        at: schedule.map(|it| it.at),
+        every: schedule.and_then(|it| it.every),
+        window: schedule.and_then(|it| it.window),
         dry_run,
     };
     if dry_run {
@@ -92,14 +103,10 @@ pub async fn run(
             _ => context.optional_reason(None),
         };
     }
-    let mut accepted = context.post("/v1/promotions", &body).await?;
-    if let Some(at) = at {
-        if let Some((scope, to)) = signed_move {
-            accepted = sign_rule(accepted, RuleDiff::Switchover { scope, to, at }, context).await?;
-        }
-        let description = format!("{} moves to {} at {at}", args.scope.id(), args.to);
-        return rules::show_requested(&accepted, &description, context);
+    if let Some(schedule) = schedule {
+        return request_scheduled(schedule, body, signed_move, &args, context).await;
     }
+    let accepted = context.post("/v1/promotions", &body).await?;
     match accepted.outcome {
         Outcome::Promotion { id, .. } => {
             report_opened((id, accepted.index), kind, signed_move, &args, context).await
@@ -109,6 +116,33 @@ pub async fn run(
             "check with: cryptorun replication history",
         )),
     }
+}
+
+async fn request_scheduled(
+    MoveSchedule { at, every, window }: MoveSchedule,
+    mut body: PromotionRequest,
+    signed_move: Option<(ScopeId, RegionName)>,
+    args: &PromotionArgs,
+    context: &mut Context,
+) -> CommandResult {
+    let is_signed = signed_move.is_some();
+    let (scope, to) = signed_move.unwrap_or_else(|| (args.scope.id(), args.to.clone()));
+    let (description, change) = match every {
+        Some(every) => {
+            let path = format!("/v1/scopes/{}/{}", scope.tier, query(&scope.group));
+            let home = context.client.get::<ScopeStatus>(&path).await?.assigned;
+            body.from.get_or_insert_with(|| home.to_string());
+            let window = DrillPlan::window_or_default(every, window);
+            let plan = DrillPlan { scope, home, to, at, every, window };
+            (plan.to_string(), RuleDiff::Drill(plan))
+        }
+        None => (format!("{scope} moves to {to} at {at}"), RuleDiff::Switchover { scope, to, at }),
+    };
+    let mut accepted = context.post("/v1/promotions", &body).await?;
+    if is_signed {
+        accepted = sign_rule(accepted, change, context).await?;
+    }
+    rules::show_requested(&accepted, &description, context)
 }
 
 /// Returns the full names of the scope and the target, which the statement must have. Returns `None` for an unknown
@@ -150,6 +184,9 @@ async fn show_dry_run(
     let mut command = decision::execute_line(verb, kind, &run);
     if let Some(at) = body.at {
         command.push_str(&format!(" --at {at}"));
+    }
+    for (flag, span) in [("every", body.every), ("window", body.window)] {
+        command.extend(span.map(|span| format!(" --{flag} {}", format_duration(span))));
     }
     if kind.is_none() {
         context.screen.print_stderr(render::kind_explanation(run.kind));

@@ -64,6 +64,14 @@ pub(super) fn next_action(
         Cause::Diagnosed(found) if found.class == Class::IsolatedSelf => {
             return quorum_action(machine, group, local);
         }
+        Cause::DrillFailed(drill, report) => {
+            let first =
+                report.moves.first().map_or(drill.rule.to_string(), |it| it.promotion.to_string());
+            return run(
+                "remove the cause before the next drill; to see its steps",
+                format!("replication history {first}"),
+            );
+        }
         Cause::SlowCommits => {
             return run("check these disks; moving a scope does not help", "cluster nodes");
         }
@@ -212,6 +220,18 @@ fn program_action(scope: &ScopeId, region: &RegionName) -> Action {
 }
 
 fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
+    if let Some(newer) = machine.sink_of(region, id).and_then(|(_, it)| it.newer_history()) {
+        return match newer.is_fork {
+            true => run(
+                format!("merge the newer history that survived in {region}"),
+                format!("reconcile plan --tier {id}"),
+            ),
+            false => run(
+                "keep the copy, whose tables are newer than its state; to see the cause",
+                "data checks",
+            ),
+        };
+    }
     if diagnose::is_only_late(machine, id, region) {
         return run(
             "keep the copy, which is not damaged; see which trades it still lacks",

@@ -7,6 +7,7 @@ use super::{DIVERGENCE_SUBJECT, LocalView, RESTORE_SUBJECT, SLOW_COMMITS_SUBJECT
 use crate::controller::effects::{Effect, EffectKind, measure};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, Class, Diagnosis};
+use crate::model::drill::{Drill, DrillReport};
 use crate::model::node_condition::NodeCondition;
 use crate::model::scope::ScopeId;
 use crate::types::region::RegionName;
@@ -26,6 +27,8 @@ pub(super) enum Cause<'a> {
     Diverged,
     /// The cluster was restored from a backup, and grants no leases yet.
     Restore,
+    /// A drill failed, and none has passed since.
+    DrillFailed(&'a Drill, &'a DrillReport),
     /// No diagnosis explains the effects.
     Unknown,
 }
@@ -80,6 +83,10 @@ pub(super) fn group_by_cause<'a>(
     while let Some(first) = ungrouped.first().copied() {
         let (subject, region) = subject_of(&first.class);
         groups.push(Group::new(subject, region, Cause::Diagnosed(first)).taking(&mut ungrouped));
+    }
+    for drill in machine.drills().values() {
+        let failed = drill.failed.as_ref().map(|report| Cause::DrillFailed(drill, report));
+        groups.extend(failed.map(|cause| Group::new(drill.rule, None, cause)));
     }
     groups
 }
@@ -234,7 +241,7 @@ impl<'a> Group<'a> {
             Cause::Diagnosed(found) => &found.class,
             Cause::RegionSilent(_) => return is_here || is_errors,
             Cause::SlowCommits | Cause::Restore => return follows_slow_commits(class),
-            Cause::Diverged | Cause::Unknown => return false,
+            Cause::Diverged | Cause::DrillFailed(..) | Cause::Unknown => return false,
             Cause::NodeDown(_) | Cause::Node(..) => {
                 return is_errors
                     || is_here && (is_link(class) || matches!(class, Class::Overloaded { .. }));

@@ -27,6 +27,9 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
         Cause::Node(node, condition) => return format!("node {node} in {subject} {condition}"),
         Cause::Unknown => return without_cause(machine, group),
         Cause::Restore => return "the restored cluster grants no leases yet".to_owned(),
+        Cause::DrillFailed(drill, _) => {
+            return format!("the drill of {} in {} failed", drill.plan.scope, drill.plan.to);
+        }
         Cause::SlowCommits => {
             return format!("commits are slow: {}", slow_disks(machine, local));
         }

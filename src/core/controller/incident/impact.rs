@@ -38,6 +38,12 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
         (Cause::Diverged, _) => {
             return "acknowledged changes may be missing from the cluster; nodes that differ do not vote together".to_owned();
         }
+        (Cause::DrillFailed(_, report), _) => {
+            return format!(
+                "a real move may fail too: {}",
+                report.why.as_deref().unwrap_or_default()
+            );
+        }
         (_, Some(Class::IsolatedSelf)) => {
             return "if the whole cluster has lost its quorum, no scope gets new candles or history; running workers still record trades".to_owned();
         }

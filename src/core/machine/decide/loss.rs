@@ -8,12 +8,34 @@ use crate::machine::Machine;
 use crate::model::loss::Loss;
 use crate::model::report::ScopeReport;
 use crate::model::scope::Scope;
-use crate::types::feature::UNKNOWN_AGE_SINCE;
+use crate::types::feature::{NEWER_HISTORY_SINCE, UNKNOWN_AGE_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 
-/// Returns how much of the old primary's known data a region lacks.
+/// Returns how much known data a region lacks: the old primary's, and what survived a restore in any region's tables.
 pub fn missing_data(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
+    let loss = missing_records(machine, scope, region);
+    let Some((_, copy)) = machine.sink_of(region, &scope.id) else { return loss };
+    let newer = machine.reporting_sinks(scope).filter_map(|(_, report)| report.newer_history());
+    let lacked = newer.filter(|it| it.is_fork || it.newest > copy.sealed_at);
+    match lacked.max_by_key(|it| it.trades) {
+        // The span stays, because it decides whether a failover is allowed, and no move destroys this history.
+        Some(newer) if loss.known && machine.has_cluster_version(NEWER_HISTORY_SINCE) => {
+            let records = loss.records.saturating_add(newer.versions);
+            Loss {
+                records,
+                rows: loss.rows.saturating_add(newer.trades),
+                from_seq: copy.end.seq.saturating_add(1),
+                to_seq: copy.end.seq.saturating_add(records),
+                ..loss
+            }
+        }
+        _ => loss,
+    }
+}
+
+/// Returns the records of the scope's log that a region lacks.
+fn missing_records(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     if scope.id.is_application() {
         return Loss::unknown();
     }

@@ -5,6 +5,7 @@ use super::isolation::isolation_notices;
 use super::rule_changes::rule_change_notices;
 use crate::machine::{Machine, needs_own_page, shares_lost_region_page, traffic};
 use crate::model::break_glass::BrokenGlass;
+use crate::model::drill::Drill;
 use crate::model::incident::is_automatic_failover;
 use crate::model::notify::{
     Audience, CallKey, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey, Notify, PendingDelivery,
@@ -57,6 +58,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     found.extend(machine.incidents().values().flat_map(|record| incident_notices(machine, record)));
     found.extend(rule_change_notices(machine));
     found.extend(machine.schedule().values().filter_map(missed_switchover_notice));
+    found.extend(machine.drills().values().filter_map(failed_drill_notice));
     found.extend(machine.unreviewed_break_glass().values().map(break_glass_notice));
     found.extend(machine.regions().values().flat_map(|it| isolation_notices(machine, it)));
     for (id, scope) in machine.scopes() {
@@ -95,6 +97,16 @@ fn missed_switchover_notice(it: &Scheduled) -> Option<Notice> {
         format!("cryptorun replication switchover --tier {} --to {}", it.scope.tier, it.to);
     let message = Notice::new(key, missed, text).with_own_pager_key().urgent(Audience::FirstLevel);
     Some(Notice { scope: Some(it.scope.clone()), command: Some(command), ..message })
+}
+
+/// Returns the notice about a drill that failed. It does not page; any effect on readers does so by itself.
+fn failed_drill_notice(drill: &Drill) -> Option<Notice> {
+    let (report, scope) = (drill.failed.as_ref()?, &drill.plan.scope);
+    let key = NoticeKey::new(drill.rule, NoticeEvent::Ended, report.ended.log);
+    let text = format!("{}: the drill of {scope} {}", drill.rule, report.verdict());
+    let command =
+        report.moves.first().map(|it| format!("cryptorun replication history {}", it.promotion));
+    Some(Notice { scope: Some(scope.clone()), command, ..Notice::new(key, report.ended, text) })
 }
 
 /// Returns the notice about a break-glass promotion, which goes to all escalation levels at once.

@@ -134,6 +134,8 @@ pub(crate) struct World {
     /// Set by property tests, whose audit entries are too varied to compare with `sentences.txt`.
     pub is_random: bool,
     pub effect_timers: crate::controller::effects::EffectTimers,
+    /// If set, the workers prove nothing beyond this time.
+    pub stuck_watermark: Option<WallTime>,
 }
 
 pub(crate) fn config(mode: Mode) -> ClusterConfig {
@@ -219,6 +221,7 @@ impl World {
             worker_report_overrides: BTreeMap::new(),
             is_random: false,
             effect_timers: Default::default(),
+            stuck_watermark: None,
             merge_outcome: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
         };
         let found = Found { id: ClusterId(1), config };
@@ -631,7 +634,7 @@ impl World {
             end: worker.end,
             rows: worker.rows,
             sealed_at: worker.sealed_at,
-            watermark: self.wall(),
+            watermark: self.stuck_watermark.unwrap_or(self.wall()),
             input: self.wall(),
             sealed: worker.sealed,
             barrier: worker.barrier,
@@ -855,6 +858,7 @@ impl Machine {
             RecordKey::Proof(id) => drop(self.signing.proofs.remove(id)),
             RecordKey::Enrollment => self.signing.enrollment = Default::default(),
             RecordKey::Revocations => self.signing.revoked.clear(),
+            RecordKey::Drill(id) => drop(self.drills.remove(id)),
             RecordKey::Job(id) => drop(self.job_runs.remove(id)),
             RecordKey::Universe(id, venue) => {
                 drop(self.universes.remove(&(id.clone(), venue.clone())))

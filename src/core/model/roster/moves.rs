@@ -107,6 +107,11 @@ impl MoveProof {
             }
             action::BREAK_GLASS if names_move && kind != Some(Kind::Switchover) => (for_scope(), 1),
             action::SCHEDULE if names_move => as_rule_change(),
+            action::DRILL
+                if names_move || statement.says("scope", scope) && statement.says("home", to) =>
+            {
+                as_rule_change()
+            }
             action::DRAIN if lists("scope", scope.to_string()) => as_rule_change(),
             action::RESTORE | action::ADOPT if lists("holder", format!("{scope} {to}")) => {
                 as_rule_change()

@@ -122,7 +122,7 @@ impl VerifiedHolder {
         let is_replayed =
             proof.signed.as_ref().is_some_and(|SignedStatement { statement, .. }| {
                 statement.parse::<Token>("epoch").is_some_and(|signed_at| signed_at < self.moved_at)
-                    || self.used.contains(&use_of(statement, &proof.to))
+                    || use_of(statement, &proof.to).is_some_and(|it| self.used.contains(&it))
             });
         if is_replayed && !proof.is_automatic(chain) { Err(MoveError::Replayed) } else { Ok(()) }
     }
@@ -130,7 +130,7 @@ impl VerifiedHolder {
     fn mark_used(&mut self, proof: &MoveProof) {
         self.moved_at = self.moved_at.max(proof.token);
         let Some(SignedStatement { statement, .. }) = &proof.signed else { return };
-        let used = use_of(statement, &proof.to);
+        let Some(used) = use_of(statement, &proof.to) else { return };
         if let Some(Token { incarnation, epoch }) = statement.parse("epoch") {
             self.moved_at =
                 self.moved_at.max(Token { incarnation, epoch: epoch.saturating_add(1) });
@@ -141,8 +141,10 @@ impl VerifiedHolder {
     }
 }
 
-/// Identifies the use of a statement for a move. A drain's statement has two uses: the way out, and the way back.
-pub fn use_of(statement: &Statement, to: &RegionName) -> Hash {
+/// Identifies the use of a statement for a move. A drain's statement has two uses: the way out, and the way back. A
+/// drill's statement may be used any number of times, and has none.
+pub fn use_of(statement: &Statement, to: &RegionName) -> Option<Hash> {
     let is_away = statement.action() == action::DRAIN && !statement.says("region", to);
-    if is_away { Hash::of(&statement.hash().0) } else { statement.hash() }
+    let used = if is_away { Hash::of(&statement.hash().0) } else { statement.hash() };
+    (statement.action() != action::DRILL).then_some(used)
 }

@@ -6,43 +6,72 @@
 //!
 //! The tables' Delta logs are skipped, because the worker regenerates them from its store.
 
-use super::repository::{Manifest, Repository, StoredFile};
-use super::{CLUSTER_STATE, LAST_BACKUP, WORK_FOLDER, with_path};
+use super::catalog::Catalog;
+use super::chunk_writer::ChunkWriter;
+use super::extent::{Continuity, Extents, ScopeExtent, current_table_files, scope_of};
+use super::manifest::{Manifest, StoredFile, table_file};
+use super::{CLUSTER_STATE, EVENT_LOG, LAST_BACKUP, Progress, WORK_FOLDER, with_path};
 use crate::storage::fenced_log::sqlite::Snapshot;
 use crate::tiers::cold::storage::none_if_not_found;
-use cryptorun_archive::delta::version::DataFile;
-use std::collections::BTreeMap;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-const EVENT_LOG: &str = "queue";
 const WAL_HEADER_BYTES: u64 = 32;
 const WAL_ATTEMPTS: usize = 5;
 const BLOCK_BYTES: u64 = 1 << 20;
 
-struct Capture<'a> {
-    data: &'a Path,
-    previous_files: BTreeMap<&'a str, &'a StoredFile>,
-    repository: &'a mut Repository,
-    progress: &'a mut dyn FnMut(&str),
-    files: Vec<StoredFile>,
+#[derive(Default)]
+pub(super) struct Captured {
+    pub files: Vec<StoredFile>,
+    pub scopes: Extents,
+    /// For each earlier backup, how the worst of its scopes is continued.
+    pub continuity: BTreeMap<String, Continuity>,
+    pub problems: Vec<String>,
 }
 
-/// Stores the files of a data folder in the repository, and returns their manifest entries.
+struct Capture<'a, 'r> {
+    data: &'a Path,
+    has_bucket: bool,
+    now: WallTime,
+    catalog: &'a Catalog,
+    previous_files: BTreeMap<&'a str, &'a StoredFile>,
+    chunks: &'a mut ChunkWriter<'r>,
+    progress: Progress<'a>,
+    /// How each scope continues each earlier backup that has rows of it.
+    compared: BTreeMap<(&'a str, ScopeId), Continuity>,
+    damaged_files: Vec<String>,
+    found: Captured,
+}
+
+/// Stores the files of a data folder as chunks.
 pub(super) fn capture_folder(
-    data: &Path,
-    previous_files: Option<&Manifest>,
-    repository: &mut Repository,
-    progress: &mut dyn FnMut(&str),
-) -> io::Result<Vec<StoredFile>> {
-    let previous_files = previous_files
-        .into_iter()
-        .flat_map(|it| &it.files)
-        .map(|it| (it.path.as_str(), it))
-        .collect();
-    let mut capture = Capture { data, previous_files, repository, progress, files: Vec::new() };
+    (data, has_bucket): (&Path, bool),
+    catalog: &Catalog,
+    previous: Option<&Manifest>,
+    chunks: &mut ChunkWriter<'_>,
+    now: WallTime,
+    progress: Progress<'_>,
+) -> io::Result<Captured> {
+    let previous_files =
+        previous.into_iter().flat_map(|it| &it.files).map(|it| (it.path.as_str(), it)).collect();
+    let (compared, damaged_files, found) = Default::default();
+    let mut capture = Capture {
+        data,
+        has_bucket,
+        now,
+        catalog,
+        previous_files,
+        chunks,
+        progress,
+        compared,
+        damaged_files,
+        found,
+    };
     let (files, folders) = capture.list("")?;
     if !folders.iter().any(|it| it == EVENT_LOG) {
         return Err(io::Error::other(format!("{} has no worker's data", data.display())));
@@ -58,17 +87,85 @@ pub(super) fn capture_folder(
     for scope in folders.iter().filter(|it| *it != EVENT_LOG) {
         capture.capture_scope(scope)?;
     }
-    Ok(capture.files)
+    Ok(capture.finish())
 }
 
-impl Capture<'_> {
+impl Capture<'_, '_> {
+    fn finish(mut self) -> Captured {
+        for (name, entry) in &self.catalog.backups {
+            let with_rows = entry.manifest.scopes.iter().filter(|(_, it)| it.to.is_some());
+            let compared = with_rows.map(|(scope, _)| {
+                self.compared
+                    .get(&(name.as_str(), scope.clone()))
+                    .copied()
+                    .unwrap_or(Continuity::Broken)
+            });
+            self.found
+                .continuity
+                .insert(name.clone(), compared.min().unwrap_or(Continuity::Proven));
+        }
+        if let [first, ..] = &self.damaged_files[..] {
+            let count = self.damaged_files.len();
+            self.found.problems.push(format!(
+                "it lacks table files that are damaged or missing on the disk ({count}, such as {first}); repair them: cryptorun cold verify"
+            ));
+        }
+        self.found
+    }
+
+    /// Records how much of a scope its store holds, and compares that with the earlier backups.
+    fn describe_scope(&mut self, folder: &str, store: &Snapshot) {
+        let Some(scope) = scope_of(folder) else { return };
+        let extent = match ScopeExtent::read(scope.tier, store, self.now) {
+            Ok(extent) => extent,
+            Err(error) => {
+                return self
+                    .found
+                    .problems
+                    .push(format!("the store of {scope} is damaged: {error}"));
+            }
+        };
+        for (name, entry) in &self.catalog.backups {
+            if let Some(earlier) = entry.manifest.scopes.get(&scope) {
+                let continuity = extent.continues(earlier, store, &self.data.join(folder));
+                self.compared.insert((name, scope.clone()), continuity);
+            }
+        }
+        self.found.scopes.insert(scope, extent);
+    }
+
+    /// Notes the current table files that the store lists and the disk lacks. A file that the previous backup has is
+    /// listed again, so that a loss on the disk does not spread to the backups.
+    fn find_lost_files(&mut self, folder: &str, listed: Vec<String>) {
+        let captured: BTreeSet<&str> = self.found.files.iter().map(|it| it.path.as_str()).collect();
+        let paths = listed.into_iter().map(|path| format!("{folder}/{path}"));
+        let lost: Vec<String> = paths.filter(|it| !captured.contains(it.as_str())).collect();
+        for path in lost {
+            if !self.reuse(&path) {
+                self.damaged_files.push(path);
+            }
+        }
+    }
+
+    /// Lists a table file as the previous backup has it, if its chunks are intact.
+    fn reuse(&mut self, path: &str) -> bool {
+        let known = self.previous_files.get(path).filter(|it| self.chunks.can_reuse(it));
+        self.found.files.extend(known.map(|it| (*it).clone()));
+        known.is_some()
+    }
+
     fn capture_scope(&mut self, folder: &str) -> io::Result<()> {
         let (files, folders) = self.list(folder)?;
         let store = files.iter().find(|it| it.ends_with(".sqlite"));
         let pinned = store.map(|path| PinnedStore::open(&self.data.join(path))).transpose()?;
         let log = format!("{folder}/log");
         self.capture_log(&log, Some(&format!("{log}.start")))?;
+        let mut listed = Vec::new();
         if let Some((path, pinned)) = store.zip(pinned) {
+            self.describe_scope(folder, &pinned.transaction);
+            if !self.has_bucket {
+                listed = current_table_files(&pinned.transaction);
+            }
             self.put(&format!("{path}-wal"), pinned.wal.as_slice())?;
             self.put(path, &pinned.file)?;
         }
@@ -76,7 +173,9 @@ impl Capture<'_> {
         {
             self.capture_file(path)?;
         }
-        folders.iter().filter(|it| **it != log).try_for_each(|it| self.capture_tree(it))
+        folders.iter().filter(|it| **it != log).try_for_each(|it| self.capture_tree(it))?;
+        self.find_lost_files(folder, listed);
+        Ok(())
     }
 
     /// Backs up a log's segment files, each up to its last written byte, and the file that records where the log
@@ -103,33 +202,25 @@ impl Capture<'_> {
         folders.try_for_each(|it| self.capture_tree(it))
     }
 
-    /// Stores a file that is never modified in place. Skips the file if it was deleted after it was listed.
+    /// Stores a file that is never modified in place. Skips the file if it was deleted after it was listed, or if it is
+    /// a damaged table file.
     fn capture_file(&mut self, path: &str) -> io::Result<()> {
-        let in_table = path.find("/date=").and_then(|at| DataFile::from_path(&path[at + 1..]));
-        let known = self
-            .previous_files
-            .get(path)
-            .filter(|it| in_table.is_some() && self.repository.has_all_chunks(it));
-        if let Some(known) = known {
-            self.files.push((*known).clone());
+        let in_table = table_file(path);
+        if in_table.is_some() && self.reuse(path) {
             return Ok(());
         }
         let Some(file) = self.open(path)? else { return Ok(()) };
         (self.progress)(path);
-        let (stored, hash) = self.repository.put(path, file)?;
-        if in_table.is_some_and(|it| it.hash != hash) {
-            let text = format!("{path} is damaged; repair it and try again: cryptorun cold verify");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-        }
-        self.files.push(stored);
+        let (stored, hash) = self.chunks.put(path, file)?;
+        self.found.files.extend(in_table.is_none_or(|it| it.hash == hash).then_some(stored));
         Ok(())
     }
 
     fn put(&mut self, path: &str, contents: impl Read) -> io::Result<&mut StoredFile> {
         (self.progress)(path);
-        let index = self.files.len();
-        self.files.push(self.repository.put(path, contents)?.0);
-        Ok(&mut self.files[index])
+        let index = self.found.files.len();
+        self.found.files.push(self.chunks.put(path, contents)?.0);
+        Ok(&mut self.found.files[index])
     }
 
     fn open(&self, path: &str) -> io::Result<Option<File>> {
@@ -167,7 +258,7 @@ impl Capture<'_> {
 struct PinnedStore {
     /// The open read transaction. It must be dropped before `file`, because closing the file releases this process's
     /// locks on the database.
-    _transaction: Snapshot,
+    transaction: Snapshot,
     file: File,
     wal: Vec<u8>,
 }
@@ -178,7 +269,7 @@ impl PinnedStore {
             Snapshot::of(path).map_err(|error| with_path(path)(io::Error::other(error)))?;
         let (file, wal_path) = (File::open(path)?, path.with_extension("sqlite-wal"));
         let Some(mut log) = none_if_not_found(File::open(&wal_path))? else {
-            return Ok(Self { _transaction: transaction, file, wal: Vec::new() });
+            return Ok(Self { transaction, file, wal: Vec::new() });
         };
         for _ in 0..WAL_ATTEMPTS {
             let (mut wal, mut header) = (Vec::new(), Vec::new());
@@ -188,7 +279,7 @@ impl PinnedStore {
             (&log).take(WAL_HEADER_BYTES).read_to_end(&mut header)?;
             // A changed header means that the writer restarted the write-ahead log during the read.
             if wal.starts_with(&header) {
-                return Ok(Self { _transaction: transaction, file, wal });
+                return Ok(Self { transaction, file, wal });
             }
         }
         Err(io::Error::other(format!("{} keeps changing", wal_path.display())))

@@ -60,19 +60,23 @@ impl BucketSettings {
         Err(io::Error::other("this program was built without the feature `s3`"))
     }
 
-    /// Opens a scope's folder in the bucket and claims it for this worker. If the bucket is unreachable, the claim is
-    /// retried on each request.
+    /// Opens a folder in the bucket and claims it for `owner`. If the bucket is unreachable, the claim is retried on
+    /// each request. Without an owner, the folder can only be read, and needs no write access.
     ///
     /// # Errors
     /// Fails if credentials are missing, the store ignores conditional writes, or another worker owns the folder.
     #[cfg(feature = "s3")]
-    pub fn open(&self, folder: &Path, owner: Owner) -> io::Result<Box<dyn Storage>> {
-        Ok(Box::new(client::Bucket::open(self, folder, owner)?))
+    pub fn open(
+        &self,
+        folder: &Path,
+        owner: impl Into<Option<Owner>>,
+    ) -> io::Result<Box<dyn Storage>> {
+        Ok(Box::new(client::Bucket::open(self, folder, owner.into())?))
     }
 
     /// Always fails. Without the `s3` feature, settings validation already rejects buckets.
     #[cfg(not(feature = "s3"))]
-    pub fn open(&self, _: &Path, _: Owner) -> io::Result<Box<dyn Storage>> {
+    pub fn open(&self, _: &Path, _: impl Into<Option<Owner>>) -> io::Result<Box<dyn Storage>> {
         Err(io::Error::other("this program was built without it"))
     }
 }

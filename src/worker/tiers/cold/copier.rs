@@ -42,6 +42,9 @@ const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Received bytes are buffered up to this size, so that small files share one disk sync.
 const WRITE_BATCH_BYTES: usize = 8 << 20;
 
+/// The refusal of a file that the sender lacks and that only time travel needs. Older releases understand no new status.
+const LACKS_REPLACED_FILE: &str = "it lacks the file too, which a later version replaces";
+
 /// A table file that this region lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingFile {
@@ -149,7 +152,11 @@ impl BlobCopier for Copier {
                 files.extend(of_entry.map(|file| MissingFile::new(&entry.table, file)));
             }
         }
-        Ok(self.fetch_missing(files, Some(from)).await?)
+        let Err(CopyError(mut missing)) = self.fetch_missing(files, Some(from)).await else {
+            return Ok(());
+        };
+        missing.retain(|it| !it.errors.iter().any(|error| error.ends_with(LACKS_REPLACED_FILE)));
+        if missing.is_empty() { Ok(()) } else { Err(CopyError(missing).into()) }
     }
 }
 
@@ -407,13 +414,13 @@ impl Copier {
         });
         match read.await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let is_obsolete = self
-                    .query_table(table, move |store, table| store.is_obsolete(table, &file))
-                    .await;
-                Err(if matches!(is_obsolete, Ok(true)) {
-                    FilePart::Cleaned
-                } else {
-                    FilePart::Missing
+                let state = self.query_table(table, move |store, table| {
+                    Ok((store.is_obsolete(table, &file)?, store.is_replaced(table, &file)?))
+                });
+                Err(match state.await {
+                    Ok((true, _)) => FilePart::Cleaned,
+                    Ok((false, true)) => FilePart::Refused(LACKS_REPLACED_FILE.to_owned()),
+                    _ => FilePart::Missing,
                 })
             }
             read => read.map_err(|error| FilePart::Refused(error.to_string())),

@@ -5,7 +5,7 @@
 //! All calls block. An unresponsive store causes an error, and is never taken to mean that a file is missing.
 
 use crate::tiers::cold::storage::{
-    ChunkReader, DiskStorage, Storage, host_disk, none_if_not_found, parallel_map,
+    ChunkReader, DiskStorage, ObjectInfo, Storage, host_disk, none_if_not_found, parallel_map,
 };
 use crate::tiers::cold::versions::VersionEntry;
 use crate::tiers::cold::{TRADES, TRADES_CSV};
@@ -18,7 +18,7 @@ use cryptorun_archive::file::scan::{Scanner, Selection};
 use cryptorun_archive::tables::merge;
 use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::disk::{self, Disk, FileStream, OpenMode};
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -318,22 +318,26 @@ impl Folder {
             .map_or(0, |(last, _)| last + 1))
     }
 
-    /// Returns a table's data files that are not in `needed` and were written before `before`. The `needed` files
+    /// Returns a table's data files that are not in `needed` and were written before `before`. They must also be
+    /// `age_min` older than the newest file, because the storage's clock may be behind this host's. The `needed` files
     /// belong to a version, so they lose the protection that [`Self::remove`] gives to a file written again.
     pub fn unreferenced_files(
         &self,
         table: &str,
         needed: &BTreeSet<String>,
         before: WallTime,
+        age_min: Millis,
     ) -> io::Result<Vec<DataFile>> {
         let prefix = format!("{table}/");
         lock(&self.reused)
             .retain(|name| name.strip_prefix(&prefix).is_none_or(|path| !needed.contains(path)));
-        let found =
-            self.storage.list(table)?.into_iter().filter(|found| found.modified_at < before);
-        let files =
-            found.filter_map(|found| DataFile::from_path(found.name.strip_prefix(&prefix)?));
-        Ok(files.filter(|file| !needed.contains(&file.path())).collect())
+        let parse = |it: ObjectInfo| {
+            Some((DataFile::from_path(it.name.strip_prefix(&prefix)?)?, it.modified_at))
+        };
+        let files: Vec<_> = self.storage.list(table)?.into_iter().filter_map(parse).collect();
+        let newest = files.iter().map(|it| it.1).max().unwrap_or_default();
+        let old = files.into_iter().filter(|(_, at)| *at < before && newest.since(*at) >= age_min);
+        Ok(old.map(|it| it.0).filter(|file| !needed.contains(&file.path())).collect())
     }
 
     /// Deletes a data file, unless it was written again for a version that is not committed yet.
@@ -499,7 +503,7 @@ impl Folder {
     }
 
     /// Applies `work` to each item, in parallel if the storage is remote.
-    fn map_items<T: Sync, A: Send>(
+    pub(super) fn map_items<T: Sync, A: Send>(
         &self,
         of: &[T],
         work: impl Fn(&T) -> io::Result<A> + Sync,
@@ -655,10 +659,19 @@ mod tests {
 
             let unreferenced = |needed: &[String], before| {
                 let needed = needed.iter().cloned().collect();
-                folder.unreferenced_files("trades", &needed, WallTime(before)).unwrap()
+                folder
+                    .unreferenced_files("trades", &needed, WallTime(before), Millis::ZERO)
+                    .unwrap()
             };
             assert_eq!(unreferenced(&[], u64::MAX)[0].hash, short.hash);
             assert!(unreferenced(&[], 1).is_empty());
+            let by_fast_clock = folder.unreferenced_files(
+                "trades",
+                &BTreeSet::new(),
+                WallTime(u64::MAX),
+                Millis::mins(1),
+            );
+            assert!(by_fast_clock.unwrap().is_empty());
             assert!(unreferenced(&[short.path()], u64::MAX).is_empty());
             folder.remove("trades", &short).unwrap();
             assert!(!folder.has_file("trades", &short).unwrap());
@@ -670,13 +683,16 @@ mod tests {
         on_each_storage(|folder| {
             let (one, ever) = (file(b"one"), WallTime(u64::MAX));
             folder.put("trades", &one, b"one").unwrap();
-            let expired = folder.unreferenced_files("trades", &BTreeSet::new(), ever).unwrap();
+            let expired =
+                folder.unreferenced_files("trades", &BTreeSet::new(), ever, Millis::ZERO).unwrap();
             folder.put_all(&[("trades".to_owned(), one.clone(), Bytes::from("one"))]).unwrap();
             folder.remove("trades", &expired[0]).unwrap();
             assert!(folder.verify_file("trades", &one).unwrap());
 
             // A version needs the file, and expires later.
-            folder.unreferenced_files("trades", &BTreeSet::from([one.path()]), ever).unwrap();
+            folder
+                .unreferenced_files("trades", &BTreeSet::from([one.path()]), ever, Millis::ZERO)
+                .unwrap();
             folder.remove("trades", &expired[0]).unwrap();
             assert!(!folder.has_file("trades", &one).unwrap());
         });

@@ -12,6 +12,8 @@ mod cleaner;
 pub mod damage;
 mod log_scrub;
 mod publish;
+mod recompaction;
+mod survivors;
 
 pub use log_scrub::LogScrubDepth;
 
@@ -35,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use survivors::Survivors;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -94,7 +97,7 @@ pub struct Inventory {
     pub missing: u64,
     /// Files recently found damaged or missing, including those already repaired.
     pub damaged_files: u64,
-    /// The number of published versions beyond the last version in this worker's store.
+    /// The number of published versions that this worker's store lacks.
     pub versions_ahead_of_store: u64,
     pub missing_paths: Vec<String>,
     /// The number of the first version that breaks the hash chain: the hash that it records for its predecessor is
@@ -135,6 +138,8 @@ pub struct TableReplica {
     /// For each table, the version below which log entries have not been written yet, because the newest versions were
     /// published first.
     entries_skipped_below: Mutex<BTreeMap<String, u64>>,
+    /// For each table that has been searched, the published versions that the store lacks.
+    survivors: Mutex<BTreeMap<String, Option<Survivors>>>,
     pub damage: DamageLog,
 }
 
@@ -160,6 +165,7 @@ impl TableReplica {
             scan_lock,
             checkpoints,
             entries_skipped_below,
+            survivors: Mutex::default(),
             damage,
         }
     }
@@ -217,11 +223,12 @@ impl TableReplica {
     ) -> Result<BTreeMap<String, Inventory>, ReplicaError> {
         let ScanOptions { verify_contents, until, .. } = options;
         // A version with missing files blocks its own publication and that of all later versions.
-        let blocking_files = match self.publish().await {
+        let mut blocking_files = match self.publish().await {
             Err(ReplicaError::Missing(CopyError(files))) => files,
             published => published.map(|_| Vec::new())?,
         };
         let _one = self.scan_lock.lock().await;
+        blocking_files.extend(self.repair_unreplicated_files().await?);
         let (published, mut found, begun) = (self.inventory(), BTreeMap::new(), Instant::now());
         for table in self.copier.versions.run_query(|store| store.tables()).await? {
             let (first, day) = options.from.clone().unwrap_or_default();
@@ -412,7 +419,8 @@ impl TableReplica {
         for missing in &missing {
             tracing::warn!(scope = %self.sink.scope(), why = missing.error_message(), "a file is missing");
         }
-        let missing: Vec<DataFile> = missing.into_iter().map(|it| it.file).collect();
+        let missing =
+            self.compact_again(table, missing.into_iter().map(|it| it.file).collect()).await;
         files
             .iter()
             .filter(|file| !missing.contains(file))

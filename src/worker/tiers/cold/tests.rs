@@ -5,6 +5,7 @@ mod datasets;
 mod external;
 mod full_disk;
 mod imports;
+mod survivors;
 
 use super::closed::ClosedCandles;
 use super::copier::{Copier, MissingFile};
@@ -340,13 +341,13 @@ impl Site {
 }
 
 /// Returns the metadata of a data file that has this content and one row.
-pub(super) fn data_file(content: &[u8]) -> DataFile {
+pub(crate) fn data_file(content: &[u8]) -> DataFile {
     let (date, hash, bytes) = ("2026-01-10".to_owned(), Hash::of(content), content.len() as u64);
     DataFile { date, hash, bytes, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() }
 }
 
 /// Returns a version of the first epoch that changes nothing.
-pub(super) fn empty_version(number: u64, at: WallTime, previous_hash: Hash) -> Version {
+pub(crate) fn empty_version(number: u64, at: WallTime, previous_hash: Hash) -> Version {
     let (settings, files, replaced, ids, notes) = Default::default();
     Version { number, at, token: token(1), previous_hash, settings, files, replaced, ids, notes }
 }
@@ -567,6 +568,15 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         }
         site.replica.clean().await.unwrap();
     }
+    assert_eq!(
+        east.files().len(),
+        replaced.len() + 1,
+        "if every file is old, the storage's clock may be behind"
+    );
+    let live = east.copier.live_files(TRADES).await.unwrap().remove(0).path();
+    let live = std::fs::File::open(east.folder.path().join(TRADES).join(live)).unwrap();
+    live.set_modified(std::time::UNIX_EPOCH + Duration::from_millis(east.clock.wall().0)).unwrap();
+    east.replica.clean().await.unwrap();
     assert_eq!((east.files().len(), west.files().len()), (replaced.len(), replaced.len()));
     east.clock.advance(RETENTION);
     east.ingest_trades(300..301).await;

@@ -16,7 +16,9 @@ use bytes::Bytes;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::loss::format_row_count;
 use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_platform::clock::Clock;
@@ -111,7 +113,13 @@ impl TableValidator {
                 (Some(version), _) => Some(format!(
                     "version {version} of table {table} does not follow the one before"
                 )),
-                (None, 1..) => Some(format!("table {table} is newer than this worker's state")),
+                (None, 1..) => Some(match self.replica.newer_history().filter(|it| it.is_fork) {
+                    Some(newer) => format!(
+                        "table {table} is newer than this worker's state; {} wait in a fork",
+                        format_row_count(Tier::Cold, newer.trades)
+                    ),
+                    None => format!("table {table} is newer than this worker's state"),
+                }),
                 (None, 0) => None,
             }
         });
@@ -222,6 +230,7 @@ impl Validator for TableValidator {
             }
             return;
         }
+        self.replica.newer_history().into_iter().for_each(|it| report.set_newer_history(it));
         let versions = &self.replica.copier.versions;
         report.rows = match versions.observer().added() {
             Some(added) => added,

@@ -35,7 +35,7 @@ use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
 use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::samples::SampleCursors;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
-use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TABLES, TRADES, TRADES_CSV, to_table_scale};
+use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TRADES, TRADES_CSV, to_table_scale};
 use crate::tiers::coverage::{StoredIds, to_id_span};
 use crate::tiers::prover::Prover;
 use crate::tiers::sources::ScopeSources;
@@ -82,11 +82,6 @@ pub enum WriterError {
     Folder(#[from] io::Error),
     #[error(transparent)]
     Missing(#[from] CopyError),
-    #[error(
-        "table {table} shows {published} versions and this worker's state knows {known}: restore its newer state, or \
-         discard those versions with: cryptorun cold rollback"
-    )]
-    TableAheadOfStore { table: &'static str, published: u64, known: u64 },
     #[error("the worker is stopping")]
     Stopped,
 }
@@ -251,21 +246,6 @@ impl TableWriter {
     #[must_use]
     pub fn with_proofs(self, prover: Prover) -> Self {
         Self { prover: Some(prover), ..self }
-    }
-
-    /// Fails if a table has published versions that this worker's store does not know.
-    async fn ensure_not_behind_tables(&self) -> Result<(), WriterError> {
-        for table in TABLES {
-            let known = self.copier.query_table(table, VersionStore::version_count).await?;
-            let published = self
-                .copier
-                .run_on_folder(move |folder| folder.published_count(table, known))
-                .await?;
-            if published > known {
-                return Err(WriterError::TableAheadOfStore { table, published, known });
-            }
-        }
-        Ok(())
     }
 
     fn versions(&self) -> &SharedVersionStore {
@@ -459,7 +439,6 @@ impl TierWriter for TableWriter {
     type ForkData = Vec<ForkedVersion>;
 
     async fn begin(&mut self) -> Result<(), TierError> {
-        self.ensure_not_behind_tables().await?;
         let read = |store: &mut VersionStore| {
             Ok((store.ids(TRADES)?, store.ownership()?.ids_owned_by(None)))
         };

@@ -87,6 +87,21 @@ fn drain_covers_one_move_out_and_one_back() {
 }
 
 #[test]
+fn drill_covers_any_number_of_moves_between_its_two_regions() {
+    use crate::machine::tests::drills::{fail_target_while_it_holds, plan};
+    let mut world = World::signed(&["root", "ben"]);
+    world.agree(RuleDiff::Drill(plan(&world)), &["root", "ben"]);
+    fail_target_while_it_holds(&mut world);
+    world.advance(Millis::mins(3));
+    world.workers.get_mut(WEST).unwrap().restart();
+    world.advance(Millis::mins(10));
+    assert_eq!((world.machine.promotions().len(), world.holder()), (6, Some(EAST.into())));
+    let last = world.machine.move_proof(&warm()).cloned().unwrap();
+    let forged = |to: &str| forge(&world, to, Some(&MoveProof { to: to.into(), ..last.clone() }));
+    assert_eq!((forged(WEST), forged(EU)), (Ok(()), Err(MoveError::OtherMove)));
+}
+
+#[test]
 fn older_roster_entry_does_not_revive_a_removed_user() {
     let mut world = World::signed(&["root", "ben", "eve"]);
     let request = world.request_switchover(WEST);

@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Every request ends within one of the timeouts below, or when the worker stops.
 //! 2. An existing object is overwritten only if the caller requests it.
-//! 3. No other request is sent until the store has been shown to honor conditional writes.
+//! 3. A writer sends no other request until the store has been shown to honor conditional writes.
 //!
 //! Requests run on a dedicated thread, so that signing and encryption cannot delay lease renewals.
 
@@ -54,7 +54,8 @@ pub struct Bucket {
     address: String,
     /// Key prefix of the scope's objects.
     key_prefix: String,
-    owner: String,
+    /// `None` if the folder is open only for reading.
+    owner: Option<String>,
     owner_region: String,
     is_claimed: AtomicBool,
     /// The runtime that runs the S3 requests. It is `None` only while the bucket is being dropped.
@@ -72,14 +73,18 @@ impl Drop for Bucket {
 }
 
 impl Bucket {
-    pub fn open(settings: &BucketSettings, folder: &Path, owner: Owner) -> io::Result<Self> {
+    pub fn open(
+        settings: &BucketSettings,
+        folder: &Path,
+        owner: Option<Owner>,
+    ) -> io::Result<Self> {
         let address = settings.address(folder);
         let mut runtime = Builder::new_multi_thread();
         let bucket = Self {
             store: build_client(settings)?,
             key_prefix: address.splitn(4, '/').nth(3).unwrap_or_default().to_owned(),
             address,
-            owner: format!("{:032x}\n", u128::from_be_bytes(owner.0)),
+            owner: owner.map(|it| format!("{:032x}\n", u128::from_be_bytes(it.0))),
             owner_region: format!("{}\n", settings.worker_region),
             is_claimed: AtomicBool::new(false),
             runtime: Some(runtime.worker_threads(1).thread_name("s3").enable_all().build()?),
@@ -97,21 +102,17 @@ impl Bucket {
 
     /// Verifies that the store honors conditional writes, and claims the folder for this worker. Caches success.
     fn ensure_claimed(&self, time_limit: Duration) -> io::Result<()> {
-        if self.is_claimed.load(Ordering::Relaxed) {
+        let Some(owner) = self.owner.as_ref().filter(|_| !self.is_claimed.load(Ordering::Relaxed))
+        else {
             return Ok(());
-        }
+        };
         // Try twice to create the object that names the owner: a store that honors conditional writes rejects the
         // second attempt. The bytes are the same, so an overwrite is harmless.
         for _ in 0..2 {
-            if self.put(
-                self.owner.clone().into(),
-                OWNER_OBJECT_NAME,
-                PutMode::Create,
-                time_limit,
-            )? {
+            if self.put(owner.clone().into(), OWNER_OBJECT_NAME, PutMode::Create, time_limit)? {
                 continue;
             }
-            self.verify_claim(OWNER_OBJECT_NAME, &self.owner, time_limit)?;
+            self.verify_claim(OWNER_OBJECT_NAME, owner, time_limit)?;
             let region = self.owner_region.clone().into();
             if !self.put(region, OWNER_REGION_OBJECT_NAME, PutMode::Create, time_limit)? {
                 self.verify_claim(OWNER_REGION_OBJECT_NAME, &self.owner_region, time_limit)?;
@@ -122,6 +123,13 @@ impl Bucket {
         let text = "the object store ignores `If-None-Match: *`, so two writers could overwrite each other's \
          history; use a store that supports it";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
+    }
+
+    fn ensure_writable(&self) -> io::Result<()> {
+        if self.owner.is_none() {
+            return Err(io::Error::other(format!("{} is open only for reading", self.address)));
+        }
+        self.ensure_claimed(REQUEST_TIMEOUT)
     }
 
     fn verify_claim(&self, name: &str, expected: &str, time_limit: Duration) -> io::Result<()> {
@@ -210,7 +218,7 @@ impl Bucket {
     }
 
     fn upload(&self, staged: &Path, name: &str, mode: PutMode) -> io::Result<bool> {
-        self.ensure_claimed(REQUEST_TIMEOUT)?;
+        self.ensure_writable()?;
         let is_done = if staged.metadata()?.len() <= PART_BYTES as u64 {
             self.put(fs::read(staged)?, name, mode, REQUEST_TIMEOUT)?
         } else if mode == PutMode::Create && self.len(name)?.is_some() {
@@ -306,6 +314,7 @@ impl Storage for Bucket {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        self.ensure_writable()?;
         let (store, key) = self.client_and_key(name)?;
         let deleted = self.run_request(REQUEST_TIMEOUT, async move { store.delete(&key).await });
         none_if_not_found(deleted).map(drop)

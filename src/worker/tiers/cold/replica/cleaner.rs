@@ -7,6 +7,8 @@
 //! 2. Nothing is deleted while a file is missing locally, or while an absent region may still need it.
 //! 3. The earlier of version time and host time is used, so a wrong clock cannot cause early deletion.
 //! 4. An implausibly large set of unreferenced files is kept, because the file list is more likely to be wrong.
+//! 5. A region whose tables were ever newer than its store keeps all unreferenced files, because the log entries that
+//!    named them may have expired.
 
 use super::{ReplicaError, TableReplica};
 use crate::replication::protocol::{self, POSITION, PositionRequest};
@@ -15,8 +17,9 @@ use crate::storage::fenced_log::store::{Store as _, StoreError};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::last_replicated_seq;
 use cryptorun_archive::delta::version::DataFile;
+use cryptorun_core::model::report::Fork;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -46,6 +49,9 @@ impl TableReplica {
         seq: u64,
         forked: &BTreeSet<String>,
     ) -> Result<(), ReplicaError> {
+        if self.is_frozen(table) {
+            return Ok(());
+        }
         let now = self.clock.wall();
         let needed = self.copier.query_table(table, move |store, table| {
             let Some(last) = store.last_up_to_seq(table, seq)? else { return Ok(None) };
@@ -60,8 +66,11 @@ impl TableReplica {
 
         let before = WallTime(now.0.saturating_sub(millis(MIN_FILE_AGE))).max(retention.since);
         let count = needed.len();
-        let old =
-            move |folder: &Folder, table: &str| folder.unreferenced_files(table, &needed, before);
+        // Half the age, so that only a wrong clock makes a difference.
+        let age_min = Millis(now.since(before).0 / 2);
+        let old = move |folder: &Folder, table: &str| {
+            folder.unreferenced_files(table, &needed, before, age_min)
+        };
         let old = self.copier.run_on_table_files(table, old).await?;
         let sorted = self.copier.query_table(table, move |store, table| {
             let (mut replaced, mut strays) = (Vec::new(), Vec::new());
@@ -75,7 +84,7 @@ impl TableReplica {
         if strays.len() > UNREFERENCED_FILES_MAX.max(count / 2) {
             let strays = strays.len();
             tracing::warn!(%scope, table, strays, "too many unreferenced files; not deleting them");
-        } else {
+        } else if !self.sink.view().forks.iter().any(Fork::is_isolated) {
             unneeded.extend(strays);
         }
         if retention.first_version > 0 {

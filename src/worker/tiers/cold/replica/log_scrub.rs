@@ -1,7 +1,7 @@
 //! Verifies and repairs each table's `_delta_log` against the store: entries, checkpoints and `_last_checkpoint`.
 //!
-//! Repairs use the store, which verifies each version that it returns. A log that continues beyond the store's last
-//! version is newer than this worker's state, and is left unchanged.
+//! Repairs use the store, which verifies each version that it returns. A log with versions that the store lacks is
+//! left unchanged (`survivors.rs`).
 
 use super::{ReplicaError, TableReplica};
 use crate::storage::findings::StoredPart;
@@ -79,9 +79,13 @@ impl TableReplica {
     ) -> Result<(), ReplicaError> {
         let (listing, shown) = {
             let _one = self.publish_lock.lock().await;
+            if self.is_frozen(table) {
+                return Ok(());
+            }
             let of = table.to_owned();
             let listing = self.copier.run_on_folder(move |folder| folder.list_log(&of)).await?;
             let Some(shown) = self.remove_unexpected_log_files(table, &listing).await? else {
+                lock(&self.survivors).remove(table); // The next publication searches the log again.
                 return Ok(());
             };
             (listing, shown)
@@ -261,7 +265,7 @@ impl TableReplica {
 
 /// Returns whether log entry `number` records the hash of the entry before it. That earlier entry is taken from the
 /// folder or from the store (`known`).
-fn continues_log(
+pub(super) fn continues_log(
     folder: &Folder,
     table: &str,
     number: u64,

@@ -16,7 +16,6 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 /// A checkpoint that this process has written or verified.
 #[derive(Clone)]
@@ -39,22 +38,32 @@ impl TableReplica {
         // versions from the store while they are still published.
         let mut tables: BTreeSet<String> = lock(&self.inventories).keys().cloned().collect();
         tables.extend(self.copier.versions.run_query(|store| store.tables()).await?);
-        if !*has_read_folder {
-            tables.extend(self.versions_ahead().await?.into_keys().map(str::to_owned));
+        for table in TABLES {
+            self.search_once(table).await?;
+            tables.extend(self.is_frozen(table).then(|| table.to_owned()));
         }
         for table in tables {
+            self.search_once(&table).await?;
+            let has_thawed = self.advance_survivors(&table).await?;
+            let survivors = self.survivors_of(&table).map(|it| it.numbers);
             let ends = self.copier.query_table(&table, move |store, table| {
                 Ok((store.version_count(table)?, store.last_up_to_seq(table, upto)?))
             });
             let (count, settled) = ends.await?;
             let mut known = lock(&self.inventories).get(&table).map(|seen| seen.versions);
+            known = known.filter(|_| !has_thawed);
             let count_published =
                 move |folder: &Folder, table: &str| folder.published_count(table, count);
-            let mut published = match known {
-                Some(published) => published,
-                None => self.copier.run_on_table_files(&table, count_published).await?,
+            let mut published = match (known, &survivors) {
+                // A frozen table's new versions are published only to the API's readers.
+                (_, Some(numbers)) => known.unwrap_or(numbers.start).min(count),
+                (Some(published), None) => published,
+                (None, None) => self.copier.run_on_table_files(&table, count_published).await?,
             };
-            while published > 0 && self.was_rolled_back(&table, published - 1).await? {
+            while survivors.is_none()
+                && published > 0
+                && self.was_rolled_back(&table, published - 1).await?
+            {
                 let (of, number) = (table.clone(), published - 1);
                 self.copier.run_on_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
@@ -62,7 +71,8 @@ impl TableReplica {
                 lock(&self.checkpoints).retain(|(of, _), _| *of != table);
                 lock(&self.inventories).entry(table.clone()).or_default().verified_chain = None;
             }
-            self.set_versions_ahead(&table, published.saturating_sub(count));
+            let ahead = survivors.unwrap_or(count..published);
+            self.set_versions_ahead(&table, ahead.end.saturating_sub(ahead.start));
             let done =
                 match settled.map(|last| last.version.number).filter(|last| *last >= published) {
                     Some(last) => self.publish_new(&table, &mut published, last, upto).await,
@@ -145,33 +155,11 @@ impl TableReplica {
         }
     }
 
-    /// Returns, by table, the published versions beyond the last version in this worker's store.
-    pub async fn versions_ahead(&self) -> Result<BTreeMap<&'static str, Range<u64>>, ReplicaError> {
-        let mut ahead = BTreeMap::new();
-        for table in TABLES {
-            let known = self.copier.query_table(table, VersionStore::version_count).await?;
-            let published = self
-                .copier
-                .run_on_folder(move |folder| folder.published_count(table, known))
-                .await?;
-            ahead.extend((published > known).then_some((table, known..published)));
+    async fn write_entry(&self, entry: VersionEntry) -> Result<(), ReplicaError> {
+        if !self.is_frozen(&entry.table) {
+            self.copier.run_on_folder(move |folder| folder.publish(&entry)).await?;
         }
-        Ok(ahead)
-    }
-
-    /// Unpublishes the versions returned by [`Self::versions_ahead`]. Their entries are moved to `.stage`.
-    pub async fn roll_back(&self) -> Result<(), ReplicaError> {
-        let one = self.publish_lock.lock().await;
-        for (table, versions) in self.versions_ahead().await? {
-            let hide = move |folder: &Folder| {
-                versions.rev().try_for_each(|number| folder.unpublish(table, number))
-            };
-            self.copier.run_on_folder(hide).await?;
-            lock(&self.inventories).remove(table);
-            lock(&self.checkpoints).retain(|(of, _), _| of != table);
-        }
-        drop(one);
-        self.publish().await.map(drop)
+        Ok(())
     }
 
     async fn publish_new(
@@ -190,10 +178,11 @@ impl TableReplica {
         {
             let files = self.files_of(&entry).await?.into_iter();
             let files = files.map(|(file, _)| MissingFile::new(table, file)).collect();
-            self.copier.fetch_missing(files, None).await?;
-            self.ensure_checkpoint(table, number, true).await?;
+            self.fetch_for_publication(files).await?.map_or(Ok(()), Err)?;
             lock(&self.entries_skipped_below).insert(table.to_owned(), number);
-            self.copier.run_on_folder(move |folder| folder.publish(&entry)).await?;
+            // The Delta protocol allows a checkpoint only for a version whose entry exists.
+            self.write_entry(entry).await?;
+            self.ensure_checkpoint(table, number, true).await?;
             (*published, has_gaps) = (number + 1, true);
         }
         loop {
@@ -225,16 +214,62 @@ impl TableReplica {
         entries: Vec<VersionEntry>,
         files: Vec<MissingFile>,
     ) -> Result<(), ReplicaError> {
-        let missing = self.copier.fetch_missing(files, None).await.err();
+        let missing = self.fetch_for_publication(files).await?;
         let lacking = || missing.iter().flat_map(|CopyError(missing)| missing);
         let lacks =
             |entry: &VersionEntry| lacking().any(|it| entry.version.files.contains(&it.file));
         for entry in entries.into_iter().take_while(|entry| !lacks(entry)) {
             let number = entry.version.number;
-            self.copier.run_on_folder(move |folder| folder.publish(&entry)).await?;
+            self.write_entry(entry).await?;
             *published = number + 1;
         }
         missing.map_or(Ok(()), |missing| Err(missing.into()))
+    }
+
+    /// Fetches or rebuilds files of one table, and returns those whose absence blocks their versions. A replaced file
+    /// does not if the latest version is whole, because publication then goes on to that version.
+    async fn fetch_for_publication(
+        &self,
+        files: Vec<MissingFile>,
+    ) -> Result<Option<CopyError>, ReplicaError> {
+        let Err(CopyError(mut missing)) = self.copier.fetch_missing(files, None).await else {
+            return Ok(None);
+        };
+        let table = missing.first().map(|it| it.table.clone()).unwrap_or_default();
+        let left =
+            self.compact_again(&table, missing.iter().map(|it| it.file.clone()).collect()).await;
+        missing.retain(|it| left.contains(&it.file));
+        let live = self.copier.live_files(&table).await?;
+        let find = move |folder: &Folder, table: &str| folder.find_missing_files(table, live);
+        let is_whole =
+            self.copier.run_on_table_files(&table, find).await.is_ok_and(|it| it.is_empty());
+        Ok((!missing.is_empty() && !is_whole).then_some(CopyError(missing)))
+    }
+
+    /// Repairs the files of versions that no other region has yet, as after a restore. Returns those that are still
+    /// missing, which keep the other regions from copying these versions.
+    pub(super) async fn repair_unreplicated_files(&self) -> Result<Vec<MissingFile>, ReplicaError> {
+        let (upto, mut missing) = (last_replicated_seq(&self.sink, &self.session), Vec::new());
+        for table in self.copier.versions.run_query(|store| store.tables()).await? {
+            let unreplicated = self.copier.query_table(&table, move |store, table| {
+                let replicated_at = store.last_up_to_seq(table, upto)?.map(|it| it.version.at);
+                let live = store.live_files(table)?.into_iter();
+                Ok(live
+                    .filter(|it| Some(it.since) > replicated_at)
+                    .map(|it| it.file)
+                    .collect::<Vec<_>>())
+            });
+            let files = unreplicated.await?;
+            let find = move |folder: &Folder, table: &str| folder.find_missing_files(table, files);
+            let absent = self.copier.run_on_table_files(&table, find).await?;
+            missing.extend(
+                self.repair(&table, absent)
+                    .await
+                    .into_iter()
+                    .map(|it| MissingFile::new(&table, it)),
+            );
+        }
+        Ok(missing)
     }
 
     /// Recomputes a table's inventory totals for `published` published versions.
@@ -272,6 +307,9 @@ impl TableReplica {
         number: u64,
         is_last: bool,
     ) -> Result<(), ReplicaError> {
+        if self.is_frozen(table) {
+            return Ok(());
+        }
         let (key, of) = ((table.to_owned(), number), table.to_owned());
         let read = move |folder: &Folder| {
             Ok((

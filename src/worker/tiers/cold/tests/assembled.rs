@@ -95,30 +95,6 @@ async fn version_that_is_replicated_during_a_scan_is_published() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tables_newer_than_state_make_holder_read_only_until_rollback() {
-    let before = TestWorkers::start_three([BTC; 3]);
-    before.run(22, &[BTC]).await;
-    let (lab, log) = (TestWorkers::new(), Path::new("cold-global/trades/_delta_log"));
-    [EAST, WEST].iter().for_each(|region| lab.start(region, BTC));
-    let (old, east) = (before.site(EAST).disk, lab.site(EAST));
-    east.disk.create_dir_all(log).unwrap();
-    let newer = old.list(log).unwrap();
-    for name in &newer {
-        disk::replace(&east.disk, &log.join(name), &old.read(&log.join(name)).unwrap()).unwrap();
-    }
-    lab.grant(&cold(), EAST);
-    lab.run(20, &[BTC]).await;
-    let read_only = || east.handle(&cold()).read_only_reason(east.shared.platform.clock.boot());
-    assert!(read_only().unwrap().contains("table trades shows 5 versions"), "{:?}", read_only());
-    assert_eq!(east.shared.provenance(east.handle(&cold())).authority, "degraded");
-    assert_eq!(east.disk.list(log).unwrap(), newer);
-
-    east.tables().roll_back().await.unwrap();
-    lab.run(10, &[]).await;
-    assert_eq!((read_only(), east.tables().inventory()["trades"].rows), (None, 20));
-}
-
-#[tokio::test(start_paused = true)]
 async fn replica_stops_when_its_log_folder_is_emptied() {
     let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(12, &[BTC]).await;

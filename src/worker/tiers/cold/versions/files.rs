@@ -238,6 +238,13 @@ impl SqliteStore<VersionTable> {
         }
     }
 
+    /// Returns whether a later version has removed a file.
+    pub fn is_replaced(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
+        Ok(self
+            .removal_of(table, file)?
+            .is_some_and(|(until, _)| until.0 < NOT_REPLACED.cast_unsigned()))
+    }
+
     /// Returns whether any of `files` was marked as lost.
     pub fn is_any_lost(&self, table: &str, files: &[DataFile]) -> Result<bool, StoreError> {
         let is_lost = |file| Ok(self.removal_of(table, file)?.is_some_and(|(_, is_lost)| is_lost));

@@ -1,0 +1,161 @@
+//! Takes a backup, judges whether it is complete, and deletes the backups that it replaces.
+
+use super::capture::{Captured, capture_folder};
+use super::catalog::{Catalog, CatalogEntry};
+use super::chunk_writer::{ChunkTotals, ChunkWriter};
+use super::extent::Continuity;
+use super::manifest::{FORMAT, Manifest};
+use super::record::{self, BackupRecord};
+use super::repository::{CHUNKS, chunk_hash, manifest_name};
+use super::{Backups, CLUSTER_STATE, Progress, WORK_FOLDER, with_path};
+use crate::tiers::cold::storage::none_if_not_found;
+use cryptorun_core::types::time::WallTime;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::{fs, io};
+
+#[derive(Default)]
+pub struct BackupRequest {
+    pub at: WallTime,
+    /// The reasons, known so far, why the backup is not complete.
+    pub problems: Vec<String>,
+    /// Whether the worker's tables are in a bucket, so that the disk is not expected to have their files.
+    pub has_bucket: bool,
+}
+
+pub struct Created {
+    pub manifest: Manifest,
+    pub totals: ChunkTotals,
+    catalog: Catalog,
+}
+
+impl Created {
+    /// Returns the earlier backups that are never deleted, because this one does not continue them.
+    pub fn kept_apart(&self) -> Vec<&str> {
+        let names = self.catalog.names().into_iter();
+        names.filter(|name| !self.manifest.supersedes.contains(*name)).collect()
+    }
+}
+
+impl Backups {
+    /// Returns the path at which to save the cluster's state so that the next backup includes it.
+    ///
+    /// # Errors
+    /// Fails if a stale file at that path cannot be removed.
+    pub fn cluster_state_file(&self) -> io::Result<PathBuf> {
+        let path = self.data_folder.join(WORK_FOLDER).join(CLUSTER_STATE);
+        for stale in [path.clone(), path.with_extension("backup.part")] {
+            none_if_not_found(fs::remove_file(&stale)).map_err(with_path(&stale))?;
+        }
+        Ok(path)
+    }
+
+    /// Writes a backup.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable, or the destination cannot be written.
+    pub fn create(
+        &self,
+        BackupRequest { at: mut now, mut problems, has_bucket }: BackupRequest,
+        progress: Progress<'_>,
+    ) -> io::Result<Created> {
+        let catalog = self.catalog()?;
+        let is_taken =
+            |at| catalog.names().contains(Manifest { at, ..Manifest::default() }.name().as_str());
+        while is_taken(now) {
+            now.0 += 1000;
+        }
+        let previous = match catalog.newest() {
+            Some((name, entry)) => Some((entry, self.manifest(name)?)),
+            None => None,
+        };
+        let previous = previous.as_ref().map(|(entry, manifest)| (*entry, manifest));
+        let suspects = BackupRecord::read(&self.data_folder).damaged_chunks;
+        let mut chunks = ChunkWriter::begin(&self.repository, previous, &suspects, now, progress)?;
+        let captured = capture_folder(
+            (&self.data_folder, has_bucket),
+            &catalog,
+            previous.map(|it| it.1),
+            &mut chunks,
+            now,
+            progress,
+        )?;
+        let supersedes = self.superseded(&catalog, &captured);
+        let Captured { files, scopes, problems: found, .. } = captured;
+        problems.extend(found);
+        let mut others = catalog
+            .backups
+            .iter()
+            .rev()
+            .filter(|(name, it)| it.is_complete() && !supersedes.contains(*name));
+        problems.extend(others.find_map(|(name, it)| {
+            Some(format!(
+                "this worker is behind backup {name}, which has {}",
+                it.later_rows_than(&scopes)?
+            ))
+        }));
+        let manifest = Manifest {
+            format: FORMAT,
+            at: now,
+            host: host_name(),
+            problems: Some(problems),
+            scopes,
+            supersedes,
+            read_back: chunks.read_back,
+            files,
+        };
+        self.repository.commit(&manifest)?;
+        self.ensure_chunks_exist(&manifest)?;
+        Ok(Created { manifest, totals: chunks.totals, catalog })
+    }
+
+    /// If the new backup is complete, records it as the last one, and deletes all but `keep` of those that it replaces.
+    pub fn finish(&self, created: &Created, keep: usize) -> io::Result<()> {
+        if !created.manifest.problems().is_empty() {
+            return Ok(());
+        }
+        BackupRecord::of(&created.manifest).save_as_last(&self.data_folder)?;
+        created.catalog.prune(&self.repository, &created.manifest, keep)
+    }
+
+    /// Returns the earlier backups whose scopes the captured data continues, directly or through another backup.
+    fn superseded(&self, catalog: &Catalog, captured: &Captured) -> BTreeSet<String> {
+        let last = record::last_backup(&self.data_folder);
+        // Backups of release 0.4.0 have no positions, so the data folder must name one of them as its last backup.
+        let is_own = |it: &CatalogEntry| !it.manifest.has_extents() && Some(it.manifest.at) == last;
+        let own_until = catalog.backups.values().find(|it| is_own(it)).map(|it| it.manifest.at);
+        let newest = catalog.newest().map(|it| it.0);
+        let mut superseded = BTreeSet::new();
+        for (name, CatalogEntry { manifest, .. }) in &catalog.backups {
+            let is_continued = match captured.continuity.get(name) {
+                _ if !manifest.has_extents() => Some(manifest.at) <= own_until,
+                Some(Continuity::Proven) => true,
+                Some(Continuity::Likely) => newest == Some(name),
+                Some(Continuity::Broken) | None => false,
+            };
+            if is_continued {
+                superseded.extend(manifest.supersedes.iter().chain([name]).cloned());
+            }
+        }
+        superseded.retain(|name| catalog.backups.contains_key(name));
+        superseded
+    }
+
+    /// Withdraws a new backup if another host has pruned one of its chunks meanwhile.
+    fn ensure_chunks_exist(&self, manifest: &Manifest) -> io::Result<()> {
+        let listed = self.repository.list(CHUNKS)?;
+        let present: BTreeSet<_> = listed.iter().filter_map(|it| chunk_hash(&it.name)).collect();
+        if manifest.chunks().all(|hash| present.contains(hash)) {
+            return Ok(());
+        }
+        self.repository.remove(&manifest_name(&manifest.name()))?;
+        Err(io::Error::other(format!(
+            "chunks in {} were deleted during the backup; try again",
+            self.address()
+        )))
+    }
+}
+
+fn host_name() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
+}

@@ -1,0 +1,94 @@
+//! The description of one backup. Fields with a default are absent in backups of release 0.4.0.
+
+use super::extent::Extents;
+use super::{CLUSTER_STATE, EVENT_LOG};
+use cryptorun_archive::delta::version::DataFile;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+pub(super) const FORMAT: u32 = 1;
+/// The chunks are divided into this many parts by their hash, and each daily backup reads one part back.
+pub(super) const PARTS: usize = 7;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Manifest {
+    pub(super) format: u32,
+    /// The backup's start time. The backup contains every trade that the worker had stored by then.
+    pub at: WallTime,
+    #[serde(default)]
+    pub host: Option<String>,
+    /// Why the backup is not complete; empty if it is.
+    #[serde(default)]
+    pub(super) problems: Option<Vec<String>>,
+    /// The position and time range of each warm and cold scope.
+    #[serde(default)]
+    pub scopes: Extents,
+    /// The earlier backups whose scopes this one continues, so that they may be deleted.
+    #[serde(default)]
+    pub(super) supersedes: BTreeSet<String>,
+    /// When each part of the chunks was last read back.
+    #[serde(default)]
+    pub(super) read_back: [WallTime; PARTS],
+    pub files: Vec<StoredFile>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoredFile {
+    /// Path relative to the data folder.
+    pub path: String,
+    /// File length. If the chunks are shorter, the rest is zeros.
+    pub bytes: u64,
+    pub chunks: Vec<Hash>,
+}
+
+impl Manifest {
+    /// Returns the backup's name, such as `20260110T030000Z`.
+    pub fn name(&self) -> String {
+        WallTime(self.at.0 - self.at.0 % 1000).to_string().replace(['-', ':'], "")
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+
+    pub fn has_cluster_state(&self) -> bool {
+        self.files.iter().any(|file| file.path == CLUSTER_STATE)
+    }
+
+    /// Returns why the backup is not complete. A backup of release 0.4.0 does not say so, and counts as complete if it
+    /// has the cluster's state.
+    pub fn problems(&self) -> Vec<String> {
+        let guessed = (!self.has_cluster_state()).then(|| "it may have failed".to_owned());
+        self.problems.clone().unwrap_or(guessed.into_iter().collect())
+    }
+
+    /// Returns the time since which every chunk has been read back.
+    pub fn verified_at(&self) -> Option<WallTime> {
+        self.read_back.into_iter().min().filter(|it| it.0 > 0)
+    }
+
+    pub(super) fn has_extents(&self) -> bool {
+        self.problems.is_some()
+    }
+
+    pub(super) fn chunks(&self) -> impl Iterator<Item = &Hash> {
+        self.files.iter().flat_map(|it| &it.chunks)
+    }
+}
+
+/// Returns the table file that a path in the data folder names, if any.
+pub(super) fn table_file(path: &str) -> Option<DataFile> {
+    DataFile::from_path(&path[path.find("/date=")? + 1..])
+}
+
+/// Returns whether a file's chunks are stored twice. That is so for the small files on which all the others depend.
+pub(super) fn has_spare(path: &str) -> bool {
+    let is_bulk = [EVENT_LOG, "warm-", "hot-"].iter().any(|it| path.starts_with(it));
+    table_file(path).is_none() && (!is_bulk || !path.contains(".sqlite") && !path.ends_with(".seg"))
+}
+
+pub(super) fn part_of(chunk: &Hash) -> usize {
+    usize::from(chunk.0[0]) % PARTS
+}
