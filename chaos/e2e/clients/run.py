@@ -3,7 +3,8 @@
 `fencing` needs Debian's postgresql, `lease-bench` its etcd-server and etcd-client, and `dashboard` its prometheus. The
 parts about data and the console need the packages that `.ci/full` installs. `oracle` needs deltalake and pyarrow, and
 for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager. `scan-oracle` and
-`research` always need libfaketime.
+`research` always need libfaketime. `backups`, `backup-bench` and `recovery` need MinIO, boto3, blake3 and a program with
+the feature `s3`.
 """
 
 import argparse
@@ -24,6 +25,8 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "history": ("history", "run", []),
     "research": ("research", "run", []),
     "trino": ("trino", "run", []),
+    "recovery": ("backups", "run_runbooks", []),
+    "backup-bench": ("backups", "bench", []),
     "factor-bench": ("read_bench", "factors", []),
     "bulk-bench": ("bulk_bench", "run", [30_000_000]),
     "sparse-bench": ("read_bench", "sparse", [200]),
@@ -50,11 +53,11 @@ def run_oracle(options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=[*PARTS, "oracle", "scan-oracle", "signals"])
+    parser.add_argument("part", choices=[*PARTS, "oracle", "scan-oracle", "signals", "backups"])
     parser.add_argument("--program", type=Path, default=Path("target/release/cryptorun"))
     parser.add_argument("--size", type=int, help="the number of faults, hand-overs, rows or symbols")
     oracle = parser.add_argument_group("oracle")
-    oracle.add_argument("--seed", type=seeds, default="1", help="a seed, or a range such as 1-20; also for signals")
+    oracle.add_argument("--seed", type=seeds, default="1", help="a seed, or a range such as 1-20; also for other parts")
     oracle.add_argument("--short", action="store_true", help="inject faults for 85 s instead of 175 s")
     oracle.add_argument("--faults", metavar="NAME,...", help="inject these faults instead of drawn ones, or `none`")
     oracle.add_argument("--stop-early", action="store_true", help="end a seed at its first failure")
@@ -68,10 +71,9 @@ def main() -> None:
             from oracle import scan
 
             return scan.run(options.program, options.seed, options.parallel, options.plan)
-        if options.part == "signals":
-            import signals
-
-            return signals.run(options.program, options.seed)
+        if options.part in ("signals", "backups"):
+            importlib.import_module(options.part).run(options.program, options.seed)
+            return None
         module, function, sizes = PARTS[options.part]
         getattr(importlib.import_module(module), function)(options.program, *[options.size or it for it in sizes])
     except Failure as failure:

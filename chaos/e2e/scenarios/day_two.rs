@@ -49,6 +49,8 @@ pub async fn run(arguments: &Arguments) -> Result {
     run_case(&default, "day-two rotate-certificates", arguments, rotate_certificates::run).await?;
     run_case(&default, "day-two restore-backup", arguments, restore_backup::run).await?;
     run_case(&tables, "day-two lost-hosts", arguments, lost_hosts::run).await?;
+    run_case(&tables, "day-two lost-resident-copy", arguments, lost_hosts::restore_resident_copy)
+        .await?;
     run_case(&default, "day-two lost-quorum", arguments, lost_quorum::run).await?;
     run_case(&default, "day-two adopt-data", arguments, adopt::run).await?;
     run_case(&unsigned, "day-two unsigned adopt-data", arguments, adopt::run).await?;

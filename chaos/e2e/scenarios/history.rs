@@ -84,11 +84,11 @@ async fn wipe_writer(world: &World, writer: &str) -> Result {
 async fn delete_file_everywhere(world: &World) -> Result {
     let tables = tiers::trades_tables(&world.lab, world.ana()).await?;
     let folders: Vec<&Path> = tables.iter().map(|table| Path::new(&table.folder)).collect();
-    let first = folders.first().or_fail("there is no table")?;
+    let first = folders.iter().find(|it| it.is_absolute()).or_fail("there is no table")?;
     let (file, _) = tiers::table_files(first)?.pop().or_fail("there is no file")?;
     let name = file.strip_prefix(first)?.to_owned();
     for folder in &folders {
-        fs::remove_file(folder.join(&name))?;
+        world.delete_table_file(&folder.join(&name).to_string_lossy()).await?;
     }
     let output = world.ana().run_cli(&["cold", "backfill"]).await?;
     let name = name.display().to_string();

@@ -8,6 +8,7 @@ mod candle_check;
 mod day_two;
 mod diagnosis;
 mod drain;
+mod drills;
 mod faults;
 mod feeds;
 mod history;
@@ -70,6 +71,9 @@ pub struct Arguments {
     /// Whether `program` is an earlier release.
     #[arg(skip)]
     is_released: bool,
+    /// Give each lab a scheduled job, and keep eu-west-1's tables in the bucket `history` of this S3 server on loopback
+    #[arg(long, value_name = "URL")]
+    bucket: Option<String>,
     /// Run a soak without Prometheus, and so without checking alerts
     #[arg(long)]
     no_prometheus: bool,
@@ -125,6 +129,8 @@ enum Scenario {
     StoppedPrimary,
     /// Switch over repeatedly under load, and compare the candles with the venue's history
     BackAndForth,
+    /// Run a recurring drill twenty times under load, and then fail its target
+    Drills,
     /// Drain, restart and undrain a region by its runbook
     Drain,
     /// Drop frames, stall a feed and cut a link, and compare each region's trades with the venue's list
@@ -172,12 +178,13 @@ enum Scenario {
 }
 
 impl Scenario {
-    const INCLUDED_IN_ALL: [Self; 18] = [
+    const INCLUDED_IN_ALL: [Self; 19] = [
         Self::Operators,
         Self::Unauthenticated,
         Self::Signatures,
         Self::BackAndForth,
         Self::Drain,
+        Self::Drills,
         Self::Feeds,
         Self::Shares,
         Self::Prices,
@@ -218,6 +225,7 @@ impl Scenario {
             Self::Signatures => signatures::run(arguments).await,
             Self::BackAndForth => switchovers::run(arguments).await,
             Self::Drain => drain::run(arguments).await,
+            Self::Drills => drills::run(arguments).await,
             Self::Feeds => feeds::run(arguments).await,
             Self::Shares => shares::run(arguments).await,
             Self::Prices => prices::run(arguments).await,

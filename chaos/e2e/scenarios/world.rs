@@ -1,5 +1,6 @@
 //! A running lab (a local three-region cluster), with the reads and commands that scenarios share.
 
+mod bucket;
 mod disks;
 mod health;
 mod inject;
@@ -9,6 +10,7 @@ mod promotions;
 mod roster;
 mod time_shim;
 
+pub use bucket::BUCKET_REGION;
 pub use disks::Disk;
 pub use health::{Baseline, RECOVERY_TIMEOUT};
 pub use inject::WorkerExit;
@@ -46,6 +48,9 @@ pub const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
 const READ_TIMEOUT: Millis = Millis::secs(20);
 
 pub struct World {
+    /// The URL of the S3 server, if the lab has a bucket and a scheduled job.
+    pub bucket: Option<String>,
+    next_job_at: std::cell::Cell<tokio::time::Instant>,
     pub lab: Lab,
     pub users: DemoUsers,
     pub options: DemoOptions,

@@ -26,6 +26,10 @@ async fn adopt(world: &World) -> Result {
     world.switch_over("us-west-2").await?;
     let before = world.baseline().await?;
     let book = Runbook::new(world, NAME, RUNBOOK).with_path("FILE", "cluster.yaml");
-    book.follow(&["Procedure", "Verification"]).await?;
+    book.follow(&["Procedure"]).await?;
+    if world.bucket.is_some() {
+        world.run_job().await?;
+    }
+    book.follow(&["Verification"]).await?;
     check_token_increased(world, &before).await
 }

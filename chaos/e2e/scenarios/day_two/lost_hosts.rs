@@ -1,9 +1,11 @@
 //! Every host loses its disks, and the cluster and its data come back from one region's backup.
 
+use crate::candle_check::wait_for_next_minute;
 use crate::runbook::Runbook;
 use crate::verdict::check;
-use crate::world::{RECOVERY_TIMEOUT, World, fetch_page};
+use crate::world::{BUCKET_REGION, RECOVERY_TIMEOUT, World, fetch_page};
 use cryptorun_lab::probe::{Result, fail, wait_for};
+use rusqlite::{Connection, OpenFlags};
 use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use tokio::time::sleep;
 
 const NAME: &str = "lost-hosts";
 const RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-hosts.md");
+const LOST_COPY_RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
 /// The number of imported trades. No venue has them, so only the backup can restore them.
 const IMPORTED_TRADES: u64 = 500;
 /// Time between the backup and the loss. Trades from this period must be fetched from the venue again.
@@ -30,7 +33,12 @@ pub async fn run(world: &World) -> Result {
     book.follow(&["Back up a region"]).await?;
     let metrics = fetch_page(site.worker_health, "/metrics").await?;
     check("the backup's age is exported", metrics.contains("cryptorun_backup_age_seconds{"), "");
+    if world.bucket.is_some() {
+        // Only the bucket will have these trades.
+        world.run_cli(&["cold", "import", &file, "--source", "kraken:LATE/USD"], &[0]).await?;
+    }
     sleep(AFTER_BACKUP).await;
+    Runbook::new(world, NAME, RUNBOOK).follow(&["See the state of the backups"]).await?;
     let before = without_times(&export_trades(world).await?);
 
     let processes =
@@ -44,7 +52,11 @@ pub async fn run(world: &World) -> Result {
     book.follow(&["Procedure"]).await?;
     let book =
         book.with("SCOPE", "warm/eu").with("HOME_REGION", "eu-west-1").with("PROMOTION", "P-1");
-    book.follow(&["A scope without a restored copy", "Verification"]).await?;
+    book.follow(&["A scope without a restored copy"]).await?;
+    if world.bucket.is_some() {
+        book.follow(&["Tables that are newer than the backup"]).await?;
+    }
+    book.follow(&["Verification"]).await?;
     let compare = async || {
         let after = export_trades(world).await?;
         let refetched = without_times(&after);
@@ -57,6 +69,42 @@ pub async fn run(world: &World) -> Result {
     let text = format!("{} trades, {IMPORTED_TRADES} of them imported", before.len());
     let has_live_trades = before.len() as u64 > IMPORTED_TRADES;
     check("every trade from before the loss is restored", has_live_trades, text);
+    Ok(())
+}
+
+/// The only region of a resident scope loses its worker's disk, and restores it from its own backup.
+pub async fn restore_resident_copy(world: &World) -> Result {
+    let worker = world.site(BUCKET_REGION)?.worker_process_name();
+    let (config, vault) = (world.lab.config_file(&worker), world.lab.folder.join("vault"));
+    fs::create_dir(&vault)?;
+    // The test's users are in another region, so the API does not give them these candles.
+    let store = world.lab.folder.join(&worker).join("warm-eu/candles.sqlite");
+    let first_candle = async || -> Result<i64> {
+        let read = Connection::open_with_flags(&store, OpenFlags::SQLITE_OPEN_READ_ONLY)
+            .and_then(|it| it.query_row("SELECT min(open_us) FROM candle", [], |row| row.get(0)));
+        read.or_else(fail)
+    };
+    let first = wait_for("a resident candle", RECOVERY_TIMEOUT, &first_candle).await?;
+    let [config_path, vault_path] = [&config, &vault].map(|it| it.display().to_string());
+    world
+        .run_cli(&["backup", "create", "--config", &config_path, "--to", &vault_path], &[0])
+        .await?;
+    // Without its backup, the scope would begin with a later minute.
+    wait_for_next_minute().await;
+    world.lose_disk(&worker).await?;
+    world.start_process(&worker).await?;
+    let book =
+        Runbook::new(world, "lost-copy", LOST_COPY_RUNBOOK).with_path("WORKER_CONFIG", config);
+    book.with_path("FOLDER", vault).follow(&["Restore a resident scope"]).await?;
+    let next = format!("P-{}", world.promotions().await?.len() + 1);
+    let book = Runbook::new(world, NAME, RUNBOOK)
+        .with("SCOPE", "warm/eu")
+        .with("HOME_REGION", BUCKET_REGION);
+    book.with("PROMOTION", next)
+        .follow(&["A scope without a restored copy", "Verification"])
+        .await?;
+    let restored = first_candle().await?;
+    check("the first candle is back", restored == first, format!("{restored}, and {first} before"));
     Ok(())
 }
 

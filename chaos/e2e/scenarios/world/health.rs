@@ -78,7 +78,7 @@ impl World {
         let (voters_up, voters) = (status.at.voters_up, status.at.voters);
         ensure(voters_up == voters, format!("{voters_up} of {voters} voters"))?;
         let fresh = since(before.at).min(REPORT_AGE_MAX);
-        for scope in &status.scopes {
+        for scope in status.scopes.iter().filter(|it| !it.scope.is_application()) {
             let id = &scope.scope;
             for (region, sink) in &scope.regions {
                 let is_fresh = sink.reported.is_some_and(|age| age <= fresh);

@@ -4,7 +4,7 @@ use super::disks::Disks;
 use super::{TimeShim, World};
 use crate::Arguments;
 use crate::venue::Venue;
-use crate::verdict::{check_empty, has_case_failed, note, ok_or_fail};
+use crate::verdict::{check_empty, check_ok, has_case_failed, note, ok_or_fail};
 use cryptorun_lab::demo::layout::{FIRST_RELEASE_PAIR_COUNT, PORT_COUNT};
 use cryptorun_lab::demo::stages::bring_up;
 use cryptorun_lab::demo::{DemoOptions, Lab};
@@ -14,9 +14,10 @@ use cryptorun_lab::probe::{ProbeError, Result, ensure, fail};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::random::{Random, SeededRandom};
 use rustix::process::{Pid, test_kill_process};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::rc::Rc;
+use tokio::time::Instant;
 
 /// The settings in which a scenario's lab differs from the demo.
 #[derive(Default)]
@@ -57,7 +58,14 @@ pub async fn launch(
         None => reserve_free_block(PORT_COUNT).map(|(port, listener)| (port, Some(listener)))?,
     };
     let world = start(config, lab_options(config, name, arguments, base_port)?, arguments).await?;
+    let run_job = async |name| {
+        if world.bucket.is_some() {
+            check_ok(name, world.run_job().await.map(|()| "exit 0"));
+        }
+    };
+    run_job("the scheduled job runs").await;
     ok_or_fail("the case completes", body(&world).await);
+    run_job("the scheduled job runs again").await;
     stop(world, arguments.keep).await
 }
 
@@ -85,7 +93,8 @@ fn lab_options(
         hold: true,
         rtt: None,
         json: true,
-        cold_tables: config.cold_tables,
+        cold_tables: config.cold_tables || arguments.bucket.is_some(),
+        application: arguments.bucket.is_some(),
         feed_failover: config.feed_failover,
         all_venues: config.all_venues,
         signed_approvals: !config.unsigned_approvals && !arguments.is_released,
@@ -113,6 +122,7 @@ async fn start(
     let first_disk = random.below(3) as usize;
     let disks = config.namespaces.as_ref().map(|_| Disks::mount(&lab, first_disk)).transpose()?;
     config.setup.iter().try_for_each(|setup| setup(&lab))?;
+    arguments.bucket.iter().try_for_each(|url| super::bucket::move_tables_to_bucket(&lab, url))?;
     let users = match bring_up(&lab, &options).await {
         Ok(users) => users,
         Err(error) => {
@@ -125,6 +135,8 @@ async fn start(
         }
     };
     Ok(World {
+        bucket: arguments.bucket.clone(),
+        next_job_at: Cell::new(Instant::now()),
         venue: Venue::of(&lab)?,
         lab,
         users,
