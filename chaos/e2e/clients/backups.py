@@ -203,6 +203,7 @@ class Trial:
         self.restore_cluster()
         if self.prefix:
             wait_for("the fork", lambda: "wait in a fork" in world.attempt("data", "checks").stdout, 120)
+            wait_for("the fork's trades in the possible loss", lambda: self.possible_loss() >= TRADES_PER_IMPORT)
             self.until("reconcile", "apply", "--tier", "cold", "--yes", "--reason", "trial")
         else:
             lost = [it.split("/", 2)[2] for it in restored["damaged"] if it.startswith("cold-global/trades/")]
@@ -217,6 +218,10 @@ class Trial:
             flush=True,
         )
         self.until("cold", "verify")
+
+    def possible_loss(self) -> int:
+        """Returns the trades that a move to a replica without a bucket could lose."""
+        return int((self.world.scope("cold/global")["regions"][REGIONS[1]]["behind"] or {"rows": 0})["rows"])
 
     def restore_cluster(self) -> None:
         world, state = self.world, self.world.data / f"worker-{HOME}/cluster.backup"
