@@ -70,7 +70,11 @@ pub fn of_candles(
         }
         _ => extent.map_or(u64::MAX, |it| it.live_from_us),
     };
-    let linked_to_us = extent.map_or(0, |it| it.gaps_detectable_to_us);
+    let linked_to_us = extent.map_or(0, |it| match proof {
+        Some(_) => it.gaps_detectable_to_us,
+        // The records no longer have a removed source's proof, but its last candle keeps the result.
+        None => it.gaps_detectable_to_us.max(it.complete_to_us),
+    });
     let timeline = Timeline::new(proof, live_from_us, linked_to_us, is_overdue);
     let timeline =
         timeline.with_minutes_awaiting_rebuild(history.and_then(|it| it.stale_minutes.get(&name)));

@@ -32,6 +32,8 @@ pub struct Extent {
     pub live_from_us: u64,
     /// Before this time, any missing trade shows as a gap between the stored trade ids.
     pub gaps_detectable_to_us: u64,
+    /// The end of the last candle, if its holder proved it complete; otherwise 0.
+    pub complete_to_us: u64,
     /// The end of the last closed candle.
     pub closed_to_us: u64,
     pub ids: IdSet,
@@ -59,10 +61,13 @@ impl Extents {
             }
             let last = newest.last();
             let linked = last.filter(|_| quarantined.len() < QUARANTINED_MAX);
+            // A candle without a taker volume may predate proofs, and then its flag says nothing about its end.
+            let complete = linked.filter(|it| it.complete && it.taker_buy_volume.is_some());
             let extent = Extent {
                 first_us: first.open_us,
                 live_from_us: if first.complete { first.open_us } else { first.end_us() },
                 gaps_detectable_to_us: linked.map_or(0, |it| it.open_us),
+                complete_to_us: complete.map_or(0, Candle::end_us),
                 closed_to_us: closed.filter(|_| quarantined.is_empty()).map_or(0, Candle::end_us),
                 ids,
                 newest_trade: last
