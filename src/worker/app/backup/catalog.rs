@@ -2,9 +2,8 @@
 
 use super::extent::Extents;
 use super::manifest::{Manifest, table_file};
-use super::repository::{
-    CHUNKS, MANIFESTS, Repository, SPARES, backup_name, chunk_hash, manifest_name,
-};
+use super::repository::{MANIFESTS, Repository, backup_name, chunk_hash, manifest_name};
+use crate::tiers::cold::storage::ObjectInfo;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -160,10 +159,11 @@ impl Catalog {
     }
 
     /// Deletes the backups that the complete backup `current` supersedes, except those since the `keep`-th last complete
-    /// one. Then deletes the chunks that no backup needs. `self` is the catalog from before `current`.
+    /// one. Then deletes the chunks that no backup needs. `self` and `listed` are from before `current`.
     pub(super) fn prune(
         &self,
         repository: &Repository,
+        listed: &[ObjectInfo],
         current: &Manifest,
         keep: usize,
     ) -> io::Result<()> {
@@ -191,7 +191,7 @@ impl Catalog {
                 Err(error) => return Err(error),
             }
         }
-        for object in repository.list(CHUNKS)?.into_iter().chain(repository.list(SPARES)?) {
+        for object in listed {
             let is_old = current.at.since(object.modified_at) > ORPHAN_AGE;
             let is_unused = match (chunk_hash(&object.name), backup_name(&object.name)) {
                 (Some(hash), _) => !used.contains(&hash) && (is_old || released.contains(&hash)),

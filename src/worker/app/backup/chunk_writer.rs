@@ -7,8 +7,8 @@
 use super::Progress;
 use super::catalog::CatalogEntry;
 use super::manifest::{Manifest, PARTS, StoredFile, has_spare, part_of};
-use super::repository::{CHUNKS, Repository, SPARES, chunk_hash, chunk_name, spare_name};
-use crate::tiers::cold::storage::{MAX_CONCURRENT_REQUESTS, PART_BYTES, parallel_map};
+use super::repository::{Repository, chunk_hash, chunk_name, spare_name};
+use crate::tiers::cold::storage::{MAX_CONCURRENT_REQUESTS, ObjectInfo, PART_BYTES, parallel_map};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +37,8 @@ pub(super) struct ChunkWriter<'a> {
     unread: BTreeMap<String, u64>,
     /// The objects that are known or trusted to be intact.
     sound: BTreeSet<String>,
-    /// The previous backup's objects that turned out to be damaged.
-    damaged: BTreeSet<String>,
+    /// The objects on which the previous backup relies. To write one of them again is to repair it.
+    relied_on: BTreeSet<String>,
     pub read_back: [WallTime; PARTS],
     pub totals: ChunkTotals,
 }
@@ -47,18 +47,18 @@ impl<'a> ChunkWriter<'a> {
     /// Reads back the due chunks of the previous backup, and the `suspects`.
     pub fn begin(
         repository: &'a Repository,
+        listed: &[ObjectInfo],
         previous: Option<(&CatalogEntry, &Manifest)>,
         suspects: &BTreeSet<Hash>,
         now: WallTime,
         progress: Progress<'_>,
     ) -> io::Result<Self> {
-        let listed = repository.list(CHUNKS)?.into_iter().chain(repository.list(SPARES)?);
         let shared: BTreeSet<&Hash> = previous.iter().flat_map(|it| it.1.chunks()).collect();
         let (mut reused, mut unread) = (Vec::new(), BTreeMap::new());
         for object in listed {
             match chunk_hash(&object.name).filter(|hash| shared.contains(hash)) {
                 Some(hash) => reused.push((object, hash)),
-                None => drop(unread.insert(object.name, object.bytes)),
+                None => drop(unread.insert(object.name.clone(), object.bytes)),
             }
         }
         let before = previous.map(|it| it.1.read_back).unwrap_or_default();
@@ -72,8 +72,8 @@ impl<'a> ChunkWriter<'a> {
         let mut writer = Self {
             repository,
             unread,
-            sound: trusted.into_iter().map(|it| it.0.name).collect(),
-            damaged: shared.into_iter().map(chunk_name).collect(),
+            sound: trusted.into_iter().map(|it| it.0.name.clone()).collect(),
+            relied_on: shared.into_iter().map(chunk_name).collect(),
             read_back,
             totals: ChunkTotals::default(),
         };
@@ -84,7 +84,7 @@ impl<'a> ChunkWriter<'a> {
             })?;
             for ((object, _), is_intact) in page.iter().zip(read) {
                 writer.totals.verified_bytes += object.bytes;
-                if is_intact { &mut writer.sound } else { &mut writer.damaged }
+                if is_intact { &mut writer.sound } else { &mut writer.relied_on }
                     .insert(object.name.clone());
             }
         }
@@ -130,7 +130,7 @@ impl<'a> ChunkWriter<'a> {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             self.totals.new_bytes += bytes.len() as u64;
-            self.totals.replaced += u64::from(existing.is_some() || self.damaged.contains(&name));
+            self.totals.replaced += u64::from(existing.is_some() || self.relied_on.contains(&name));
         }
         self.sound.insert(name);
         Ok(())

@@ -6,9 +6,9 @@ use super::chunk_writer::{ChunkTotals, ChunkWriter};
 use super::extent::Continuity;
 use super::manifest::{FORMAT, Manifest};
 use super::record::{self, BackupRecord};
-use super::repository::{CHUNKS, chunk_hash, manifest_name};
+use super::repository::{chunk_name, manifest_name};
 use super::{Backups, CLUSTER_STATE, Progress, WORK_FOLDER, with_path};
-use crate::tiers::cold::storage::none_if_not_found;
+use crate::tiers::cold::storage::{ObjectInfo, none_if_not_found, parallel_map};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -27,6 +27,7 @@ pub struct Created {
     pub manifest: Manifest,
     pub totals: ChunkTotals,
     catalog: Catalog,
+    listed: Vec<ObjectInfo>,
 }
 
 impl Created {
@@ -71,7 +72,9 @@ impl Backups {
         };
         let previous = previous.as_ref().map(|(entry, manifest)| (*entry, manifest));
         let suspects = BackupRecord::read(&self.data_folder).damaged_chunks;
-        let mut chunks = ChunkWriter::begin(&self.repository, previous, &suspects, now, progress)?;
+        let listed = self.repository.list_contents()?;
+        let mut chunks =
+            ChunkWriter::begin(&self.repository, &listed, previous, &suspects, now, progress)?;
         let captured = capture_folder(
             (&self.data_folder, has_bucket),
             &catalog,
@@ -105,8 +108,8 @@ impl Backups {
             files,
         };
         self.repository.commit(&manifest)?;
-        self.ensure_chunks_exist(&manifest)?;
-        Ok(Created { manifest, totals: chunks.totals, catalog })
+        self.ensure_chunks_exist(&manifest, previous.map(|it| it.1))?;
+        Ok(Created { manifest, totals: chunks.totals, catalog, listed })
     }
 
     /// If the new backup is complete, records it as the last one, and deletes all but `keep` of those that it replaces.
@@ -115,7 +118,7 @@ impl Backups {
             return Ok(());
         }
         BackupRecord::of(&created.manifest).save_as_last(&self.data_folder)?;
-        created.catalog.prune(&self.repository, &created.manifest, keep)
+        created.catalog.prune(&self.repository, &created.listed, &created.manifest, keep)
     }
 
     /// Returns the earlier backups whose scopes the captured data continues, directly or through another backup.
@@ -142,10 +145,24 @@ impl Backups {
     }
 
     /// Withdraws a new backup if another host has pruned one of its chunks meanwhile.
-    fn ensure_chunks_exist(&self, manifest: &Manifest) -> io::Result<()> {
-        let listed = self.repository.list(CHUNKS)?;
-        let present: BTreeSet<_> = listed.iter().filter_map(|it| chunk_hash(&it.name)).collect();
-        if manifest.chunks().all(|hash| present.contains(hash)) {
+    ///
+    /// If `previous` outlasted the new manifest's commit, its chunks need no check: every host that has pruned since
+    /// saw one of the two manifests.
+    fn ensure_chunks_exist(
+        &self,
+        manifest: &Manifest,
+        previous: Option<&Manifest>,
+    ) -> io::Result<()> {
+        let mut exposed: BTreeSet<_> = manifest.chunks().collect();
+        if let Some(previous) = previous
+            && self.repository.exists(&manifest_name(&previous.name()))?
+        {
+            for hash in previous.chunks() {
+                exposed.remove(hash);
+            }
+        }
+        let exists = |hash: &&_| self.repository.exists(&chunk_name(hash));
+        if !parallel_map(&Vec::from_iter(exposed), exists)?.contains(&false) {
             return Ok(());
         }
         self.repository.remove(&manifest_name(&manifest.name()))?;

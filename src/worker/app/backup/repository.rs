@@ -13,8 +13,8 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 pub(super) const MANIFESTS: &str = "backups";
-pub(super) const CHUNKS: &str = "chunks";
-pub(super) const SPARES: &str = "spares";
+const CHUNKS: &str = "chunks";
+const SPARES: &str = "spares";
 /// `EIO`, with which a disk reports an unreadable sector.
 const UNREADABLE_SECTOR: i32 = 5;
 
@@ -35,6 +35,16 @@ impl Repository {
 
     pub fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
         self.storage.list(folder).map_err(with_path(self.storage.address(folder).as_ref()))
+    }
+
+    /// Lists the chunks and the spares. The time that this takes grows with the data, so a backup does it only once.
+    pub fn list_contents(&self) -> io::Result<Vec<ObjectInfo>> {
+        Ok(self.list(CHUNKS)?.into_iter().chain(self.list(SPARES)?).collect())
+    }
+
+    pub fn exists(&self, name: &str) -> io::Result<bool> {
+        let length = self.storage.len(name);
+        Ok(length.map_err(with_path(self.storage.address(name).as_ref()))?.is_some())
     }
 
     /// Writes a manifest as a line of JSON followed by that line's hash. Never overwrites another one.

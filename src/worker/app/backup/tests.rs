@@ -204,6 +204,23 @@ fn backups_are_incremental_and_pruning_deletes_unused_chunks() {
 }
 
 #[test]
+fn backup_is_withdrawn_if_another_host_prunes_its_chunks() {
+    let host = Host::new();
+    let name = host.add_table_file(b"trades", 1);
+    let first = host.back_up(1, 2).manifest;
+    let mut prune = |path: &str| {
+        if path == "cold-global/versions.sqlite" {
+            fs::remove_file(host.chunk(&first, &name)).unwrap();
+            let manifest = repository::manifest_name(&first.name());
+            fs::remove_file(host.root.path().join(VAULT).join(manifest)).unwrap();
+        }
+    };
+    let error = host.backups("data").create(request(2), &mut prune).err().unwrap();
+    assert!(error.to_string().contains("were deleted during the backup"), "{error}");
+    assert!(host.catalog().names().is_empty());
+}
+
+#[test]
 fn damage_on_the_disk_does_not_spread_to_the_backups() {
     let host = Host::new();
     let saved = host.add_table_file(b"trades", 1);
