@@ -59,8 +59,12 @@ impl<'a> Memberships<'a> {
         let has_left = end.is_some_and(|end| *end < time + Millis::mins(1))
             || !is_named && spans.iter().any(|it| it.since <= time);
         let is_recorded = self.recorded_since(source.venue).is_some_and(|since| since <= time);
+        // A new pair's first trades reach back before its addition. A named one may also have been a member before.
+        let added = source.live.and_then(|it| self.sources.changes.added.get(&it.source));
+        let is_early = !has_left && data_us != u64::MAX && added.is_some_and(|it| time < *it);
         let in_universe = match status {
             _ if spans.iter().any(|it| it.contains(time)) => Some(true),
+            TRADING | HALTED if is_early => (!is_named && is_recorded).then_some(false),
             TRADING | HALTED => Some(!has_left),
             IMPORTED if data_us != u64::MAX && (is_named || !is_recorded) => None,
             _ => Some(false),

@@ -10,7 +10,7 @@ use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::model::scope::PartitionWrites;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_worker::testkit::{START_MS, WEST, source};
+use cryptorun_worker::testkit::{START_MS, WEST, source, warm};
 
 const SOL: &str = "SOL/USD";
 
@@ -80,6 +80,19 @@ async fn pair_that_has_left_is_not_ranked() {
     );
     assert!(scan("since=1y").await.origin.warnings[0].contains("survivorship bias"));
     assert_eq!(scan("since=2m&every=1m").await.origin.warnings, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pair_is_not_in_the_universe_before_its_addition() {
+    let lab = start_workers(250, &[BTC]).await;
+    let shared = lab.site(WEST).shared;
+    let sources = &shared.handles.get(&warm()).unwrap().sources;
+    let mut set = (*sources.snapshot()).clone();
+    set.changes.added.insert(source(BTC), WallTime(START_MS + 150_000));
+    sources.set(set);
+    let path = format!("/v1/data/factors?since={}&every=1m", START_MS + 120_000);
+    let rows = get::<DataFactors>(&lab, WEST, &path).await.rows;
+    assert_eq!([rows[0].in_universe, rows[1].in_universe], [None, Some(true)]);
 }
 
 #[tokio::test(start_paused = true)]
