@@ -184,6 +184,9 @@ async fn route(
         ("POST", ["v1", "roster", "entries"]) => {
             to_json(&api.offer_roster(&caller, parse_body(call)?).await?)
         }
+        ("POST", ["v1", "roster", "workers"]) => {
+            to_json(&api.offer_worker_key(&caller, parse_body(call)?).await?)
+        }
         ("DELETE", ["v1", "sessions", key]) => {
             to_json(&api.end_session(&caller, session(key)?).await?)
         }

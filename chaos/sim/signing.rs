@@ -2,18 +2,22 @@
 
 use crate::api_client;
 use crate::cluster::APPROVERS;
-use crate::network::USER;
+use crate::network::{USER, WORKER};
 use crate::stories::Story;
+use crate::worker::certificate_name;
 use crate::workload::{CallOutcome, UserCall};
 use crate::world::{Theme, World};
 use cryptorun_control::service::{ReadQuery, Service};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::rules::RuleId;
+use cryptorun_core::model::session::worker_name;
 use cryptorun_core::model::statement::{ProposalId, Purpose};
+use cryptorun_core::model::worker_key::TlsKeyProof;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::ssh::{PrivateKey, PublicKey};
 use cryptorun_core::wire::{Accepted, RuleAsked, RuleRequest, SignRequest};
+use cryptorun_worker::scope::roster::identity::TlsIdentity;
 use std::sync::Arc;
 
 /// The user who initializes the cluster and changes the roster.
@@ -134,6 +138,9 @@ pub(crate) async fn propose_rule(
 /// Signs the first roster of a new cluster, and adds each approver's key. Returns whether that succeeded.
 pub(crate) async fn enroll_users(world: &Arc<World>) -> bool {
     let mut is_enrolled = sign_rule(world, 1, RuleId(1), &[ADMIN]).await;
+    for region_id in 1..=3 {
+        is_enrolled &= offer_worker_key(world, region_id).await;
+    }
     for user in APPROVERS {
         let change = RosterChange::AddKey { user: user.into(), key: public_key(user, 0) };
         let Some(id) = propose_rule(world, 1, RuleAsked::Roster(change)).await else {
@@ -142,6 +149,20 @@ pub(crate) async fn enroll_users(world: &Arc<World>) -> bool {
         is_enrolled &= sign_rule(world, 1, id, &[ADMIN, "ana"]).await;
     }
     is_enrolled
+}
+
+/// Makes the offer of a worker that was installed with its node. The run starts its workers only later.
+async fn offer_worker_key(world: &Arc<World>, region_id: u64) -> bool {
+    let address = WORKER + region_id;
+    let Some(caller) = api_client::caller(address, &certificate_name(address)) else {
+        return false;
+    };
+    let key = PrivateKey::from_seed(TlsIdentity::without_tls(&address.to_string()).secret);
+    let proof =
+        TlsKeyProof::new(&key, &worker_name(&caller.spiffe.region, &caller.spiffe.id), Hash::ZERO);
+    let offer = async move |api: Service, caller, _| api.offer_worker_key(&caller, proof).await;
+    let call = UserCall::new(world, USER + region_id, &caller, String::new());
+    matches!(call.send(TRIES, offer).await, CallOutcome::Done(_))
 }
 
 /// Returns a call from a region, with a new idempotency key.

@@ -34,6 +34,7 @@ use cryptorun_worker::app::settings::{WorkerSettings, read_worker_text};
 use cryptorun_worker::ingest::model::Source;
 use cryptorun_worker::query::worker_state::WorkerState;
 use cryptorun_worker::scope::ScopeWorkerStatus;
+use cryptorun_worker::scope::roster::identity::TlsIdentity;
 use cryptorun_worker::storage::fenced_log::fence::Sink;
 use cryptorun_worker::tiers::handle::{ScopeData, ScopeHandle};
 use cryptorun_worker::tiers::store::StoreOptions;
@@ -219,6 +220,7 @@ fn environment(
     Environment {
         id: certificate_name(address),
         instance,
+        tls: TlsIdentity::without_tls(&address.to_string()),
         stores: StoreOptions {
             owner: owner(address),
             driver: Arc::new(driver),

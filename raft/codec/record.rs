@@ -33,7 +33,7 @@ tags! {
     9 AuditHead, 10 Audit, 11 Rule, 12 Restored, 13 Preference, 14 Receipt, 15 Drain,
     16 Glass, 17 Scheduled, 18 Reconciliation, 19 AuditMarks, 20 Retired, 21 Incident,
     22 Roster, 23 Statement, 24 Proof, 25 Enrollment, 26 Revocations, 27 Universe, 28 Job,
-    29 Drill,
+    29 Drill, 30 WorkerKeys, 31 LostSignatures, 32 UserCertificates,
 }
 
 pub fn encode<'a>(record: impl Into<RecordRef<'a>>) -> Result<Vec<u8>, RaftCodecError> {
@@ -97,6 +97,9 @@ pub fn put_key(out: &mut Vec<u8>, key: &RecordKey) -> Result<(), RaftCodecError>
         RecordKey::Universe(scope, venue) => put_named_key(out, 27, &(scope, venue))?,
         RecordKey::Job(scope) => put_named_key(out, 28, scope)?,
         RecordKey::Drill(scope) => put_named_key(out, 29, scope)?,
+        RecordKey::WorkerKeys => out.push(30),
+        RecordKey::LostSignatures => out.push(31),
+        RecordKey::UserCertificates => out.push(32),
     }
     Ok(())
 }

@@ -4,10 +4,11 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::{AuditHead, Mark};
 use cryptorun_core::model::break_glass::BrokenGlass;
 use cryptorun_core::model::command::signing::{
-    DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, Revoke, Sign,
+    DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, OfferWorkerKey, Revoke, Sign,
 };
 use cryptorun_core::model::command::*;
 use cryptorun_core::model::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
+use cryptorun_core::model::data_act::DataPermit;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::drain::{Drain, Stage};
 use cryptorun_core::model::drill::{
@@ -42,11 +43,13 @@ use cryptorun_core::model::schedule::Scheduled;
 use cryptorun_core::model::scope::{self, Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::statement::{
-    ProposalId, Purpose, RequestStatement, SignedStatement, Statement, action,
+    LostSignatures, ProposalId, Purpose, RequestStatement, SignedStatement, Statement, action,
 };
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::model::universe::{Universe, UniverseChange, UniverseExit, UniverseSpan};
+use cryptorun_core::model::user_certificate::{RecordedCertificate, UserCertificate};
 use cryptorun_core::model::users::{Actor, Grant as RoleGrant, OperatorId, Person, Role};
+use cryptorun_core::model::worker_key::{TlsKeyProof, WorkerKey};
 use cryptorun_core::types::clock_offset::Offset;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::position::{Hash, Position};
@@ -307,6 +310,11 @@ pub fn commands() -> Vec<Command> {
             certificate: "a chain".to_owned(),
         }),
         Command::Revoke(Revoke { certificates: revoked() }),
+        Command::OfferWorkerKey(OfferWorkerKey {
+            proof: tls_key_proof(),
+            address: "10.0.0.2".to_owned(),
+        }),
+        Command::RecordCertificate(user_certificate()),
         Command::RecordDrill(RecordDrill {
             scope: warm_scope(),
             due: WallTime(20),
@@ -356,12 +364,23 @@ pub fn signed_changes() -> Vec<(&'static str, Command)> {
             RosterChange::Recover { lost: ben(), user: ana(), key: key(), unsigned: true },
         ),
         ("RosterSettings", RosterChange::Settings { was: RosterSettings::default(), becomes }),
+        ("RosterComplete", RosterChange::Complete),
+        ("RosterAddWorker", RosterChange::AddWorker { worker: WORKER.to_owned(), key: key() }),
+        ("RosterRemoveWorker", RosterChange::RemoveWorker { worker: WORKER.to_owned() }),
     ];
     let changes =
         of_roster.into_iter().map(|(name, change)| (name, RuleDiff::Roster(change))).chain([
             ("MembersSet", RuleDiff::Members(MemberChange::Set(address()))),
             ("MembersRemove", RuleDiff::Members(MemberChange::Remove { region: west(), node: 2 })),
             ("ProposeDrill", RuleDiff::Drill(drill().plan)),
+            (
+                "ProposeData",
+                RuleDiff::Data(DataPermit {
+                    scope: warm_scope(),
+                    action: "roll_back".to_owned(),
+                    details: ["the versions 4 to 6".to_owned()].into(),
+                }),
+            ),
         ]);
     changes
         .map(|(name, change)| (name, Command::ProposeRules(ProposeRules { change, reason: None })))
@@ -381,6 +400,7 @@ fn roster_entry() -> SignedStatement {
     let ScopePolicy { mode, people: approvals, members, on_silence, primary: first, .. } = policy();
     let roles = Person { grants: vec![RoleGrant { role: Role::Admin, tier: None, region: None }] };
     let roster = Roster {
+        listed: None,
         number: 1,
         quorum: 1,
         users: [("ana".into(), RosterUser { roles, keys: [key()].into() })].into(),
@@ -416,7 +436,7 @@ fn revoked() -> BTreeSet<RevokedCertificate> {
     [RevokedCertificate { issuer: "c0ffee".to_owned(), serial: "0a".to_owned() }].into()
 }
 
-fn records_of_version_5() -> [Record; 8] {
+fn records_of_version_5() -> [Record; 11] {
     let invitation = Invitation {
         invite: invite(),
         by: "ana".into(),
@@ -467,7 +487,39 @@ fn records_of_version_5() -> [Record; 8] {
             succeeded_at: Some(WallTime(10)),
         }),
         Record::Drill(drill()),
+        Record::WorkerKeys(vec![WorkerKey {
+            worker: WORKER.to_owned(),
+            key: key(),
+            proofs: vec![tls_key_proof()],
+            address: "10.0.0.2".to_owned(),
+            since: Stamp::default(),
+            seen: Stamp::default(),
+        }]),
+        Record::LostSignatures(vec![LostSignatures {
+            request: "R-7".parse().unwrap(),
+            users: ["ana".into()].into(),
+            at: Stamp::default(),
+        }]),
+        Record::UserCertificates(vec![RecordedCertificate {
+            certificate: user_certificate(),
+            recorded: Stamp::default(),
+        }]),
     ]
+}
+
+const WORKER: &str = "us-west-2/w2";
+
+fn tls_key_proof() -> TlsKeyProof {
+    TlsKeyProof::new(&private_key(), WORKER, Hash::ZERO)
+}
+
+fn user_certificate() -> UserCertificate {
+    UserCertificate {
+        user: "ben".into(),
+        seen_at: WallTime(1),
+        renew_from: WallTime(2),
+        until: WallTime(3),
+    }
 }
 
 fn drill() -> Drill {

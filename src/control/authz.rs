@@ -51,6 +51,8 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::InitializeSigned(_)
         | Command::OfferKey(_)
         | Command::OfferRoster(_)
+        | Command::OfferWorkerKey(_)
+        | Command::RecordCertificate(_)
         | Command::Invite(_)
         | Command::Join(_)
         | Command::DeliverCertificate(_)
@@ -155,6 +157,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         Command::Sign(c) => check_statement_access(machine, actor, c.request),
         Command::OfferKey(_) => needs(const { route("post", "/v1/roster/keys") }),
         Command::OfferRoster(_) => needs(const { route("post", "/v1/roster/entries") }),
+        Command::OfferWorkerKey(_) => needs(const { route("post", "/v1/roster/workers") }),
         Command::Invite(_) => needs(const { route("post", "/v1/invitations") }),
         Command::DeliverCertificate(_) => {
             needs(const { route("post", "/v1/invitations/{guest}/certificate") })
@@ -188,10 +191,12 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             }
             _ => Err(RequestFailure::forbidden(format!("{actor} may not report for {}", c.region))),
         },
-        Command::TurnedAway(_) | Command::Revoke(_) => match actor {
-            Actor::Node(_) => Ok(()),
-            _ => Err(RequestFailure::forbidden(format!("{actor} is not a node"))),
-        },
+        Command::TurnedAway(_) | Command::Revoke(_) | Command::RecordCertificate(_) => {
+            match actor {
+                Actor::Node(_) => Ok(()),
+                _ => Err(RequestFailure::forbidden(format!("{actor} is not a node"))),
+            }
+        }
         // A user may submit this command to record the result of testing a notification driver. The state machine
         // distinguishes a test from a real delivery.
         Command::NotificationResult(_) if matches!(actor, Actor::Person(_)) => {

@@ -6,10 +6,15 @@
 use crate::problem::{ApiResult, RequestFailure};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::enrollment::GUEST_PREFIX;
+use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::session::worker_name;
 use cryptorun_core::model::users::{Actor, OperatorId, Person, Role};
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_platform::net::Peer;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The sender of a request, authenticated by its certificate.
@@ -21,6 +26,9 @@ pub struct Caller {
     pub spiffe: Arc<SpiffeId>,
     /// The certificate's serial number in hex, for the audit log.
     pub certificate: Option<Arc<str>>,
+    /// The hash of the certificate's public key. Zero without a connection.
+    pub tls_key: Hash,
+    pub address: Option<IpAddr>,
 }
 
 /// The permission that an operation requires.
@@ -34,6 +42,8 @@ pub enum Permission {
     RoleOrWorker(Role),
     /// A worker, acting on its own session.
     Worker,
+    /// Any worker's certificate, even if the roster does not list its key. The request proves itself by signatures.
+    AnyWorker,
     /// A worker or a service, acting on its own session.
     SessionOwner,
     /// A caller with at least this role, or one whom the operation allows a part of the route.
@@ -80,7 +90,29 @@ impl Caller {
                 RequestFailure::forbidden(format!("{spiffe} does not carry a node's number"))
             })?),
         };
-        Ok(Self { actor, spiffe, certificate })
+        Ok(Self { actor, spiffe, certificate, tls_key: Hash::ZERO, address: None })
+    }
+
+    /// Creates the caller of a connection.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn of(peer: &Peer) -> ApiResult<Self> {
+        let caller = Self::new(peer.id.clone(), peer.serial.clone())?;
+        Ok(Self { tls_key: peer.tls_key, address: Some(peer.addr.ip().to_canonical()), ..caller })
+    }
+
+    /// Refuses a worker unless the roster admits the key with which it has connected.
+    ///
+    /// # Errors
+    /// The status is 403, which a worker retries, because its offer of a new TLS key may be under way.
+    pub fn require_admitted(&self, machine: &Machine) -> ApiResult<()> {
+        let Actor::Worker(id) = &self.actor else { return Ok(()) };
+        let worker = worker_name(&self.spiffe.region, id);
+        match machine.admits_worker(&worker, self.tls_key) {
+            true => Ok(()),
+            false => Err(RequestFailure::forbidden(Refusal::UnlistedWorker { worker })),
+        }
     }
 
     /// Returns the caller's entry in the user table, or `None` while the caller is suspended.
@@ -133,8 +165,8 @@ pub fn check(
     let is_candidate = matches!(actor, Actor::Service(name) if machine.is_granted_a_scope(name));
     let role = match need {
         Permission::Any => return Ok(()),
-        Permission::Worker if worker => return Ok(()),
-        Permission::Worker => {
+        Permission::Worker | Permission::AnyWorker if worker => return Ok(()),
+        Permission::Worker | Permission::AnyWorker => {
             return Err(RequestFailure::forbidden(format!("{actor} is not a worker")));
         }
         Permission::SessionOwner if worker || matches!(actor, Actor::Service(_)) => return Ok(()),

@@ -87,8 +87,9 @@ fn router(web: HttpState) -> Router {
 /// Rejects a certificate without a role. Reads only local state, so that a node without a quorum can be scraped.
 async fn guard_health(State(web): State<HttpState>, request: Request, next: Next) -> Response {
     let may_read = |peer: &Peer| {
-        let caller = Caller::new(Arc::clone(&peer.id), None)?;
+        let caller = Caller::of(peer)?;
         web.service.read_machine(|machine, _| {
+            caller.require_admitted(machine)?;
             match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
                 true => check(
                     &caller.actor,

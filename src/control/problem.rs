@@ -219,7 +219,7 @@ impl RequestFailure {
                     "run `cryptorun replication approve {request}` with a release that signs, or sign the text of GET /v1/statements/{request}"
                 ));
             }
-            Self::Refused(Refusal::ApprovalRequired { .. }) => {
+            Self::Refused(Refusal::ApprovalRequired { .. } | Refusal::PermitRequired { .. }) => {
                 "request the change with POST /v1/rules, and repeat this request once it is approved"
             }
             Self::Refused(Refusal::Predicates { scope, to, .. }) => {
@@ -248,6 +248,10 @@ impl RequestFailure {
             Self::NotLeader { api, .. } => api.clone(),
             _ => None,
         };
+        let permit = match self {
+            Self::Refused(Refusal::PermitRequired { permit }) => Some(Box::new(permit.clone())),
+            _ => None,
+        };
         Problem {
             kind: format!("{PROBLEM_BASE}{kind}"),
             title,
@@ -257,6 +261,7 @@ impl RequestFailure {
             predicates,
             differences,
             leader,
+            permit,
         }
     }
 }
@@ -282,6 +287,8 @@ fn refusal_status(refusal: &Refusal) -> u16 {
         Refusal::NotFounded
         | Refusal::AlreadyFounded { .. }
         | Refusal::Barred { .. }
+        | Refusal::PermitRequired { .. }
+        | Refusal::UnlistedWorker { .. }
         | Refusal::SessionOpen { .. }
         | Refusal::DuplicateWorker { .. }
         | Refusal::Expired { .. }

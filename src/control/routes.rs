@@ -31,6 +31,7 @@ const READER_OR_WORKER: Permission = Permission::RoleOrWorker(Role::Reader);
 const OPERATOR: Permission = Permission::Role(Role::Operator);
 const APPROVER: Permission = Permission::Role(Role::Approver);
 const WORKER: Permission = Permission::Worker;
+const ANY_WORKER: Permission = Permission::AnyWorker;
 const SESSION_OWNER: Permission = Permission::SessionOwner;
 const ADMIN: Permission = Permission::Role(Role::Admin);
 const READER_OR_SUSPENDED: Permission = Permission::RoleOr(Role::Reader, Exception::SuspendedUser);
@@ -210,7 +211,9 @@ routes! {
     "Offer the caller's key for the first roster"
     post "/v1/roster/keys" APPROVER;
     "Return the roster entries that a restored or new cluster lacks"
-    post "/v1/roster/entries" WORKER;
+    post "/v1/roster/entries" ANY_WORKER;
+    "Offer the calling worker's key, with its signature of the connection's TLS key"
+    post "/v1/roster/workers" ANY_WORKER;
     "List the statements of the requests that wait for signatures"
     get "/v1/statements" READER_OR_SUSPENDED;
     "Get the statement to sign for a promotion or a rule change"

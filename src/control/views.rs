@@ -96,6 +96,7 @@ pub fn status(
         diagnoses,
         scopes: scope_statuses((machine, index), context.wall, caller, candidate_cache),
         expiring: Vec::new(),
+        expiring_approvers: Vec::new(),
         universe_problems,
         open: open.iter().map(|promotion| promotion.id).collect(),
     }

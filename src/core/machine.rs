@@ -59,6 +59,8 @@ mod trade_comparison;
 pub mod traffic;
 mod universe;
 mod upkeep;
+mod user_certificates;
+mod worker_keys;
 
 pub(crate) use notifications::{SHARED_PAGE_WITHIN, needs_own_page, shares_lost_region_page};
 pub use restore::backup;
@@ -85,8 +87,11 @@ use crate::model::rules::{RuleChange, RuleId};
 use crate::model::schedule::Scheduled;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
+use crate::model::statement::LostSignatures;
 use crate::model::universe::Universe;
+use crate::model::user_certificate::RecordedCertificate;
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::model::worker_key::WorkerKey;
 use crate::types::feature::COMMAND_ENCODING_SINCE;
 use crate::types::name::Name;
 use crate::types::position::Hash;
@@ -125,6 +130,10 @@ pub struct Machine {
     pub(crate) universes: BTreeMap<(ScopeId, String), Universe>,
     pub(crate) job_runs: BTreeMap<ScopeId, JobRun>,
     pub(crate) drills: BTreeMap<ScopeId, Drill>,
+    /// In the order of their last offers.
+    pub(crate) worker_keys: Vec<WorkerKey>,
+    pub(crate) lost_signatures: Vec<LostSignatures>,
+    pub(crate) user_certificates: Vec<RecordedCertificate>,
     pub(crate) index: index::Index,
 }
 
@@ -171,6 +180,15 @@ impl fmt::Debug for Machine {
         }
         if !self.drills.is_empty() {
             fields.field("drills", &self.drills);
+        }
+        if !self.worker_keys.is_empty() {
+            fields.field("worker_keys", &self.worker_keys);
+        }
+        if !self.lost_signatures.is_empty() {
+            fields.field("lost_signatures", &self.lost_signatures);
+        }
+        if !self.user_certificates.is_empty() {
+            fields.field("user_certificates", &self.user_certificates);
         }
         fields.finish()
     }
@@ -441,6 +459,8 @@ impl Machine {
             Command::Join(join) => self.join(context, join),
             Command::DeliverCertificate(delivery) => self.deliver_certificate(context, delivery),
             Command::Revoke(revoke) => self.revoke(context, revoke),
+            Command::OfferWorkerKey(offer) => self.offer_worker_key(context, offer),
+            Command::RecordCertificate(seen) => self.record_certificate(context, seen),
             Command::RecordDrill(record) => self.record_drill(context, record),
             Command::RecordUniverse(record) => self.record_universe(context, record),
         }
@@ -590,9 +610,9 @@ impl Machine {
             RecordKey::Audit(seq) => self.audit.get(seq).map(RecordRef::Audit),
             RecordKey::Rule(id) => self.rules.get(id).map(RecordRef::Rule),
             RecordKey::Restored => self.restored.as_ref().map(RecordRef::Restored),
-            RecordKey::Preference => Some(&self.preferred_leader_regions[..])
-                .filter(|p| !p.is_empty())
-                .map(RecordRef::Preference),
+            RecordKey::Preference => {
+                non_empty(&self.preferred_leader_regions).map(RecordRef::Preference)
+            }
             RecordKey::Receipt(key) => self.receipts.get(key).map(RecordRef::Receipt),
             RecordKey::Drain(region) => self.drains.get(region).map(RecordRef::Drain),
             RecordKey::Glass(id) => self.unreviewed_break_glass.get(id).map(RecordRef::Glass),
@@ -602,9 +622,9 @@ impl Machine {
             }
             RecordKey::Retired(id) => self.retired_scopes.get(id).map(RecordRef::Retired),
             RecordKey::Incident(subject) => self.incidents.get(subject).map(RecordRef::Incident),
-            RecordKey::AuditMarks => Some(&self.audit_retention_marks[..])
-                .filter(|m| !m.is_empty())
-                .map(RecordRef::AuditMarks),
+            RecordKey::AuditMarks => {
+                non_empty(&self.audit_retention_marks).map(RecordRef::AuditMarks)
+            }
             RecordKey::Roster(number) => {
                 self.signing.chain.entry(*number).map(|it| RecordRef::Roster(&it.record))
             }
@@ -617,6 +637,13 @@ impl Machine {
                 Some(&self.signing.revoked).filter(|it| !it.is_empty()).map(RecordRef::Revocations)
             }
             RecordKey::Drill(scope) => self.drills.get(scope).map(RecordRef::Drill),
+            RecordKey::WorkerKeys => non_empty(&self.worker_keys).map(RecordRef::WorkerKeys),
+            RecordKey::LostSignatures => {
+                non_empty(&self.lost_signatures).map(RecordRef::LostSignatures)
+            }
+            RecordKey::UserCertificates => {
+                non_empty(&self.user_certificates).map(RecordRef::UserCertificates)
+            }
             RecordKey::Job(scope) => self.job_runs.get(scope).map(RecordRef::Job),
             RecordKey::Universe(scope, venue) => {
                 self.universes.get(&(scope.clone(), venue.clone())).map(RecordRef::Universe)
@@ -661,6 +688,8 @@ impl Machine {
         );
         keys.extend(self.job_runs.keys().cloned().map(RecordKey::Job));
         keys.extend(self.drills.keys().cloned().map(RecordKey::Drill));
+        let lists = [RecordKey::WorkerKeys, RecordKey::LostSignatures, RecordKey::UserCertificates];
+        keys.extend(lists.into_iter().filter(|key| self.record(key).is_some()));
         keys
     }
 
@@ -724,10 +753,17 @@ impl Machine {
             Record::Enrollment(enrollment) => self.signing.enrollment = enrollment,
             Record::Revocations(revoked) => self.signing.revoked = revoked,
             Record::Drill(it) => drop(self.drills.insert(it.plan.scope.clone(), it)),
+            Record::WorkerKeys(keys) => self.worker_keys = keys,
+            Record::LostSignatures(lost) => self.lost_signatures = lost,
+            Record::UserCertificates(certificates) => self.user_certificates = certificates,
             Record::Job(it) => drop(self.job_runs.insert(it.scope.clone(), it)),
             Record::Universe(it) => {
                 drop(self.universes.insert((it.scope.clone(), it.venue.clone()), it));
             }
         }
     }
+}
+
+fn non_empty<T>(items: &[T]) -> Option<&[T]> {
+    Some(items).filter(|it| !it.is_empty())
 }

@@ -42,5 +42,7 @@ pub mod slo;
 pub mod statement;
 pub mod trade_comparison;
 pub mod universe;
+pub mod user_certificate;
 pub mod users;
 pub mod wording;
+pub mod worker_key;

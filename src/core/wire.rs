@@ -173,6 +173,9 @@ pub struct Problem {
     /// The address of the leader's API, if another node is the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
+    /// The rule change that would allow a refused change of stored history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub permit: Option<Box<crate::model::data_act::DataPermit>>,
 }
 
 impl Problem {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_core::types::position::Hash;
 use tokio::sync::mpsc;
 
 use crate::identity::SpiffeId;
@@ -27,12 +28,14 @@ pub struct Peer {
     pub id: Arc<SpiffeId>,
     /// The certificate's serial number in hex, for the audit log. `None` if there is no certificate.
     pub serial: Option<Arc<str>>,
+    /// The hash of the certificate's public key. Zero if there is no certificate.
+    pub tls_key: Hash,
 }
 
 impl Peer {
     /// Creates a peer without a certificate, for tests and simulations.
     pub fn named(addr: SocketAddr, id: SpiffeId) -> Self {
-        Self { addr, id: Arc::new(id), serial: None }
+        Self { addr, id: Arc::new(id), serial: None, tls_key: Hash::ZERO }
     }
 }
 

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use cryptorun_core::model::revocation::RevokedCertificate;
+use cryptorun_core::types::position::Hash;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -42,7 +43,7 @@ pub use expect::{Expect, Mismatch};
 pub use material::TlsError;
 pub use refusals::{DeniedLogin, Reason, RefusedHandshakes};
 pub use revoked::issuer_id;
-pub use verify::spiffe_of;
+pub use verify::{AdmittedWorkers, spiffe_of};
 
 use material::{Fingerprint, LoadedCredentials};
 
@@ -123,6 +124,8 @@ pub struct TlsStore {
     files: TlsFiles,
     current: ArcSwap<LoadedCredentials>,
     generation: watch::Sender<u64>,
+    /// The hash of this process's public key.
+    own_key: watch::Sender<Hash>,
     last_load_attempt: Mutex<LoadAttempt>,
     refusals: Arc<RefusedHandshakes>,
     peer_certificates: credentials::PeerCertificates,
@@ -141,6 +144,7 @@ impl TlsStore {
         let material = LoadedCredentials::load(&files)?;
         Ok(Arc::new(TlsStore {
             files,
+            own_key: watch::Sender::new(material.leaf().map_or(Hash::ZERO, verify::key_hash)),
             current: ArcSwap::from_pointee(material),
             generation: watch::Sender::new(0),
             last_load_attempt: Mutex::new(LoadAttempt { fingerprint, error: None }),
@@ -185,6 +189,34 @@ impl TlsStore {
         if refuses_more {
             self.generation.send_modify(|generation| *generation += 1);
         }
+    }
+
+    /// Accepts only these workers, from now on and on open connections too. `None` accepts every worker.
+    pub fn admit_workers(&self, workers: Option<AdmittedWorkers>) {
+        let _attempt = lock(&self.last_load_attempt);
+        let current = self.current.load();
+        if current.workers.as_deref() == workers.as_ref() {
+            return;
+        }
+        let refuses_more = workers
+            .as_ref()
+            .is_some_and(|new| current.workers.as_ref().is_none_or(|old| !old.is_subset(new)));
+        let mut next = LoadedCredentials::clone(&current);
+        next.workers = workers.map(Arc::new);
+        self.current.store(Arc::new(next));
+        if refuses_more {
+            self.generation.send_modify(|generation| *generation += 1);
+        }
+    }
+
+    /// Returns a receiver of the hash of this process's public key.
+    pub fn own_key(&self) -> watch::Receiver<Hash> {
+        self.own_key.subscribe()
+    }
+
+    /// Returns a secret that follows from this process's private key, and does not reveal it.
+    pub fn key_secret(&self) -> [u8; 32] {
+        self.current.load().key_secret
     }
 
     /// Returns every certificate that a loaded list has ever named, or that was given to [`Self::revoke`].
@@ -242,12 +274,15 @@ impl TlsStore {
             .and_then(|new| new.ensure_same_identity(&current))
             .and_then(|new| new.keep_revocations(&current));
         match loaded {
-            Ok(new) => {
+            Ok(mut new) => {
                 let (cert, not_after) = (&self.files.cert, new.not_after_unix_s);
                 info!(cert = %cert.display(), not_after, "tls material reloaded");
                 attempt.error = None;
+                let own_key = new.leaf().map_or(Hash::ZERO, verify::key_hash);
+                new.workers.clone_from(&current.workers);
                 self.current.store(Arc::new(new));
                 self.generation.send_modify(|generation| *generation += 1);
+                self.own_key.send_if_modified(|it| std::mem::replace(it, own_key) != own_key);
                 Ok(())
             }
             Err(error) => {

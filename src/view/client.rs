@@ -3,7 +3,7 @@
 use crate::args::ClientArgs;
 use crate::failure::Failure;
 use cryptorun_platform::settings::parse_endpoint;
-use cryptorun_platform::tls::{TlsFiles, TlsStore};
+use cryptorun_platform::tls::{TlsError, TlsFiles, TlsStore};
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ pub type CliClient = cryptorun_client::api::Client<Failure>;
 pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
 
 const CREDENTIALS_HINT: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY; to run a cluster on this machine: cryptorun start";
+const RENEWAL_HINT: &str = "if it has expired, an admin runs `cryptorun pki renew` and sends you your folder; install it with: cryptorun user renew FOLDER";
 
 /// Builds a client from the command-line options, environment variables and the saved context (`cryptorun context`).
 pub fn connect(args: &ClientArgs) -> Result<CliClient, Failure> {
@@ -40,7 +41,11 @@ pub fn credentials(args: &ClientArgs) -> Result<(Vec<String>, Arc<TlsStore>), Fa
     };
     let tls = TlsStore::load(files).map_err(|e| {
         let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        Failure::usage_hint(format!("{e}{cause}"), CREDENTIALS_HINT)
+        let is_invalid = matches!(e, TlsError::NotValid { .. });
+        Failure::usage_hint(
+            format!("{e}{cause}"),
+            if is_invalid { RENEWAL_HINT } else { CREDENTIALS_HINT },
+        )
     })?;
     for warning in tls.expiry_warnings() {
         eprintln!("warning: your {warning}; ask for a renewed bundle");

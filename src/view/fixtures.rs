@@ -127,6 +127,7 @@ pub fn status() -> Status {
     Status {
         incidents: Vec::new(),
         expiring: Vec::new(),
+        expiring_approvers: Vec::new(),
         universe_problems: Vec::new(),
         at: read_at(),
         diagnoses: Vec::new(),

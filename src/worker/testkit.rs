@@ -270,6 +270,7 @@ impl TestWorkers {
         let environment = Environment {
             id: "w".to_owned(),
             instance: 0,
+            tls: crate::scope::roster::identity::TlsIdentity::without_tls(region),
             stores: StoreOptions {
                 owner: Owner([7; 16]),
                 driver: Arc::new(instant_writer),

@@ -23,7 +23,7 @@ const SAMPLES: [&str; 10] = [
 const PLACEHOLDER: &str = "…";
 /// Strings that follow the word `cryptorun` and so look like commands, but are really the header lines of text that is
 /// hashed.
-const FORMAT_TAGS: [&str; 2] = ["audit 1", "audit checkpoint 1"];
+const FORMAT_TAGS: [&str; 3] = ["audit 1", "audit checkpoint 1", "worker key 1"];
 
 #[derive(Parser)]
 enum Grammar {

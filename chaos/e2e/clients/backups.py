@@ -210,7 +210,9 @@ class Trial:
             self.imported = {it for it in self.saved if not any(date(it) in file for file in lost)}
             for file in lost:
                 wait_for(f"a report of {file}", lambda file=file: file in world.attempt("cold", "verify").stdout, 60)  # type: ignore[misc]
-                self.until("cold", "mark-lost", file, "--yes")
+                mark = ["cold", "mark-lost", file, "--yes", "--reason", "trial"]
+                world.approve("R", wait_for("a request", lambda mark=mark: world.attempt(*mark).stdout))  # type: ignore[misc]
+                self.until(*mark)
         old = {("example", "OLD/USD", day * 1000 + it) for day in self.imported for it in range(TRADES_PER_IMPORT)}
         wait_for("every trade that a readable copy held", lambda: live | old <= self.trades(), 120)
         print(

@@ -18,6 +18,8 @@ from world import Failure
 PARTS: dict[str, tuple[str, str, list[int]]] = {
     "leases": ("leases", "run", []),
     "jobs": ("jobs", "run", []),
+    "one-admin": ("authority", "run_routes", []),
+    "unlisted-worker": ("authority", "run_workers", []),
     "paging": ("paging", "run", []),
     "fencing": ("fencing", "run", [100]),
     "lease-bench": ("lease_bench", "run", [20]),

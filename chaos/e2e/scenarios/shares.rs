@@ -1,5 +1,5 @@
 //! Adds a second worker to each region, which takes over some symbols; the first worker then restarts without them. The
-//! handover must need no approval and lose no trade, and readers must find the symbols of both workers.
+//! handover must need no promotion and lose no trade, and readers must find the symbols of both workers.
 
 use crate::Arguments;
 use crate::candle_check::{check_trades_counted_once, unix_minute, wait_for_next_minute};
@@ -183,8 +183,10 @@ async fn start_second_worker(world: &World, site: &Site) -> Result {
     let book = Runbook::new(world, NAME, RUNBOOK)
         .with_path("AUTHORITY", "pki/authority")
         .with("ID", spiffe_id(&format!("worker/{}/{SECOND_WORKER}", site.name)))
+        .with("WORKER", format!("{}/{SECOND_WORKER}", site.name))
         .with_path("TLS", lab.identity_folder(&name))
         .with_path("CONFIG", lab.config_file(&name));
     book.follow(&["Procedure"]).await?;
-    Ok(lab.supervisor.start(lab.process_settings(&name, "worker", site)).await?)
+    lab.supervisor.start(lab.process_settings(&name, "worker", site)).await?;
+    book.follow(&["Admit the worker"]).await
 }

@@ -280,7 +280,12 @@ impl<'a> Bundles<'a> {
     /// Returns the step by which a user gets a certificate for a key of their own.
     fn invitation_step(&self, name: &str) -> String {
         let identity = self.identities.iter().find(|it| it.folder == self.user_folder(name));
+        let mut users = self.deployment.read_users.iter();
+        let takes_backups = users.any(|it| it.name == name && it.role == "backup");
         match (&self.deployment.certificates.own_ca, identity) {
+            _ if takes_backups => format!(
+                "has no key; for a program, name it service:{name} in the deployment file; for a person, run: cryptorun user invite {name}"
+            ),
             (Some(_), Some(Identity { id, .. })) => {
                 format!(
                     "has no key; send it to {name}, who runs: cryptorun pki request {id} FOLDER"

@@ -64,7 +64,7 @@ pub async fn run(args: JoinArgs, client: ClientArgs, screen: &mut Screen) -> Res
     let endpoints = client::endpoints(&token.terms.endpoints)?;
     private::create_folder(&folder).map_err(cannot_write(&folder))?;
     let joining = Joining { token, user, folder, endpoints };
-    let join = joining.create_keys(args.ssh_key.as_deref())?;
+    let join = joining.create_keys(args.ssh_key.as_deref()).await?;
     let (fingerprint, folder) = (join.key.fingerprint(), &joining.folder);
     screen.print_stderr(format_args!("you are {name}, and your keys are in {}", folder.display()));
     screen.print_stderr(format_args!(
@@ -129,8 +129,8 @@ pub async fn run(args: JoinArgs, client: ClientArgs, screen: &mut Screen) -> Res
 
 impl Joining {
     /// Creates the keys that are missing, and returns the request with their public halves.
-    fn create_keys(&self, ssh_key: Option<&str>) -> Result<Join, Failure> {
-        let key = KeyFile::at(self.folder.join(KEY_FILE)).set_up(ssh_key)?;
+    async fn create_keys(&self, ssh_key: Option<&str>) -> Result<Join, Failure> {
+        let key = KeyFile::at(self.folder.join(KEY_FILE)).set_up(ssh_key).await?;
         let (tls_key, request) = (self.folder.join("key.pem"), self.folder.join("request.pem"));
         if !tls_key.exists() {
             let pem = pki::request(&self.user, &[]).map_err(failed)?.key_pem;

@@ -8,6 +8,7 @@ mod list;
 mod prove;
 mod report;
 mod roster;
+mod solo_acts;
 mod verify;
 mod who;
 

@@ -4,6 +4,7 @@ mod export;
 mod fetch;
 mod import;
 mod imports;
+mod permit;
 mod rollback;
 
 use crate::commands::copies::{ProbedRegions, connect_to_each_region};
@@ -12,6 +13,7 @@ pub(super) use import::ColdHolderClient;
 
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
+use cryptorun_core::model::data_act::DataPermit;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
@@ -92,6 +94,9 @@ pub struct MarkLost {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Reason, for the approvers
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
 }
 
 /// Asks the scope's holder to remove files from their table. The holder removes a file only if no region has a copy.
@@ -110,10 +115,25 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> CommandResult {
     }
     let (worker, scope) = find_worker(&parse_cold_scope(&args.group), None, context).await?;
     let (worker, scope) = (context.client.at(&worker), query(&scope.to_string()));
-    let mut lost: Vec<LostFile> = Vec::new();
+    let (mut lost, mut permits) = (Vec::<LostFile>::new(), Vec::new());
     for file in &args.files {
         let path = format!("/v1/cold/lost?scope={scope}&file={}", query(file));
-        lost.push(worker.ask(&path, &()).await?);
+        match worker.ask(&path, &()).await {
+            Ok(file) => lost.push(file),
+            Err(failure) => permits.push(permit::required_by(failure)?),
+        }
+    }
+    let merge = |mut all: DataPermit, next: DataPermit| {
+        all.details.extend(next.details);
+        all
+    };
+    if let Some(all) = permits.into_iter().reduce(merge) {
+        for it in &lost {
+            context
+                .screen
+                .print_stderr(format_args!("{} was approved, and is marked as lost", it.file));
+        }
+        return permit::request(all, args.reason, context).await;
     }
     context.show(&lost, |lost, screen| {
         let mut table = Table::new(&["TABLE", "FILE", "ROWS", "FROM", "TO"]);

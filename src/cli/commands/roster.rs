@@ -24,11 +24,11 @@ pub const ENABLE_HINT: &str =
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Verify and show the users' keys, the settings and the standing rules
+    /// Verify and show the users' keys, the workers, the settings and the standing rules
     Show(show::Show),
-    /// Turn signed approvals on, with the keys that users have offered
+    /// Turn signed approvals on, or make an earlier release's roster name all users, services and workers
     Enable(enable::Enable),
-    /// Request a change of the roster's settings
+    /// Request a change of the roster's settings or workers
     Set(set::Set),
 }
 
@@ -82,8 +82,7 @@ pub async fn offer_key(
     context: &mut Context,
 ) -> Result<(PublicKey, Accepted), Failure> {
     let file = context.key_file()?;
-    file.set_up(ssh_key)?;
-    let body = OfferKeyRequest { key: file.load()?.public };
+    let body = OfferKeyRequest { key: file.set_up(ssh_key).await? };
     context
         .screen
         .print_stderr(format_args!("your signing key is {}; keep it safe", file.path.display()));

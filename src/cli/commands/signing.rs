@@ -119,7 +119,11 @@ pub async fn sign_rule(
         }
     }
     match state {
-        RuleState::Waiting | RuleState::Ended(RuleOutcome::Applied) => Ok(latest),
+        RuleState::Waiting => Ok(latest),
+        RuleState::Ended(RuleOutcome::Applied) => {
+            rules::warn_of_lost_signatures(latest.index, context).await;
+            Ok(latest)
+        }
         RuleState::Ended(outcome) => {
             Err(refusal("rule_ended", format!("{id} has ended: {outcome}")))
         }

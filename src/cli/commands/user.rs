@@ -7,6 +7,8 @@ mod recover;
 mod remove_key;
 mod suspension;
 
+pub use remove_key::names_key;
+
 use crate::{CommandResult, Context, Failure};
 use clap::Subcommand;
 use cryptorun_core::model::roster::Roster;

@@ -76,7 +76,9 @@ fn format_identity(Identity { me, signing_key }: &Identity, is_suspended: bool) 
     }
     if let Some(KeyState { file, fingerprint, problem }) = signing_key {
         let key = fingerprint.as_deref().unwrap_or("none");
-        let state = problem.as_deref().unwrap_or("it is in the roster and ready to sign");
+        let state = problem
+            .as_deref()
+            .unwrap_or("it is in the roster; `cryptorun doctor` tests that it signs");
         text.push_str(&format!("  signing key: {key} ({})\n    {state}\n", file.display()));
     }
     let mut waiting: Vec<String> = me.waiting.iter().map(ToString::to_string).collect();

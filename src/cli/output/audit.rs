@@ -258,6 +258,7 @@ pub fn approvals(verdict: &ApprovalsVerdict) -> String {
             "note: roster entry {number} has no quorum ({basis}): {change}; signed by {signers}"
         ));
     }
+    lines.extend(verdict.by_one_user.iter().map(|act| format!("note: {act}")));
     if !verdict.unchecked.is_empty() {
         let seqs = list(&verdict.unchecked);
         lines.push(format!(

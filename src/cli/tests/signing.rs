@@ -49,7 +49,7 @@ async fn enabling_shows_each_fingerprint_and_yields_a_verified_roster() {
     assert_contains(&shown.out, "R-1, signed by ana and ben (a quorum)");
     let json = cluster.expect("eve", "roster show -o json", Exit::Done).await;
     assert_eq!(serde_json::from_str::<serde_json::Value>(&json.out).unwrap()["last_hash"], first);
-    assert_contains(&cluster.expect("ben", "whoami", Exit::Done).await.out, "ready to sign");
+    assert_contains(&cluster.expect("ben", "whoami", Exit::Done).await.out, "it is in the roster");
 }
 
 #[tokio::test]
@@ -189,6 +189,7 @@ fn with_promotion(cluster: &SigningCluster, user: &str, (from, to): (&str, &str)
     let (honest, statement) = (statement.0.clone(), Statement(statement.0.replace(from, to)));
     let your_keys = cluster.key_file(user).public_key().into_iter().collect();
     let status = StatementStatus {
+        lost_signatures: Vec::new(),
         request,
         statement,
         signed_by: Vec::new(),

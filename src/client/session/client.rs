@@ -15,7 +15,7 @@
 
 mod universe;
 
-use crate::session::control::{Answer, Call, Caller, delete, post};
+use crate::session::control::{Answer, Call, CallFailed, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::command::{Outcome, Renewed};
@@ -30,6 +30,7 @@ use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::model::users::PeopleTable;
+use cryptorun_core::model::worker_key::TlsKeyProof;
 use cryptorun_core::types::feature::LIVENESS_SINCE;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Millis, Profile, Timing};
@@ -526,15 +527,31 @@ impl SessionClient {
     /// The entry is not known to be committed, for the returned reason.
     #[boxed]
     pub async fn audit(&self, act: &DataAct) -> Result<(), String> {
-        let session = self.current().ok_or("this worker has no session with the cluster")?;
-        let key = format!("act-{:016x}", self.platform.random.next_u64());
-        let path = format!("/v1/sessions/{}/acts", session.key);
-        let call = Call { idempotency: Some(key), ..post(path, act) };
-        match self.commit::<Accepted>(call, &session.timing).await {
+        match self.announce(act).await {
             Answer::Done(_) => Ok(()),
             Answer::Refused(problem) => Err(problem.detail),
             Answer::NoAnswer(failed) => Err(failed.to_string()),
         }
+    }
+
+    /// Works like [`Self::audit`], and returns the cluster's response. A refusal may hold the permit that the act needs.
+    #[boxed]
+    pub async fn announce(&self, act: &DataAct) -> Answer<Accepted> {
+        let Some(session) = self.current() else {
+            let what = "this worker has no session with the cluster".to_owned();
+            return Answer::NoAnswer(CallFailed { sent: false, what });
+        };
+        let key = format!("act-{:016x}", self.platform.random.next_u64());
+        let path = format!("/v1/sessions/{}/acts", session.key);
+        let call = Call { idempotency: Some(key), ..post(path, act) };
+        self.commit(call, &session.timing).await
+    }
+
+    /// Offers this worker's key, with its signature of the TLS key that it uses. It is safe to repeat an offer.
+    #[boxed]
+    pub async fn offer_worker_key(&self, proof: &TlsKeyProof) -> Answer<Accepted> {
+        let timing = self.current().map_or(Timing::of(Profile::Wan), |it| it.timing);
+        self.commit(post("/v1/roster/workers", proof), &timing).await
     }
 
     /// Offers consecutive roster entries that the cluster lacks. It is safe to repeat an offer.
@@ -558,6 +575,11 @@ impl SessionClient {
 
     pub fn session(&self) -> Option<SessionKey> {
         self.current().map(|session| session.key)
+    }
+
+    /// Returns a receiver of the current session.
+    pub fn watch_session(&self) -> watch::Receiver<Option<SessionKey>> {
+        self.session_changed.subscribe()
     }
 
     async fn follow_directives(&self) {

@@ -526,7 +526,8 @@ impl SessionState {
         self.receive(Some(received), Vec::new());
     }
 
-    /// Stores a user table without its roster, which the check keeps. The revoked certificates only grow.
+    /// Stores a user table without its roster, which the check keeps. The revoked certificates only grow. A
+    /// worker's proofs stay until newer ones come, because a restored or new cluster lacks them at first.
     fn store_people(&self, mut received: KnownPeople) {
         received.table.roster.clear();
         self.people.send_if_modified(|known| {
@@ -538,6 +539,9 @@ impl SessionState {
                     received = KnownPeople::clone(known);
                 }
                 received.table.revoked = revoked;
+                for (worker, proofs) in &known.table.workers {
+                    received.table.workers.entry(worker.clone()).or_insert_with(|| proofs.clone());
+                }
             }
             let is_changed = known.as_deref() != Some(&received);
             *known = Some(Arc::new(received));

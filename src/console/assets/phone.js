@@ -81,9 +81,12 @@ async function sign(panel) {
  */
 const approved = new Map();
 
-// A request that is refused does not keep the other scopes of a lost region waiting.
-async function approve() {
-  const panels = /** @type {HTMLElement[]} */ ([...document.querySelectorAll("[data-nonce]")]);
+/**
+ * Approves requests. One that is refused does not keep the other scopes of a lost region waiting.
+ * @param {string} selector Selects the requests' panels.
+ */
+async function approve(selector) {
+  const panels = /** @type {HTMLElement[]} */ ([...document.querySelectorAll(selector)]);
   const notes = new Set();
   let isComplete = true;
   for (const panel of panels.filter((it) => !approved.has(it))) {
@@ -151,12 +154,16 @@ function onPress(id, action, cancelled) {
   });
 }
 
-onPress("approve", approve, "The prompt was cancelled, or this device has no passkey for this page. Try again.");
+const notSigned = "The prompt was cancelled, or this device has no passkey for this page. Try again.";
+onPress("approve", () => approve("[data-nonce]:not([data-separate])"), notSigned);
+for (const { id } of document.querySelectorAll("[data-separate]")) {
+  onPress(`approve-${id}`, () => approve(`#${id}`), notSigned);
+}
 onPress("enroll", enroll, "No passkey was created. The device needs a screen lock, or a security key with a PIN.");
 onPress("copy", copy, "The browser does not allow copying. Select the command instead.");
 onPress("share", () => navigator.share({ text: element("command").textContent ?? "" }), "Nothing was shared.");
 
 // A page with a button is never reloaded, so that it does not change while the user reads it.
-if (document.querySelector("[data-reload]") && !document.getElementById("approve")) {
+if (document.querySelector("[data-reload]") && !document.querySelector("[id^=approve]")) {
   setTimeout(() => location.reload(), RELOAD_MS);
 }

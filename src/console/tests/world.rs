@@ -108,6 +108,7 @@ impl Script {
         statement.push("plan", bound.plan);
         statement.push("nonce", NONCE);
         self.statements = vec![StatementStatus {
+            lost_signatures: Vec::new(),
             request: ProposalId::Promotion(*id),
             statement,
             signed_by: vec!["ana".into()],

@@ -14,6 +14,7 @@ use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::{Actor, OperatorId, Role};
 use cryptorun_core::wire::{PromotionStatus, RuleStatus, StatementStatus};
 use cryptorun_view::render::promotion::{approval_progress, reason, short_state};
+use cryptorun_view::render::text::list;
 use maud::{Markup, html};
 
 /// The state that all forms on a page share.
@@ -163,7 +164,7 @@ fn promotion(
 }
 
 fn rule(
-    RuleStatus { rule, what, .. }: &RuleStatus,
+    RuleStatus { rule, what, lost_signatures, .. }: &RuleStatus,
     snapshot: &NodeSnapshot,
     forms: &Forms<'_>,
 ) -> Markup {
@@ -177,7 +178,10 @@ fn rule(
                 @if let Some(it) = statement { (roster_changes(&snapshot.roster_changes(&it.statement))) }
                 dt { "Reason" } dd { (rule.reason.as_deref().unwrap_or("none given")) }
                 dt { "Requested by" } dd { (rule.requester) ", " (time(rule.opened.wall)) }
-                dt { "Approvals" } dd { (rule.approvals.len()) " of " (rule.people_needed) }
+                dt { "Approvals" } dd {
+                    (rule.approvals.len()) " of " (rule.people_needed)
+                    @if !lost_signatures.is_empty() { "; it must be signed again, because the signature of " (list(lost_signatures)) " no longer counts" }
+                }
                 @if let Some((_, expires)) = rule.expires { dt { "Expires" } dd { (time(expires)) } }
             }
             (forms.form(&PageAddress::new(ViewKind::Approvals), &id, None, statement.as_slice(), forms.decision_buttons(&id, [true, true, false])))

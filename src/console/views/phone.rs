@@ -5,6 +5,7 @@ mod request;
 
 use crate::monitor::NodeSnapshot;
 use crate::public::site::{ApprovalSite, Linked};
+use cryptorun_core::wire::StatementStatus;
 use cryptorun_view::render::text::{escape_hidden, list};
 use maud::{DOCTYPE, Markup, html};
 
@@ -24,6 +25,13 @@ pub async fn approval(
         incidents.find(|it| promotions().any(|p| it.scopes.contains(&p.promotion.scope)));
     let signable: Vec<_> =
         linked.waiting.iter().filter(|it| request::obstacle(it, snapshot).is_none()).collect();
+    // One tap must not accept a failed check in passing.
+    let is_separate = |it: &StatementStatus| {
+        signable.len() > 1
+            && request::obstacle(it, snapshot).is_none()
+            && request::has_failed_check(it, snapshot)
+    };
+    let together: Vec<_> = signable.iter().filter(|it| !is_separate(it)).collect();
     let is_outcome = linked.waiting.is_empty() || (has_signed && !linked.receipts.is_empty());
     let title = match incident {
         _ if is_outcome => "Approval accepted",
@@ -36,11 +44,16 @@ pub async fn approval(
         @if is_outcome {
             @if !linked.waiting.is_empty() { p { a href="?" { "Show the waiting requests" } } }
         } @else {
-            @for it in &linked.waiting { (request::render(it, snapshot)) }
+            @for it in &linked.waiting { (request::render(it, snapshot, is_separate(it))) }
             @if !signable.is_empty() {
                 label { span { "Reason, for the audit log (optional)" } input #reason maxlength=(REASON_CHARS_MAX) placeholder="approved with a passkey" autocomplete="off"; }
-                @if signable.len() > 1 { p.muted { "Your passkey asks once for each request." } }
-                (action(html! { button.primary #approve { "Approve " (list(signable.iter().map(|it| it.request))) } }))
+                @if together.len() > 1 { p.muted { "Your passkey asks once for each request." } }
+                (action(html! {
+                    @if !together.is_empty() {
+                        ul.moves { @for it in &together { (request::summary(it, snapshot)) } }
+                        button.primary #approve { "Approve " (list(together.iter().map(|it| it.request))) }
+                    }
+                }))
             }
         }
     };

@@ -74,7 +74,7 @@ fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
     let (name, legacy_severity) = match notice.event.as_str() {
         "incident" => ("CryptorunIncident", "critical"),
         "asked" | "expiring" if notice.subject.parse::<RuleId>().is_ok() => {
-            ("CryptorunRuleWaitsForPeople", "critical")
+            ("CryptorunRuleWaitsForPeople", if notice.urgent { "critical" } else { "info" })
         }
         // A non-urgent approval request gets a low severity, because the incident that caused the request already pages
         // an operator.
@@ -89,6 +89,11 @@ fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
         "recovery" => ("CryptorunRecoveryWaits", "critical"),
         "roster_changed" if notice.urgent => ("CryptorunRosterChanged", "critical"),
         "roster_changed" => ("CryptorunRosterChanged", "info"),
+        "data_changed" => ("CryptorunDataChanged", "info"),
+        "unlisted_worker" => ("CryptorunUnlistedWorker", "warning"),
+        "sign_again" => ("CryptorunSignAgain", "warning"),
+        "renewal_due" => ("CryptorunApproverRenewalDue", "warning"),
+        "removed" => ("CryptorunTargetRemoved", "warning"),
         "long_pause" => ("CryptorunPausedForLong", "warning"),
         _ => ("CryptorunNotifyTest", "info"),
     };

@@ -1,7 +1,8 @@
 //! Builds the requests for PagerDuty's Events API v2, Opsgenie's Alert API and Slack's incoming webhooks.
 //!
 //! PagerDuty and Opsgenie keep one alert per key. A paging notice opens the alert, and a resolving notice
-//! closes it. Other notices are not sent to these two services, because each would open an alert that is never closed.
+//! closes it. A test and a target's own removal open an alert of the lowest priority.
+//! Other notices are not sent to these two services, because each would open an alert that is never closed.
 
 use cryptorun_core::model::notify::{Driver, NoticeEvent, Notify, Way};
 use cryptorun_core::model::severity::Severity;
@@ -27,7 +28,8 @@ pub(super) struct ServiceRequest {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AlertAction {
     Page,
-    Test,
+    /// Opens an alert of the lowest priority, which no notice resolves.
+    Inform,
     Resolve,
 }
 
@@ -77,7 +79,7 @@ pub(super) fn opsgenie(url: &str, api_key: &str, notice: &NoticeSent) -> Option<
             format!("{}/{alias}/close?identifierType=alias", url.trim_end_matches('/')),
             json!({ "source": "cryptorun", "note": notice.text }),
         ),
-        AlertAction::Page | AlertAction::Test => {
+        AlertAction::Page | AlertAction::Inform => {
             // The link comes first, so that a long text cannot cut it off.
             let lines = [notice.link.clone(), Some(notice.text.clone()), notice.command.clone()];
             let description = lines.into_iter().flatten().collect::<Vec<_>>().join("\n");
@@ -121,7 +123,10 @@ fn alert_action(notice: &NoticeSent) -> Option<AlertAction> {
     match notice.severity {
         _ if notice.resolves => Some(AlertAction::Resolve),
         Some(Severity::Page) => Some(AlertAction::Page),
-        _ => (notice.event == NoticeEvent::Test.as_str()).then_some(AlertAction::Test),
+        _ => [NoticeEvent::Test, NoticeEvent::Removed]
+            .iter()
+            .any(|it| notice.event == it.as_str())
+            .then_some(AlertAction::Inform),
     }
 }
 

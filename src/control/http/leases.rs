@@ -9,6 +9,7 @@
 use super::sessions::event_stream;
 use super::{ApiCall, HttpState};
 use crate::problem::{ApiResult, RequestFailure};
+use crate::routes::route;
 use crate::service::Service;
 use crate::watch::{LeaseWatch, WatchStart};
 use axum::extract::State;
@@ -67,7 +68,7 @@ pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiRes
         let event = Event::default().event(name).id(index.to_string());
         event.json_data(lease_event(&service, opened, index, leases)).unwrap_or_default()
     });
-    Ok(event_stream(&web, events))
+    Ok(event_stream(web, call.caller, const { route("get", "/v1/leases") }, events))
 }
 
 /// Sends the lease changes after log index `from` until the client disconnects.

@@ -19,6 +19,10 @@ pub(super) async fn offer_entries(call: ApiCall) -> JsonResult<Accepted> {
     call.service.offer_roster(&call.caller, call.body()?).await.map(Json)
 }
 
+pub(super) async fn offer_worker_key(call: ApiCall) -> JsonResult<Accepted> {
+    call.service.offer_worker_key(&call.caller, call.body()?).await.map(Json)
+}
+
 pub(super) async fn statements(call: ApiCall) -> JsonResult<Vec<StatementStatus>> {
     call.service.statements(&call.caller, call.read_options()?).await.map(Json)
 }

@@ -6,7 +6,7 @@ use super::{
     roster, rules, sessions,
 };
 use crate::authz::check_route;
-use crate::caller::Caller;
+use crate::caller::{Caller, Permission};
 use crate::problem::{ApiResult, RequestFailure};
 use crate::routes::{ROUTES, Route, route};
 use axum::Router;
@@ -102,6 +102,7 @@ handlers! {
     get "/v1/roster" => roster::status;
     post "/v1/roster/keys" => roster::offer_key;
     post "/v1/roster/entries" => roster::offer_entries;
+    post "/v1/roster/workers" => roster::offer_worker_key;
     get "/v1/statements" => roster::statements;
     get "/v1/statements/{id}" => roster::statement;
     post "/v1/statements/{id}/signatures" => roster::sign;
@@ -135,11 +136,20 @@ async fn authorize_request(
 impl HttpState {
     /// Checks that the peer may call `route`, and returns it as a caller. Every API request passes this check.
     pub(super) fn admit(&self, peer: &Peer, route: &Route) -> ApiResult<Caller> {
-        let caller = Caller::new(peer.id.clone(), peer.serial.clone())?;
+        let caller = Caller::of(peer)?;
         if route.is_leader_only {
             self.service.require_leader()?;
         }
-        self.service.read_machine(|machine, _| check_route(machine, &caller.actor, route))?;
+        self.check_access(&caller, route)?;
         Ok(caller)
+    }
+
+    pub(super) fn check_access(&self, caller: &Caller, route: &Route) -> ApiResult<()> {
+        self.service.read_machine(|machine, _| {
+            if route.permission != Permission::AnyWorker {
+                caller.require_admitted(machine)?;
+            }
+            check_route(machine, &caller.actor, route)
+        })
     }
 }

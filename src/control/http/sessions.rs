@@ -2,7 +2,9 @@
 //! instructions for the session, and replaces the previous list.
 
 use super::{ApiCall, HttpState, Json, JsonResult};
+use crate::caller::Caller;
 use crate::problem::ApiResult;
+use crate::routes::{Route, route};
 use crate::service::KnownVersions;
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -16,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// The interval between keep-alive messages, which stop proxies and clients from treating an idle stream as dead.
 const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn list(call: ApiCall) -> JsonResult<Vec<SessionStatus>> {
     call.service.sessions(call.read_options()?).await.map(Json)
@@ -65,14 +68,27 @@ pub(super) async fn end(call: ApiCall) -> JsonResult<Accepted> {
 pub(super) async fn directives(State(web): State<HttpState>, call: ApiCall) -> ApiResult<Response> {
     let events = ReceiverStream::new(call.service.directives(&call.caller, call.id()?)?)
         .filter_map(|set| async move { Event::default().event("directives").json_data(set).ok() });
-    Ok(event_stream(&web, events))
+    Ok(event_stream(
+        web,
+        call.caller,
+        const { route("get", "/v1/sessions/{id}/directives") },
+        events,
+    ))
 }
 
-/// Responds with server-sent events until the stream ends or the node shuts down.
+/// Responds with server-sent events until the stream ends, the caller may no longer use the route, or the node shuts
+/// down.
 pub(super) fn event_stream(
-    web: &HttpState,
+    web: HttpState,
+    caller: Caller,
+    route: &'static Route,
     events: impl Stream<Item = Event> + Send + 'static,
 ) -> Response {
-    let events = events.map(Ok::<_, Infallible>).take_until(web.stop.clone().cancelled_owned());
+    let end = web.stop.clone().run_until_cancelled_owned(async move {
+        while web.check_access(&caller, route).is_ok() {
+            tokio::time::sleep(ACCESS_CHECK_INTERVAL).await;
+        }
+    });
+    let events = events.map(Ok::<_, Infallible>).take_until(end);
     Sse::new(events).keep_alive(KeepAlive::new().interval(SSE_KEEP_ALIVE_INTERVAL)).into_response()
 }

@@ -32,8 +32,7 @@ pub(crate) async fn deliver(
     notice: &NoticeSent,
 ) -> Result<(), DeliveryError> {
     let is_command = service.read_machine(|machine, _| {
-        let driver = machine.cluster().and_then(|cluster| cluster.config.driver(driver));
-        driver.is_some_and(|it| matches!(it.way, Way::Command { .. }))
+        machine.driver(driver).is_some_and(|it| matches!(it.way, Way::Command { .. }))
     });
     if !is_command || notice.event != NoticeEvent::Leads.as_str() {
         return deliver_here(service, driver, notice).await;
@@ -50,7 +49,7 @@ pub(crate) async fn deliver_here(
 ) -> Result<(), DeliveryError> {
     let found = service.read_machine(|machine, _| {
         let config = &machine.cluster()?.config;
-        Some((config.driver(driver)?.clone(), for_driver(notice, driver, &config.notify)))
+        Some((machine.driver(driver)?.clone(), for_driver(notice, driver, &config.notify)))
     });
     let (driver, notice) =
         found.ok_or_else(|| "the driver is not configured any more".to_owned())?;

@@ -121,6 +121,10 @@ impl Service {
             status.expiring = self.state.expiries.warnings(context.wall);
             let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");
             status.todo.extend(status.expiring.iter().map(renew));
+            let certificates = machine.approver_certificates();
+            status.expiring_approvers =
+                certificates.filter_map(|it| it.certificate.warning(context.wall)).collect();
+            status.todo.extend_from_slice(&status.expiring_approvers);
             status
         }))
     }

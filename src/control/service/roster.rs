@@ -1,12 +1,17 @@
 //! Operations that read the roster, and that offer keys and entries for it.
 
+use super::sessions::APPLY_TIMEOUT;
 use super::submit::check_size;
 use super::{ReadQuery, Service};
 use crate::caller::Caller;
+use crate::log::wait_applied;
 use crate::problem::{ApiResult, RequestFailure};
-use cryptorun_core::model::command::Command;
-use cryptorun_core::model::command::signing::{OfferKey, OfferRoster};
+use cryptorun_core::model::command::signing::{OfferKey, OfferRoster, OfferWorkerKey};
+use cryptorun_core::model::command::{Command, Outcome};
+use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::roster::change::RosterChange;
+use cryptorun_core::model::session::worker_name;
+use cryptorun_core::model::worker_key::TlsKeyProof;
 use cryptorun_core::types::ssh::{PublicKey, TEXT_BYTES_MAX};
 use cryptorun_core::wire::{
     Accepted, OfferKeyRequest, OfferRosterRequest, PendingRecovery, RosterStatus,
@@ -24,11 +29,8 @@ impl Service {
         Ok(self.read_machine(|machine, _| {
             let (chain, enrollment) = (machine.roster_chain(), machine.enrollment());
             let invitations = enrollment.invitations.values();
-            let recoveries = machine.pending_recoveries().map(|(rule, due)| PendingRecovery {
-                rule: rule.id,
-                what: rule.change.to_string(),
-                due: due.wall,
-            });
+            let recoveries =
+                machine.pending_recoveries().map(|(rule, due)| PendingRecovery::of(rule, due.wall));
             RosterStatus {
                 current: chain.current().cloned(),
                 first_hash: chain.first_hash(),
@@ -39,6 +41,7 @@ impl Service {
                     .cloned()
                     .collect(),
                 recoveries: recoveries.collect(),
+                worker_keys: machine.worker_keys().to_vec(),
             }
         }))
     }
@@ -64,6 +67,44 @@ impl Service {
             return Err(RequestFailure::bad_request("an offer needs at least one roster entry"));
         }
         self.submit(caller, None, Command::OfferRoster(OfferRoster { entries })).await
+    }
+
+    /// Handles `POST /v1/roster/workers`. The offer of an unlisted worker is recorded too, and then refused.
+    pub async fn offer_worker_key(
+        &self,
+        caller: &Caller,
+        proof: TlsKeyProof,
+    ) -> ApiResult<Accepted> {
+        check_size("a worker's proof", &proof, TEXT_BYTES_MAX)?;
+        let (worker, tls_key) =
+            (worker_name(&caller.spiffe.region, &caller.spiffe.id), proof.tls_key);
+        if tls_key != caller.tls_key {
+            return Err(RequestFailure::bad_request(
+                "the proof is not for this connection's TLS key",
+            ));
+        }
+        let recorded = self.read_machine(|machine, index| {
+            machine.cluster().map(|_| machine.has_recent_offer(&worker, &proof).then_some(index))
+        });
+        // A refusal would keep the worker of a new host from trying the nodes that are members.
+        let recorded =
+            recorded.ok_or_else(|| RequestFailure::not_ready("this node is in no cluster yet"))?;
+        let accepted = match recorded {
+            Some(index) => Accepted { index, outcome: Outcome::Done },
+            None => {
+                let address =
+                    caller.address.map_or("an unknown address".to_owned(), |it| it.to_string());
+                let offer = Command::OfferWorkerKey(OfferWorkerKey { proof, address });
+                self.submit(caller, None, offer).await?
+            }
+        };
+        if !wait_applied(self.log(), accepted.index, APPLY_TIMEOUT).await {
+            return Err(RequestFailure::not_ready("this node has not applied the offer yet"));
+        }
+        match self.read_machine(|machine, _| machine.admits_worker(&worker, tls_key)) {
+            true => Ok(accepted),
+            false => Err(Refusal::UnlistedWorker { worker }.into()),
+        }
     }
 }
 

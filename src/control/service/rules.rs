@@ -17,6 +17,7 @@ use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::config::redacted::Secrets;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::Role;
 use cryptorun_core::wire::{
     Accepted, PreferenceRequest, ReasonRequest, RuleAsked, RuleRequest, RuleStatus,
@@ -103,6 +104,7 @@ impl Service {
                 RuleDiff::Roster(change)
             }
             RuleAsked::Members(change) => RuleDiff::Members(self.resolve_member_change(change)?),
+            RuleAsked::Data(permit) => RuleDiff::Data(permit),
             RuleAsked::Adopt => RuleDiff::Adopt,
             RuleAsked::Restore => self.read_machine(|machine, _| {
                 let refused =
@@ -206,6 +208,7 @@ fn rule_status(machine: &Machine, rule: &RuleChange, caller: &Caller) -> RuleSta
         what: change.to_string(),
         people_missing: rule.approvals_missing(),
         can_approve: can_approve_rule(machine, rule, caller),
+        lost_signatures: machine.lost_signers(ProposalId::Rule(rule.id)),
         rule: RuleChange { change, ..rule.clone() },
     }
 }

@@ -31,8 +31,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long opening a session waits for this node to apply the committed entry.
-const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a worker's request waits for this node to apply the committed entry.
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of directive lists buffered for a client that reads slowly. Each list replaces the previous list.
 const DIRECTIVES_CHANNEL_CAPACITY: usize = 4;
 

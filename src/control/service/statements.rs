@@ -99,6 +99,7 @@ fn statement_status(
         your_keys: signer
             .map(|user| machine.usable_keys(user, request, purpose))
             .unwrap_or_default(),
+        lost_signatures: machine.lost_signers(request),
         link: machine.approval_link(request).filter(|_| purpose == Purpose::Approve),
     })
 }

@@ -30,6 +30,11 @@ pub fn body(path: &str) -> Option<Value> {
     let pem = |label: &str| format!("-----BEGIN {label}-----\n…\n-----END {label}-----\n");
     Some(match path {
         "/v1/roster/keys" => json!({ "key": key.public_key() }),
+        "/v1/roster/workers" => json!(cryptorun_core::model::worker_key::TlsKeyProof::new(
+            &key,
+            "us-east-1/w1",
+            cryptorun_core::types::position::Hash::ZERO
+        )),
         "/v1/roster/entries" => json!({
             "entries": [{ "statement": statement, "signatures": { "ana": key.sign(&statement.0) } }],
         }),

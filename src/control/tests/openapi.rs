@@ -176,6 +176,10 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
                 .with_query(RENEW_PARAMETERS)
         }
         ("post", "/v1/sessions/{id}/comparisons") => change(add_schema::<ComparedTrades>),
+        ("post", "/v1/roster/workers") => exchange(
+            add_schema::<cryptorun_core::model::worker_key::TlsKeyProof>,
+            add_schema::<wire::Accepted>,
+        ),
         ("post", "/v1/sessions/{id}/acts") => change(add_schema::<DataAct>),
         ("post", "/v1/sessions/{id}/release") => change(add_schema::<wire::ReleaseRequest>),
         ("post", "/v1/sessions/{id}/handover") => change(add_schema::<wire::HandoverRequest>),
@@ -317,6 +321,7 @@ fn operation(
             "a worker, for its own session".to_owned()
         }
         Permission::Worker => "a worker".to_owned(),
+        Permission::AnyWorker => "a worker, even one that the roster does not list".to_owned(),
         Permission::Guest => "the invitation's certificate".to_owned(),
         Permission::RoleOr(role, Exception::Guest) => {
             format!("role {role}, or the invitation's certificate")
@@ -351,7 +356,10 @@ fn operation(
         })
     }));
     let mutates = route.method != "get"
-        && !matches!(route.permission, Permission::Worker | Permission::SessionOwner);
+        && !matches!(
+            route.permission,
+            Permission::Worker | Permission::AnyWorker | Permission::SessionOwner
+        );
     if mutates && !READ_ONLY_POSTS.contains(&route.path) {
         parameters.push(json!({
             "name": "Idempotency-Key", "in": "header", "required": false,

@@ -1,7 +1,7 @@
 //! Tests of the routes for the roster, statements and invitations, and of what a roster changes on other routes.
 
 use super::forwarding::{catch_up, leader_and_follower};
-use super::scenario::Scenario;
+use super::scenario::{EU, Scenario};
 use super::world::{EAST, WEST, World, caller, person, worker};
 use crate::caller::Caller;
 use crate::problem::ApiResult;
@@ -13,9 +13,10 @@ use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::rules::RuleId;
-use cryptorun_core::model::session::WorkerAddresses;
+use cryptorun_core::model::session::{WorkerAddresses, worker_name};
 use cryptorun_core::model::statement::{ProposalId, Purpose};
 use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::model::worker_key::TlsKeyProof;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::ssh::{PrivateKey, Signature, TEXT_BYTES_MAX};
 use cryptorun_core::wire::{
@@ -33,8 +34,17 @@ fn key(name: &str) -> PrivateKey {
 
 /// Turns signed approvals on with the keys of ana and eve. The approver ben has no key.
 pub(super) async fn enable(world: &World) {
+    for region in [EAST, WEST, EU] {
+        offer_worker_key(world, &worker(region), region).await.unwrap();
+    }
     let keys = ["ana", "eve"].map(|user| (user.into(), key(user).public_key())).into();
     approve(world, RuleAsked::Roster(RosterChange::Start { keys })).await;
+}
+
+async fn offer_worker_key(world: &World, worker: &Caller, key_name: &str) -> ApiResult<Accepted> {
+    let name = worker_name(&worker.spiffe.region, &worker.spiffe.id);
+    let proof = TlsKeyProof::new(&key(key_name), &name, worker.tls_key);
+    world.service.offer_worker_key(worker, proof).await
 }
 
 async fn signed_world() -> World {
@@ -352,4 +362,30 @@ async fn backup_carries_the_roster_and_workers_return_the_later_entries() {
     restored.service.offer_roster(&worker(EAST), offer).await.unwrap();
     assert_eq!(restored.get::<RosterStatus>("ana", "/v1/roster").await.entries, latest.entries);
     assert_eq!(restored.service.whoami(&person("ben")).rules.len(), 1, "ben can sign the restore");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_tls_key_of_a_worker_counts_only_with_the_signature_of_its_listed_key() {
+    let world = signed_world().await;
+    let renewed = Caller { tls_key: Hash::of(b"renewed"), ..worker(EAST) };
+    let admission =
+        |caller: &Caller| world.service.read_machine(|it, _| caller.require_admitted(it));
+    assert_refused(admission(&renewed), "forbidden", "does not list this key");
+    assert_refused(offer_worker_key(&world, &renewed, "forged").await, "unlisted_worker", EAST);
+    assert_refused(admission(&renewed), "forbidden", "does not list this key");
+
+    let name = worker_name(EAST, &renewed.spiffe.id);
+    let replayed = TlsKeyProof::new(&key(EAST), &name, worker(EAST).tls_key);
+    let response = world.service.offer_worker_key(&renewed, replayed).await;
+    assert_refused(response, "bad_request", "not for this connection");
+
+    offer_worker_key(&world, &renewed, EAST).await.unwrap();
+    admission(&renewed).unwrap();
+    admission(&worker(EAST)).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_not_joined_leaves_a_workers_offer_to_the_others() {
+    let response = offer_worker_key(&World::empty(), &worker(EAST), EAST).await;
+    assert_refused(response, "not_ready", "in no cluster yet");
 }

@@ -13,6 +13,7 @@ use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::{OperatorId, Role};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::PendingRecovery;
 
 /// Returns lines for `status`, the most urgent first.
 pub fn next_steps(
@@ -24,11 +25,16 @@ pub fn next_steps(
     let mut lines: Vec<String> = scopes().filter_map(|it| it.no_holder_advice()).collect();
     lines.extend(machine.pending_recoveries().map(|(rule, due)| {
         let (id, by) = (rule.id, &rule.requester);
+        let outlook = PendingRecovery::of(rule, due.wall).outlook(due.wall);
         format!(
-            "{id}, a recovery that {by} requested, takes effect at {}; unless the keys are really lost, an approver must run: cryptorun replication deny {id}",
-            due.wall
+            "{id}, a recovery that {by} requested, {outlook}; unless the keys are really lost, an approver must run: cryptorun replication deny {id}"
         )
     }));
+    lines.extend(
+        machine
+            .lost_signatures()
+            .map(|it| format!("{it}; run: cryptorun replication approve {}", it.request)),
+    );
     lines.extend(scopes().filter_map(|it| it.withheld_candles()));
     let needs_operator = |found: &&Diagnosis| {
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });

@@ -39,6 +39,8 @@ use std::collections::BTreeMap;
 
 /// How long a node must be unreachable to be confirmed as down. A restart takes less.
 const NODE_DOWN_AFTER: Millis = Millis::secs(10);
+/// How long an unlisted worker may try to join before it pages. That is enough to request its admission.
+const UNLISTED_WORKER_LIMIT: Millis = Millis::secs(30);
 /// A leader election takes less than this.
 const MAX_ELECTION_DURATION: Millis = Millis::secs(10);
 
@@ -55,7 +57,7 @@ pub struct ActiveIncident {
     pub subject: String,
     /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
     /// `node_behind`, `node_wiped`, `node_disk_slow`, `node_disk_hung`, `commits_slow`, `nodes_diverged`,
-    /// `restore_waiting`, `job_failed`, `drill_failed` or `unknown`.
+    /// `restore_waiting`, `job_failed`, `drill_failed`, `unlisted_worker` or `unknown`.
     pub cause: String,
     /// `page` if the incident has a measured effect on users, and otherwise `ticket` or `info`.
     pub severity: Severity,
@@ -200,7 +202,9 @@ impl Group<'_> {
     }
 
     fn has_effect(&self) -> bool {
-        !self.effects.is_empty() || self.is_control_plane_failure()
+        !self.effects.is_empty()
+            || self.is_control_plane_failure()
+            || matches!(self.cause, Cause::UnlistedWorker(_))
     }
 
     /// Returns the effect that stands for a group whose cause is unknown.
@@ -221,6 +225,13 @@ impl Group<'_> {
         }
         let own = match self.cause {
             Cause::Diagnosed(_) | Cause::Unknown => None,
+            Cause::UnlistedWorker(offer) => {
+                return match machine.admission_request(offer) {
+                    // The request pages by itself.
+                    Some(_) => (Severity::Ticket, true),
+                    None => (Severity::Page, self.duration() >= UNLISTED_WORKER_LIMIT),
+                };
+            }
             Cause::NodeDown(lasting) | Cause::RegionSilent(lasting) => {
                 Some((Severity::Ticket, lasting >= NODE_DOWN_AFTER))
             }
@@ -240,6 +251,7 @@ impl Group<'_> {
             Cause::Diagnosed(found) if matches!(found.class, Class::Flapping { .. }) => of_effects,
             Cause::Diagnosed(found) => found.lasting,
             Cause::RegionSilent(lasting) | Cause::NodeDown(lasting) => lasting,
+            Cause::UnlistedWorker(offer) => offer.seen.log.since(offer.since.log),
             _ => of_effects,
         }
     }
@@ -273,6 +285,7 @@ impl Group<'_> {
             Cause::SlowCommits => "commits_slow",
             Cause::Restore => "restore_waiting",
             Cause::DrillFailed(..) => "drill_failed",
+            Cause::UnlistedWorker(_) => "unlisted_worker",
             Cause::Unknown => match self.main_effect().map(|it| &it.kind) {
                 Some(EffectKind::JobFailed) => "job_failed",
                 Some(EffectKind::MoveOverdue(_)) => "promotion_overdue",

@@ -33,6 +33,7 @@ impl Machine {
             people: self.users().map(|(id, person)| (id.clone(), person.clone())).collect(),
             roster: self.signing.chain.statements(),
             revoked: self.signing.revoked.clone(),
+            workers: self.tls_key_proofs(),
         })
     }
 

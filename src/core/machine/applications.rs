@@ -1,11 +1,13 @@
 //! Queries about application scopes: service grants, and the state of jobs.
 
 use crate::machine::Machine;
-use crate::model::application::{JobState, KEPT_UNTIL_NEXT_RUN};
+use crate::model::application::{JobState, KEPT_UNTIL_NEXT_RUN, ServiceGrants};
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
+use crate::model::roster::Roster;
 use crate::model::scope::{Scope, ScopeId};
-use crate::types::feature::LIVENESS_SINCE;
+use crate::model::users::OperatorId;
+use crate::types::feature::{COMPLETE_ROSTER_SINCE, LIVENESS_SINCE};
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
 use crate::types::time::LogTime;
@@ -28,7 +30,7 @@ impl Machine {
             let known = known.unwrap_or_else(|| "no application scope".to_owned());
             return Err(Refusal::NoScope { scope: id.clone(), known });
         };
-        if config.services.get(id).is_none_or(|granted| !granted.contains(service)) {
+        if !self.is_granted(service, id) {
             return Err(Refusal::NotGranted { service: service.to_owned(), scope: id.clone() });
         }
         if !policy.members.contains(region) {
@@ -60,7 +62,19 @@ impl Machine {
 
     /// Returns whether a service is granted any application scope.
     pub fn is_granted_a_scope(&self, service: &str) -> bool {
-        let mut grants = self.cluster().into_iter().flat_map(|it| it.config.services.values());
-        grants.any(|granted| granted.contains(service))
+        let mut scopes = self.cluster().into_iter().flat_map(|it| it.config.services.keys());
+        scopes.any(|id| self.is_granted(service, id))
+    }
+
+    /// Returns whether the configuration grants a service a scope, and the roster has not withdrawn that.
+    fn is_granted(&self, service: &str, id: &ScopeId) -> bool {
+        let names = |grants: &ServiceGrants| grants.get(id).is_some_and(|it| it.contains(service));
+        let is_withdrawn = |roster: &Roster| {
+            roster.listed.as_ref().is_some_and(|it| !names(&it.services))
+                || roster.is_suspended(&OperatorId::of_service(service))
+        };
+        self.cluster().is_some_and(|it| names(&it.config.services))
+            && !(self.has_cluster_version(COMPLETE_ROSTER_SINCE)
+                && self.roster().is_some_and(is_withdrawn))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, PreferLeader, RemoveNode};
-use crate::model::membership::{MemberChange, PERMIT_LIFETIME};
+use crate::model::membership::MemberChange;
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
 use crate::model::restore::NodeAddress;
@@ -54,14 +54,13 @@ impl Machine {
             (RuleDiff::Members(it), RuleState::Ended(RuleOutcome::Applied))
                 if it.region() == change.region() =>
             {
-                Some((rule.ended?, it))
+                Some((rule, it))
             }
             _ => None,
         });
-        let now = self.clock.now;
-        let is_permitted = permits.max_by_key(|(at, _)| at.log).is_some_and(|(at, permitted)| {
-            *permitted == change
-                && now.log.since(at.log).max(now.wall.since(at.wall)) < PERMIT_LIFETIME
+        let last = permits.max_by_key(|(rule, _)| rule.ended.map(|at| at.log));
+        let is_permitted = last.is_some_and(|(rule, permitted)| {
+            *permitted == change && rule.is_valid_permit(self.clock.now)
         });
         if is_permitted || self.roster().is_none() {
             Ok(())

@@ -31,8 +31,7 @@ impl Machine {
             Actor::Person(id) if is_test && self.is_operator(id) => {}
             _ => return Err(context.not_allowed(Role::Operator)),
         }
-        let known = self.cluster.as_ref().and_then(|c| c.config.driver(&call.driver));
-        let Some(way) = known.map(|driver| driver.way.as_str()) else {
+        let Some(way) = self.driver(&call.driver).map(|driver| driver.way.as_str()) else {
             let what = format!("driver {}", call.driver);
             return Err(invalid(what, "is not configured"));
         };

@@ -171,6 +171,8 @@ impl Machine {
             Record::Roster(it) => RecordKey::Roster(it.number),
             Record::Proof(it) => RecordKey::Proof(it.scope.clone()),
             Record::Revocations(_) => RecordKey::Revocations,
+            Record::WorkerKeys(_) => RecordKey::WorkerKeys,
+            Record::UserCertificates(_) => RecordKey::UserCertificates,
             Record::Universe(it) => RecordKey::Universe(it.scope.clone(), it.venue.clone()),
             // Sessions, requests and other transient records belong to the old cluster. The remaining kinds are set
             // from the backup's header.
@@ -184,6 +186,7 @@ impl Machine {
             | Record::Drain(_)
             | Record::Scheduled(_)
             | Record::Drill(_)
+            | Record::LostSignatures(_)
             | Record::Reconciliation(_)
             | Record::Clock(_)
             | Record::Cluster(_)
@@ -399,6 +402,8 @@ pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
                 | RecordKey::Proof(_)
                 | RecordKey::Revocations
                 | RecordKey::Universe(..)
+                | RecordKey::WorkerKeys
+                | RecordKey::UserCertificates
         )
     };
     let keys = machine.keys().into_iter().filter(kept);

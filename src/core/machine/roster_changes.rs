@@ -13,11 +13,12 @@ use crate::model::refusal::Refusal;
 use crate::model::restore::Restored;
 use crate::model::roster::chain::{ChainError, EntryBasis, RosterChain};
 use crate::model::roster::change::{RosterChange, refusal, require};
+use crate::model::roster::listed::Listed;
 use crate::model::roster::{QUORUM_MIN, Roster, count};
 use crate::model::rules::{RuleChange, RuleDiff, RuleOutcome, RuleState};
 use crate::model::statement::{ProposalId, Statement};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::SIGNED_APPROVALS_SINCE;
+use crate::types::feature::{COMPLETE_ROSTER_SINCE, SIGNED_APPROVALS_SINCE};
 use crate::types::text::comma_list;
 use crate::types::time::Stamp;
 
@@ -70,20 +71,32 @@ impl Machine {
         let assigned = |id: &_| {
             self.scopes.get(id).or(self.retired_scopes.get(id)).map(|it| it.assigned.clone())
         };
+        let is_current_version = self.has_cluster_version(COMPLETE_ROSTER_SINCE);
+        let before = self.cluster.as_ref().filter(|_| is_current_version).map(|it| &it.config);
         match (change, by) {
             (RuleDiff::Configuration { edits }, _) if current.is_some() => {
-                next.follow_config(&self.edited_config(edits)?, assigned);
+                next.follow_config(&self.edited_config(edits)?, before, assigned);
+                self.list_first_workers(&mut next);
             }
             (RuleDiff::Roster(change), Actor::Person(by)) => {
                 let config = &self.cluster.as_ref().ok_or(Refusal::NotFounded)?.config;
                 self.check_roster_change(change, config)?;
+                if change.is_first() && is_current_version {
+                    next.listed = Some(Listed::default());
+                }
                 change.apply(&mut next, by)?;
                 match change {
                     // Workers accept these with fewer signatures only if nothing else changes.
                     RosterChange::Suspend { .. }
                     | RosterChange::Reinstate { .. }
                     | RosterChange::Recover { .. } => {}
-                    _ => next.follow_config(config, assigned),
+                    _ => {
+                        next.follow_config(config, before, assigned);
+                        self.list_first_workers(&mut next);
+                    }
+                }
+                if matches!(change, RosterChange::Start { .. } | RosterChange::Complete) {
+                    self.require_running_workers(&next)?;
                 }
                 if matches!(change, RosterChange::Start { .. }) {
                     check_first_users(&next, config)?;
@@ -189,6 +202,7 @@ impl Machine {
             it.offered_roster.clear();
         });
         self.announce_users(context);
+        self.bar_unlisted_workers(context, before.current());
         context.mark_directives_changed();
         self.void_requests_of_suspended_users(context);
         self.drop_invalid_signatures(context);
@@ -206,7 +220,7 @@ impl Machine {
         self.restate_rules(context);
     }
 
-    /// Copies the roles and standing rules of a new roster entry into the configuration, and removes the users who
+    /// Copies the roles, services and standing rules of a new roster entry into the configuration, and removes the users who
     /// have left. This changes something only after a recovery, a restore or an adoption.
     fn follow_roster(
         &mut self,
@@ -222,6 +236,13 @@ impl Machine {
         config
             .people
             .extend(roster.users.iter().map(|(id, user)| (id.clone(), user.roles.clone())));
+        if let Some(Listed { keyless, services, .. }) = &roster.listed {
+            config.people.retain(|id, _| roster.users.contains_key(id));
+            config.people.extend(keyless.clone());
+            for (id, granted) in &mut config.services {
+                services.get(id).into_iter().for_each(|listed| granted.clone_from(listed));
+            }
+        }
         let mut changed = Vec::new();
         for (id, policy) in &mut config.scopes {
             let Some(rule) = roster.rules.get(id) else { continue };
@@ -252,13 +273,7 @@ impl Machine {
     pub(super) fn apply_due_recoveries(&mut self, context: &mut ApplyContext) {
         let now = context.at;
         let is_ready = |(rule, due): &(&RuleChange, Stamp)| {
-            let is_unsigned = matches!(
-                rule.change,
-                RuleDiff::Roster(RosterChange::Recover { unsigned: true, .. })
-            );
-            now.log >= due.log
-                && now.wall >= due.wall
-                && (is_unsigned || !rule.approvals.is_empty())
+            now.log >= due.log && now.wall >= due.wall && rule.is_signed_for_recovery()
         };
         // One at a time, because each changes the statements of the others.
         let Some(rule) = self.pending_recoveries().find(is_ready).map(|(rule, _)| rule.clone())

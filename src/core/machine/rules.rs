@@ -221,7 +221,7 @@ impl Machine {
                 self.record_all_proofs(context, rule.id);
             }
             // The roster's entry is in the statement, and a permit is the applied rule change itself.
-            RuleDiff::Roster(_) | RuleDiff::Members(_) => {}
+            RuleDiff::Roster(_) | RuleDiff::Members(_) | RuleDiff::Data(_) => {}
             RuleDiff::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             RuleDiff::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))
@@ -316,6 +316,7 @@ impl Machine {
             | RuleDiff::Switchover { .. }
             | RuleDiff::Drill(_)
             | RuleDiff::Members(_)
+            | RuleDiff::Data(_)
             | RuleDiff::Adopt => self
                 .revoked_rule_approver(rule)
                 .map(|revoked| void(format!("{} {}", revoked.field, revoked.now))),
@@ -409,6 +410,7 @@ impl Machine {
             RuleDiff::Drill(plan) => self.may_add_drill(plan),
             RuleDiff::Adopt => self.may_adopt(),
             RuleDiff::Members(change) => self.validate_member_change(change),
+            RuleDiff::Data(permit) => self.validate_data_permit(permit),
             RuleDiff::Roster(_) => Ok(()), // `roster_after` checks it.
         }
     }

@@ -12,7 +12,7 @@ use crate::model::record::RecordKey;
 use crate::model::refusal::{Refusal, invalid};
 use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
-use crate::model::session::{Session, SessionKey, Stall, split_worker_name};
+use crate::model::session::{Session, SessionKey, Stall, split_worker_name, worker_name};
 use crate::model::users::{Actor, Role};
 use crate::types::feature::{
     APPLICATIONS_SINCE, ENDED_SESSION_WAITS_SINCE, RELEASE_TIME_SINCE, SEVERAL_WORKERS_SINCE,
@@ -40,7 +40,13 @@ impl Machine {
         }
         match open.session.application() {
             Some((scope, service)) => self.may_hold(service, &scope, &open.region)?,
-            None => self.replace_earlier_sessions(context, open)?,
+            None => {
+                self.require_listed_worker(worker_name(
+                    open.region.as_str(),
+                    &open.session.worker,
+                ))?;
+                self.replace_earlier_sessions(context, open)?;
+            }
         }
         let session = Session::opened(open, context.now());
         context.mark_record_changed(RecordKey::Session(open.session.clone()));
@@ -66,14 +72,19 @@ impl Machine {
             })
             .map(|session| session.key.clone())
             .collect();
-        for key in siblings {
+        self.bar_sessions(context, siblings);
+        Ok(())
+    }
+
+    /// Forbids sessions to renew. Their leases stay until they expire.
+    pub(super) fn bar_sessions(&mut self, context: &mut ApplyContext, keys: Vec<SessionKey>) {
+        for key in keys {
             if let Some(session) = self.sessions.get_mut(&key) {
-                session.barred = true; // The session's leases stay until they expire.
+                session.barred = true;
                 self.index.remove_session(session);
                 context.mark_record_changed(RecordKey::Session(key));
             }
         }
-        Ok(())
     }
 
     /// Checks that the configuration still allows an application to hold its scope, and that the application reports
@@ -447,7 +458,7 @@ mod tests {
     use super::*;
     use crate::machine::tests::world::{EAST, WEST, World, warm};
     use crate::model::command::{Command, Release};
-    use crate::model::session::{WorkerAddresses, worker_name};
+    use crate::model::session::WorkerAddresses;
     use crate::types::position::Position;
 
     /// Opens a session in the west with the east worker's id. Returns the east's session, and whether it is barred.

@@ -18,9 +18,11 @@ use crate::model::roster::{Roster, count};
 use crate::model::rules::RuleId;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::statement::{
-    self, AUDIT_SIGNED, ProposalId, Purpose, RequestStatement, SignedStatement, Statement,
+    self, AUDIT_SIGNED, LostSignatures, ProposalId, Purpose, RequestStatement, SignedStatement,
+    Statement,
 };
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::feature::AUTHORITY_NOTICES_SINCE;
 use crate::types::region::RegionName;
 use crate::types::ssh::{PublicKey, Signature};
 use std::collections::{BTreeMap, BTreeSet};
@@ -205,7 +207,51 @@ impl Machine {
         let known = self.signed_statement(request).filter(|known| known.statement == statement);
         let mut signed = known.cloned().unwrap_or_else(|| SignedStatement::unsigned(statement));
         signed.signatures.insert(user.clone(), signature);
+        // Another user's signature makes up for a lost one.
+        let signatures = signed.signatures.len();
+        self.forget_lost_signatures(context, |_, it| {
+            it.request == request && it.users.len() <= signatures
+        });
         self.store_statement(context, request, signed);
+    }
+
+    /// Returns the waiting requests that must be signed again.
+    pub fn lost_signatures(&self) -> impl Iterator<Item = &LostSignatures> {
+        self.lost_signatures.iter().filter(|it| self.is_waiting(it.request))
+    }
+
+    /// Returns the users whose signatures a waiting request has lost.
+    pub fn lost_signers(&self, request: ProposalId) -> Vec<OperatorId> {
+        let own = self.lost_signatures().filter(|it| it.request == request);
+        own.flat_map(|it| it.users.iter().cloned()).collect()
+    }
+
+    pub(super) fn record_lost_signatures(
+        &mut self,
+        context: &mut ApplyContext,
+        request: ProposalId,
+        users: impl IntoIterator<Item = OperatorId>,
+    ) {
+        if !self.has_cluster_version(AUTHORITY_NOTICES_SINCE) {
+            return;
+        }
+        let earlier = self.lost_signatures.extract_if(.., |it| it.request == request);
+        let users = earlier.flat_map(|it| it.users).chain(users).collect();
+        self.lost_signatures.push(LostSignatures { request, users, at: context.at });
+        context.mark_record_changed(RecordKey::LostSignatures);
+    }
+
+    fn forget_lost_signatures(
+        &mut self,
+        context: &mut ApplyContext,
+        is_over: impl Fn(&Self, &LostSignatures) -> bool,
+    ) {
+        let kept: Vec<_> =
+            self.lost_signatures.iter().filter(|it| !is_over(self, it)).cloned().collect();
+        if kept.len() < self.lost_signatures.len() {
+            self.lost_signatures = kept;
+            context.mark_record_changed(RecordKey::LostSignatures);
+        }
     }
 
     pub(super) fn store_statement(
@@ -239,6 +285,7 @@ impl Machine {
                 }
                 let detail = format!("the signature of {user} no longer counts");
                 self.append_audit(context, "unsigned", &request.to_string(), &detail);
+                self.record_lost_signatures(context, request, [user]);
             }
         }
     }
@@ -255,6 +302,7 @@ impl Machine {
     /// Removes the statements that no open promotion, rule change, drain or scheduled switchover needs. The audit log
     /// keeps the signed ones.
     pub(super) fn forget_statements(&mut self, context: &mut ApplyContext) {
+        self.forget_lost_signatures(context, |machine, it| !machine.is_waiting(it.request));
         let is_needed = |request: ProposalId| match request {
             ProposalId::Promotion(id) => self.promotions.get(&id).is_some_and(Promotion::is_open),
             ProposalId::Rule(id) => {

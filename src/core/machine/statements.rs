@@ -98,14 +98,15 @@ impl Machine {
         };
         let (is_same, needed) =
             (known == Some(&statement), self.signatures_needed(&rule.change, &statement));
-        let were_approvals_lost = !is_same && !rule.approvals.is_empty();
+        let lost: Vec<_> = rule.approvals.keys().filter(|_| !is_same).cloned().collect();
         if rule.people_needed != needed {
             self.change_rule(context, id, |rule| rule.people_needed = needed);
         }
         if !is_same {
             self.store_statement(context, request, SignedStatement::unsigned(statement));
         }
-        if were_approvals_lost {
+        if !lost.is_empty() {
+            self.record_lost_signatures(context, request, lost);
             self.change_rule(context, id, |rule| rule.approvals.clear());
             let detail = "its statement has changed and must be signed again";
             self.append_end_audit(context, "restated", id, detail);
@@ -129,6 +130,7 @@ impl Machine {
             self.cluster.as_ref().map_or(quorum, |it| it.config.approvals_for_rule_change());
         match change {
             RuleDiff::Roster(RosterChange::Suspend { .. }) => 1,
+            _ if self.roster().is_some_and(|it| it.needs_quorum_for(change.action())) => quorum,
             RuleDiff::Members(_) => quorum,
             // Their switchovers inherit the approvals, so a new cluster's lower quorum would not suffice.
             RuleDiff::Drain { .. } | RuleDiff::Switchover { .. } | RuleDiff::Drill(_) => {
@@ -140,18 +142,7 @@ impl Machine {
     }
 
     fn rule_statement(&self, rule: &RuleChange, nonce: &str) -> Result<Statement, Refusal> {
-        let name = match &rule.change {
-            RuleDiff::ClusterVersion { .. } => action::UPGRADE,
-            RuleDiff::Restore { .. } => action::RESTORE,
-            RuleDiff::Drain { .. } => action::DRAIN,
-            RuleDiff::Switchover { .. } => action::SCHEDULE,
-            RuleDiff::Drill(_) => action::DRILL,
-            RuleDiff::Configuration { .. } => action::CONFIGURE,
-            RuleDiff::Adopt => action::ADOPT,
-            RuleDiff::Roster(_) => action::CHANGE_ROSTER,
-            RuleDiff::Members(_) => action::CHANGE_MEMBERS,
-        };
-        let mut statement = self.begin_statement(name, ProposalId::Rule(rule.id));
+        let mut statement = self.begin_statement(rule.change.action(), ProposalId::Rule(rule.id));
         self.write_change(&rule.change.redacted(rule.id), &mut statement);
         statement.push("requested by", &rule.requester);
         rule.reason.iter().for_each(|reason| statement.push("reason", reason));

@@ -376,6 +376,7 @@ impl Machine {
         self.forget_drills(context);
         self.forget_statements(context);
         self.forget_invitations(context);
+        self.forget_worker_keys(context);
         while self.promotions.len() > MAX_PROMOTIONS_KEPT {
             let Some((&id, _)) = self.promotions.iter().find(|(_, p)| !p.is_open()) else { break };
             self.promotions.remove(&id);

@@ -24,16 +24,20 @@ use crate::model::scope::{ScopeId, Withheld};
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::trade_comparison::ComparedTrades;
 use crate::model::universe::UniverseChange;
+use crate::model::user_certificate::UserCertificate;
 use crate::model::users::Actor;
 use crate::types::feature::{
-    DRILLS_SINCE, INCIDENTS_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
+    AUTHORITY_NOTICES_SINCE, COMPLETE_ROSTER_SINCE, DRILLS_SINCE, INCIDENTS_SINCE,
+    REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
 };
 use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{LogTime, Millis, Stamp};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
-use signing::{DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, Revoke, Sign};
+use signing::{
+    DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, OfferWorkerKey, Revoke, Sign,
+};
 
 /// A command in the Raft log, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,6 +168,10 @@ pub enum Command {
     RecordUniverse(RecordUniverse),
     /// Records a measurement or the result of a drill.
     RecordDrill(RecordDrill),
+    /// Records a worker's own key, and the TLS key that it uses.
+    OfferWorkerKey(OfferWorkerKey),
+    /// Records the certificate with which an approver has connected.
+    RecordCertificate(UserCertificate),
 }
 
 impl Command {
@@ -191,6 +199,8 @@ impl Command {
             Self::Revoke(_) => REVOCATIONS_SINCE,
             Self::RecordUniverse(_) => UNIVERSE_SINCE,
             Self::RecordDrill(_) => DRILLS_SINCE,
+            Self::OfferWorkerKey(_) => COMPLETE_ROSTER_SINCE,
+            Self::RecordCertificate(_) => AUTHORITY_NOTICES_SINCE,
             Self::ProposeRules(request) => match &request.change {
                 rules::RuleDiff::ClusterVersion { .. } | rules::RuleDiff::Restore { .. } => 1,
                 rules::RuleDiff::Drain { .. } | rules::RuleDiff::Switchover { .. } => 2,
@@ -199,7 +209,9 @@ impl Command {
                 }
                 rules::RuleDiff::Adopt => 4,
                 rules::RuleDiff::Drill(_) => DRILLS_SINCE,
-                rules::RuleDiff::Roster(_) | rules::RuleDiff::Members(_) => SIGNED_APPROVALS_SINCE,
+                rules::RuleDiff::Roster(change) => change.min_cluster_version(),
+                rules::RuleDiff::Members(_) => SIGNED_APPROVALS_SINCE,
+                rules::RuleDiff::Data(_) => COMPLETE_ROSTER_SINCE,
             },
             _ => 1,
         }
@@ -298,6 +310,8 @@ impl Command {
             Self::Revoke(_) => "revoke",
             Self::RecordUniverse(_) => "record_universe",
             Self::RecordDrill(_) => "record_drill",
+            Self::OfferWorkerKey(_) => "offer_worker_key",
+            Self::RecordCertificate(_) => "record_certificate",
         }
     }
 }

@@ -2,12 +2,8 @@
 
 use crate::model::restore::NodeAddress;
 use crate::types::region::RegionName;
-use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-/// How long after its approval a change may be carried out.
-pub const PERMIT_LIFETIME: Millis = Millis::days(1);
 
 /// A change of a region's node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -204,6 +204,16 @@ pub enum NoticeEvent {
     Recovery,
     /// The roster has a new entry.
     RosterChanged,
+    /// A user has changed stored history, as with an import or a revert.
+    DataChanged,
+    /// A worker that the roster does not list has tried to join.
+    UnlistedWorker,
+    /// A waiting request has lost signatures.
+    SignAgain,
+    /// An approver's certificate expires soon.
+    RenewalDue,
+    /// The target that gets this notice was removed.
+    Removed,
 }
 
 impl NoticeEvent {
@@ -230,6 +240,11 @@ impl NoticeEvent {
             Self::Resolved => "resolved",
             Self::Recovery => "recovery",
             Self::RosterChanged => "roster_changed",
+            Self::DataChanged => "data_changed",
+            Self::UnlistedWorker => "unlisted_worker",
+            Self::SignAgain => "sign_again",
+            Self::RenewalDue => "renewal_due",
+            Self::Removed => "removed",
         }
     }
 }

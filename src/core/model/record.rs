@@ -21,8 +21,10 @@ use crate::model::rules::{RuleChange, RuleId};
 use crate::model::schedule::Scheduled;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
-use crate::model::statement::{ProposalId, RequestStatement};
+use crate::model::statement::{LostSignatures, ProposalId, RequestStatement};
 use crate::model::universe::Universe;
+use crate::model::user_certificate::RecordedCertificate;
+use crate::model::worker_key::WorkerKey;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::Stamp;
@@ -84,6 +86,12 @@ pub enum RecordKey {
     Job(ScopeId),
     /// A recurring drill.
     Drill(ScopeId),
+    /// The keys that workers have offered.
+    WorkerKeys,
+    /// The waiting requests that must be signed again.
+    LostSignatures,
+    /// The certificates with which approvers last connected.
+    UserCertificates,
 }
 
 /// The content of a record. Values exist only briefly on their way to or from storage, so the enum's size matters
@@ -120,6 +128,9 @@ pub enum Record {
     Universe(Universe),
     Job(JobRun),
     Drill(Drill),
+    WorkerKeys(Vec<WorkerKey>),
+    LostSignatures(Vec<LostSignatures>),
+    UserCertificates(Vec<RecordedCertificate>),
 }
 
 macro_rules! borrowed {
@@ -158,6 +169,7 @@ borrowed! {
     Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope), Incident(IncidentRecord),
     Roster(RosterRecord), Statement(RequestStatement), Proof(MoveProof), Enrollment(Enrollment),
     Revocations(BTreeSet<RevokedCertificate>), Universe(Universe), Job(JobRun), Drill(Drill),
+    WorkerKeys([WorkerKey]), LostSignatures([LostSignatures]), UserCertificates([RecordedCertificate]),
 }
 
 /// The state machine's time and id counters.

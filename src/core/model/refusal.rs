@@ -1,5 +1,6 @@
 //! The reasons for which the state machine refuses a command. Every node computes the same refusal.
 
+use crate::model::data_act::DataPermit;
 use crate::model::decision::{Predicate, PredicateName};
 use crate::model::membership::MemberChange;
 use crate::model::promotion::{Difference, Kind, PromotionId};
@@ -297,12 +298,23 @@ pub enum Refusal {
     /// A change of the voters has no approved rule change.
     #[error("one user cannot {change}; it needs an approved rule change")]
     ApprovalRequired { change: MemberChange },
+    /// A change that destroys stored history has no approved rule change.
+    #[error("one user cannot {permit}; the change must first be requested and approved")]
+    PermitRequired { permit: DataPermit },
+    /// The roster does not list a worker's key.
+    #[error(
+        "the roster does not list this key of the worker {worker}; to admit it, run: cryptorun roster set --add-worker {worker}"
+    )]
+    UnlistedWorker { worker: String },
 }
 
 /// The [`Refusal::kind`] of [`Refusal::NotGranted`].
 pub const NOT_GRANTED: &str = "not_granted";
 
-/// The [`Refusal::kind`] of [`Refusal::ApprovalRequired`].
+/// The [`Refusal::kind`] of [`Refusal::UnlistedWorker`].
+pub const UNLISTED_WORKER: &str = "unlisted_worker";
+
+/// The [`Refusal::kind`] of [`Refusal::ApprovalRequired`] and [`Refusal::PermitRequired`].
 pub const APPROVAL_REQUIRED: &str = "approval_required";
 
 /// The [`Refusal::kind`] that tells a worker to exit.
@@ -412,7 +424,8 @@ impl Refusal {
             Self::NotGranted { .. } => NOT_GRANTED,
             Self::SignatureRequired { .. } => "signature_required",
             Self::BadSignature { .. } => "bad_signature",
-            Self::ApprovalRequired { .. } => APPROVAL_REQUIRED,
+            Self::ApprovalRequired { .. } | Self::PermitRequired { .. } => APPROVAL_REQUIRED,
+            Self::UnlistedWorker { .. } => UNLISTED_WORKER,
         }
     }
 

@@ -1,10 +1,11 @@
-//! The roster: the users' signing keys, and the standing rules under which scopes move.
+//! The roster: those who have authority, their keys, and the standing rules under which scopes move.
 //!
 //! Each entry is a whole roster inside a signed statement, and names the hash of the entry before it. So workers and
 //! auditors can tell who may approve what without trusting a node (`docs/adr/0021-signed-approvals.md`).
 
 pub mod chain;
 pub mod change;
+pub mod listed;
 pub mod moves;
 pub mod pinned;
 mod text;
@@ -18,14 +19,16 @@ use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::ssh::PublicKey;
 use crate::types::time::Millis;
+use listed::Listed;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// A roster that has this many approvers needs at least this many signatures for a change, whatever the scopes need.
 pub const QUORUM_MIN: u32 = 2;
 
 /// One entry of the roster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Roster {
     /// The entry's number, starting at 1.
@@ -40,6 +43,24 @@ pub struct Roster {
     /// Each suspended user, with the admin who suspended them.
     pub suspended: BTreeMap<OperatorId, OperatorId>,
     pub rules: BTreeMap<ScopeId, StandingRule>,
+    /// The other users, the services and the workers; absent until the roster is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listed: Option<Listed>,
+}
+
+/// Omits `listed` while it is absent, because this text is compared with that of earlier releases.
+impl fmt::Debug for Roster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { number, previous, quorum, settings, users, suspended, rules, listed } = self;
+        let mut fields = f.debug_struct("Roster");
+        fields.field("number", number).field("previous", previous).field("quorum", quorum);
+        fields.field("settings", settings).field("users", users).field("suspended", suspended);
+        fields.field("rules", rules);
+        if let Some(listed) = listed {
+            fields.field("listed", listed);
+        }
+        fields.finish()
+    }
 }
 
 /// The settings that only the roster holds.
@@ -143,12 +164,18 @@ impl Roster {
 
     /// Takes the roles and the standing rules from a configuration, and drops the users that it lacks. `assigned`
     /// returns the region of a scope that already exists. A new scope enters with the next entry.
+    ///
+    /// A restored configuration may be older than the roster. Given the configuration `before` this change, suspensions
+    /// and members that the change does not touch stay as the roster has them.
     pub(crate) fn follow_config(
         &mut self,
         config: &ClusterConfig,
+        before: Option<&ClusterConfig>,
         assigned: impl Fn(&ScopeId) -> Option<RegionName>,
     ) {
-        self.suspended.retain(|id, _| config.people.contains_key(id));
+        self.suspended.retain(|id, _| {
+            config.people.contains_key(id) || before.is_some_and(|it| !it.people.contains_key(id))
+        });
         self.users.retain(|id, user| {
             config.people.get(id).inspect(|roles| user.roles.clone_from(roles)).is_some()
         });
@@ -158,11 +185,17 @@ impl Roster {
                 Some(known) => (known.first.clone(), known.since),
                 None => (region.unwrap_or_else(|| policy.primary.clone()), self.number + 1),
             };
-            let (members, on_silence) = (policy.members.clone(), policy.on_silence.clone());
+            let is_untouched = before
+                .and_then(|it| it.scopes.get(id))
+                .is_some_and(|it| it.members == policy.members);
+            let known = self.rules.get(id).filter(|_| is_untouched);
+            let members = known.map_or(&policy.members, |it| &it.members).clone();
+            let on_silence = policy.on_silence.clone();
             let (mode, approvals) = (policy.mode, policy.people);
             (id.clone(), StandingRule { mode, approvals, members, on_silence, first, since })
         });
         self.rules = rules.collect();
+        self.list_configured(config, before.unwrap_or(config));
         // Suspended approvers count, so that an admin cannot lower the quorum by suspending the others. The quorum
         // grows with the users who join a new cluster.
         let has_voice =

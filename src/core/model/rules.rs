@@ -5,11 +5,13 @@
 
 use crate::model::config::ClusterId;
 use crate::model::config::edit::Edit;
+use crate::model::data_act::DataPermit;
 use crate::model::drill::DrillPlan;
 use crate::model::membership::MemberChange;
 use crate::model::promotion::Approval;
 use crate::model::roster::change::RosterChange;
 use crate::model::scope::ScopeId;
+use crate::model::statement::action;
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::parse::ParseError;
 use crate::types::position::Hash;
@@ -19,6 +21,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+
+/// How long after its approval a permitted change may be carried out.
+const PERMIT_LIFETIME: Millis = Millis::days(1);
 
 /// A rule change's id, displayed as `R-7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,6 +84,8 @@ pub enum RuleDiff {
     Members(MemberChange),
     /// Schedules a recurring switchover and its return.
     Drill(DrillPlan),
+    /// Permits a worker to destroy stored history.
+    Data(DataPermit),
 }
 
 impl RuleDiff {
@@ -90,8 +97,25 @@ impl RuleDiff {
             | Self::Restore { .. }
             | Self::Configuration { .. }
             | Self::Adopt
-            | Self::Members(_) => Role::Admin,
+            | Self::Members(_)
+            | Self::Data(_) => Role::Admin,
             Self::Roster(change) => change.proposer_role(),
+        }
+    }
+
+    /// Returns the `action` of this change's statement.
+    pub fn action(&self) -> &'static str {
+        match self {
+            Self::ClusterVersion { .. } => action::UPGRADE,
+            Self::Restore { .. } => action::RESTORE,
+            Self::Drain { .. } => action::DRAIN,
+            Self::Switchover { .. } => action::SCHEDULE,
+            Self::Drill(_) => action::DRILL,
+            Self::Configuration { .. } => action::CONFIGURE,
+            Self::Adopt => action::ADOPT,
+            Self::Roster(_) => action::CHANGE_ROSTER,
+            Self::Members(_) => action::CHANGE_MEMBERS,
+            Self::Data(_) => action::DESTROY_DATA,
         }
     }
 
@@ -104,7 +128,7 @@ impl RuleDiff {
     pub(crate) fn blocks(&self, other: &Self) -> bool {
         match self {
             // A suspension must not wait behind a new user's key.
-            Self::Roster(_) | Self::Members(_) => self == other,
+            Self::Roster(_) | Self::Members(_) | Self::Data(_) => self == other,
             _ => std::mem::discriminant(self) == std::mem::discriminant(other),
         }
     }
@@ -131,6 +155,7 @@ impl fmt::Display for RuleDiff {
             Self::Roster(change) => change.fmt(f),
             Self::Members(change) => change.fmt(f),
             Self::Drill(plan) => plan.fmt(f),
+            Self::Data(permit) => permit.fmt(f),
             Self::Drain { region, span } => write!(f, "drain {region} for {span} at most"),
             Self::Switchover { scope, to, at } => write!(f, "move {scope} to {to} at {at}"),
             Self::Configuration { edits } => {
@@ -228,6 +253,19 @@ impl RuleChange {
     /// Returns whether the rule change is waiting for approvals.
     pub fn is_open(&self) -> bool {
         self.state == RuleState::Waiting
+    }
+
+    /// Returns whether a recovery has the signature that it needs to take effect after its delay.
+    pub fn is_signed_for_recovery(&self) -> bool {
+        !self.approvals.is_empty()
+            || matches!(self.change, RuleDiff::Roster(RosterChange::Recover { unsigned: true, .. }))
+    }
+
+    /// Returns whether the rule change was applied so recently that the change which it permits may still be made.
+    pub(crate) fn is_valid_permit(&self, now: Stamp) -> bool {
+        let age = |at: Stamp| now.log.since(at.log).max(now.wall.since(at.wall));
+        self.state == RuleState::Ended(RuleOutcome::Applied)
+            && self.ended.is_some_and(|at| age(at) < PERMIT_LIFETIME)
     }
 
     /// Returns the number of approvals still needed.

@@ -9,8 +9,10 @@ use crate::model::users::OperatorId;
 use crate::types::parse::ParseError;
 use crate::types::position::Hash;
 use crate::types::ssh::{Signature, SshError};
+use crate::types::text::comma_list;
+use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
@@ -74,6 +76,10 @@ pub mod action {
     pub const UPGRADE: &str = "finish upgrade";
     pub const CHANGE_MEMBERS: &str = "change members";
     pub const CHANGE_ROSTER: &str = "change roster";
+    pub const DESTROY_DATA: &str = "destroy data";
+    pub const IDENTIFY_WORKER: &str = "identify worker";
+    /// Shows that a key can sign, and approves nothing.
+    pub const TEST: &str = "test";
 }
 
 /// The text that users sign.
@@ -192,6 +198,25 @@ impl SignedStatement {
 pub struct RequestStatement {
     pub request: ProposalId,
     pub signed: SignedStatement,
+}
+
+/// The signatures that a waiting request has lost, because its statement or the roster has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostSignatures {
+    pub request: ProposalId,
+    /// The users whose signatures no longer count.
+    pub users: BTreeSet<OperatorId>,
+    pub at: Stamp,
+}
+
+impl Display for LostSignatures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (request, users) = (self.request, comma_list(&self.users));
+        write!(
+            f,
+            "{request} must be signed again: after a change, the signature of {users} no longer counts"
+        )
+    }
 }
 
 /// The action of the audit entry that holds a statement and one signature.

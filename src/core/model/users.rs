@@ -3,6 +3,7 @@
 use crate::model::revocation::RevokedCertificate;
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::statement::SignedStatement;
+use crate::model::worker_key::TlsKeyProofs;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
 use serde::{Deserialize, Serialize};
@@ -24,9 +25,13 @@ impl OperatorId {
     pub fn of(actor: &Actor) -> Option<Self> {
         match actor {
             Actor::Person(id) => Some(id.clone()),
-            Actor::Service(name) => Some(Self(format!("{SERVICE_PREFIX}{name}"))),
+            Actor::Service(name) => Some(Self::of_service(name)),
             Actor::Worker(_) | Actor::Node(_) | Actor::Controller | Actor::Time => None,
         }
+    }
+
+    pub fn of_service(name: &str) -> Self {
+        Self(format!("{SERVICE_PREFIX}{name}"))
     }
 
     pub fn is_service(&self) -> bool {
@@ -157,6 +162,10 @@ pub struct PeopleTable {
     /// The certificates that any node has seen revoked.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub revoked: BTreeSet<RevokedCertificate>,
+    /// The TLS keys that each listed worker has signed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<crate::model::worker_key::TlsKeyProof>>))]
+    pub workers: TlsKeyProofs,
 }
 
 /// Looks up an actor in the table of users.

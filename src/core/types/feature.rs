@@ -97,3 +97,9 @@ pub const PRICE_BREAKS_SINCE: u32 = 6;
 pub const NEWER_HISTORY_SINCE: u32 = 6;
 /// First version that has recurring drills.
 pub const DRILLS_SINCE: u32 = 6;
+/// First version whose roster can name all users, services and workers, and can guard rules and stored history.
+pub const COMPLETE_ROSTER_SINCE: u32 = 6;
+/// First version that notifies about changes of stored history, lost signatures and approvers' certificates.
+pub const AUTHORITY_NOTICES_SINCE: u32 = 6;
+/// First version that tells a notification target about its removal.
+pub const REMOVAL_NOTICES_SINCE: u32 = 6;

@@ -80,6 +80,9 @@ pub struct CertificateSeen {
     pub authority: String,
     /// The end of the certificate's validity.
     pub until: WallTime,
+    /// The time from which warnings are given. An older program sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renew_from: Option<WallTime>,
 }
 
 /// A trusted CA.

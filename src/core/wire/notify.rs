@@ -20,7 +20,7 @@ pub struct NoticeSent {
     pub cluster_id: ClusterId,
     /// The event: `asked`, `approved`, `expiring`, `ended`, `isolated`, `still_isolated`,
     /// `long_pause`, `test`, `alone`, `leads`, `moving`, `overdue`, `incident`, `resolved`, `recovery`,
-    /// `roster_changed`.
+    /// `roster_changed`, `data_changed`, `unlisted_worker`, `sign_again`, `renewal_due`, `removed`.
     pub event: String,
     /// The subject: a promotion such as `P-3`, a region or a scope.
     pub subject: String,

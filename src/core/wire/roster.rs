@@ -2,14 +2,16 @@
 
 use crate::model::enrollment::Invitation;
 use crate::model::roster::Roster;
-use crate::model::rules::RuleId;
+use crate::model::rules::{RuleChange, RuleId};
 use crate::model::statement::{ProposalId, Purpose, SignedStatement, Statement};
 use crate::model::users::OperatorId;
+use crate::model::worker_key::WorkerKey;
 use crate::types::position::Hash;
 use crate::types::ssh::{PublicKey, Signature};
 use crate::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 /// `GET /v1/roster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +29,9 @@ pub struct RosterStatus {
     pub invitations: Vec<Invitation>,
     /// The recoveries from lost keys that wait.
     pub recoveries: Vec<PendingRecovery>,
+    /// The keys that workers have offered, listed or not, in the order of their last offers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub worker_keys: Vec<WorkerKey>,
 }
 
 /// A recovery from lost keys that any approver can still deny.
@@ -38,6 +43,26 @@ pub struct PendingRecovery {
     pub what: String,
     /// The earliest time at which it takes effect without a quorum.
     pub due: WallTime,
+    /// Whether it cannot take effect until an approver signs it.
+    #[serde(default)]
+    pub needs_signature: bool,
+}
+
+impl PendingRecovery {
+    pub fn of(rule: &RuleChange, due: WallTime) -> Self {
+        let needs_signature = !rule.is_signed_for_recovery();
+        Self { rule: rule.id, what: rule.change.to_string(), due, needs_signature }
+    }
+
+    /// Says when the recovery takes effect. `due` is its due time as the reader's screen shows times.
+    pub fn outlook(&self, due: impl Display) -> String {
+        match self.needs_signature {
+            true => format!(
+                "has no signature that counts; once an approver signs it, it can take effect from {due}"
+            ),
+            false => format!("takes effect at {due}"),
+        }
+    }
 }
 
 /// `GET /v1/statements/{id}`, and one line of `GET /v1/statements`.
@@ -55,6 +80,9 @@ pub struct StatementStatus {
     pub your_keys: Vec<PublicKey>,
     /// The address at which a passkey can sign; absent if the roster names no approval page.
     pub link: Option<String>,
+    /// The users whose signatures no longer count, if the request must be signed again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_signatures: Vec<OperatorId>,
 }
 
 /// `POST /v1/statements/{id}/signatures`.

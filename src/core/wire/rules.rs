@@ -1,9 +1,11 @@
 //! API types for proposing and inspecting rule changes (`R-n`).
 
 use crate::model::config::edit::Edit;
+use crate::model::data_act::DataPermit;
 use crate::model::membership::MemberChange;
 use crate::model::roster::change::RosterChange;
 use crate::model::rules::RuleChange;
+use crate::model::users::OperatorId;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/rules`.
@@ -35,6 +37,8 @@ pub enum RuleAsked {
     Roster(RosterChange),
     /// Permits a change of the voters.
     Members(MemberChange),
+    /// Permits a worker to destroy stored history. The worker's refusal holds the permit.
+    Data(DataPermit),
 }
 
 /// A rule change with its current status.
@@ -48,4 +52,7 @@ pub struct RuleStatus {
     /// The number of approvals still needed.
     pub people_missing: u32,
     pub can_approve: bool,
+    /// The users whose signatures no longer count, if the rule change must be signed again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_signatures: Vec<OperatorId>,
 }

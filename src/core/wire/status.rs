@@ -35,6 +35,9 @@ pub struct Status {
     /// Certificates, CAs and revocation lists that are due for renewal. They are also in `todo`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expiring: Vec<String>,
+    /// A warning for each approver whose certificate is due for renewal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expiring_approvers: Vec<String>,
     /// The rules for pairs that cannot be evaluated or select nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub universe_problems: Vec<String>,

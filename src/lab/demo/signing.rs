@@ -141,7 +141,7 @@ pub async fn change_roster(lab: &Lab, users: &DemoUsers, change: RosterChange) -
 
 /// Enrolls the keys of the users other than ana, whose key began the roster. Returns the roster's first hash.
 #[boxed(?Send)]
-pub(super) async fn enroll_users(lab: &Lab, users: &DemoUsers) -> Result<Hash> {
+pub(super) async fn enroll_users(lab: &Lab, users: &DemoUsers, workers: usize) -> Result<Hash> {
     let first_hash =
         async || poll(READ_TIMEOUT, async || Ok(users.ana.roster().await?.first_hash)).await;
     if first_hash().await?.is_none() {
@@ -150,6 +150,14 @@ pub(super) async fn enroll_users(lab: &Lab, users: &DemoUsers) -> Result<Hash> {
         sign_when_readable(&users.ana, request, &lab.signing_key("ana")?).await?;
     }
     let first = first_hash().await?.or_fail("the new cluster has no roster")?;
+    // The entry with the second key lists the workers that are there.
+    poll(READ_TIMEOUT, async || {
+        let status = users.ana.roster().await?;
+        let is_ready = status.worker_keys.len() >= workers
+            || status.current.is_some_and(|it| !it.is_complete());
+        ensure(is_ready, "not every worker has offered its key")
+    })
+    .await?;
     for user in USERS.into_iter().skip(1) {
         let key = lab.signing_key(user)?.public_key();
         change_roster(lab, users, RosterChange::AddKey { user: user.into(), key }).await?;

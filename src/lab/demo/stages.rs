@@ -254,7 +254,8 @@ impl<'a> Scenario<'a> {
         );
         let mut lines = vec![line];
         if self.options.signed_approvals {
-            let enrolled = signing::enroll_users(self.lab, &self.users).await;
+            let enrolled =
+                signing::enroll_users(self.lab, &self.users, status.at.voters as usize).await;
             let hash = enrolled.map_err(|what| stage_error(STAGE, what))?;
             lines.push(format!("roster {} has the keys of ana, ben and eve", hash.short()));
             self.roster = Some(hash);

@@ -61,6 +61,7 @@ impl TlsStore {
             serial: UNKNOWN_ID.into(),
             authority: UNKNOWN_ID.into(),
             until: WallTime(0),
+            renew_from: None,
         };
         Credentials {
             process: material.id.to_string(),
@@ -121,10 +122,12 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
 
 fn describe_certificate(leaf: &CertificateDer<'_>) -> Option<CertificateSeen> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
+    let [from, until] = [parsed.validity().not_before, parsed.validity().not_after].map(wall_time);
     Some(CertificateSeen {
         serial: hex(parsed.raw_serial()),
         authority: issuer_key_id(parsed.extensions()),
-        until: wall_time(parsed.validity().not_after),
+        until,
+        renew_from: Some(Expiry::new("certificate", from, until).renew_from),
     })
 }
 

@@ -17,7 +17,7 @@ use crate::addresses::{CONNECT_STAGGER, race_addresses};
 use crate::net::Peer;
 
 use super::material::LoadedCredentials;
-use super::verify::{find_rustls, not_after_unix_s, serial_of};
+use super::verify::{find_rustls, key_hash, not_after_unix_s, serial_of};
 use super::{ClientTls, Reason, ServerTls, TlsError, error_chain, spiffe_of};
 
 /// How long a rejected client has to read the TLS alert. A transoceanic round trip takes 0.3 s.
@@ -221,7 +221,8 @@ impl ServerTls {
             return None;
         };
         self.store.peer_certificates.record(id.to_string(), leaf);
-        let peer = Peer { addr, id: Arc::new(id), serial: serial_of(leaf).map(Arc::from) };
+        let (serial, tls_key) = (serial_of(leaf).map(Arc::from), key_hash(leaf));
+        let peer = Peer { addr, id: Arc::new(id), serial, tls_key };
         Some(Accepted {
             stream,
             peer,

@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cryptorun_core::types::position::Hash;
 use rustls::client::{Resumption, VerifierBuilderError, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
@@ -21,8 +22,13 @@ use crate::pem::{PemBlocks, PemError};
 
 use super::revocation::{crl_layers, without_revoked};
 use super::revoked::RevokedSet;
-use super::verify::{ClientVerifier, ServerVerifier, not_after_unix_s, spiffe_of};
+use super::verify::{
+    AdmittedWorkers, ClientVerifier, IdentityCheck, ServerVerifier, not_after_unix_s, spiffe_of,
+};
 use super::{Expect, Mismatch, Protocol, RefusedHandshakes, TlsFiles, explain};
+
+/// Workers' keys are derived with this text, so it must not change.
+const KEY_SECRET_CONTEXT: &[u8] = b"cryptorun worker key 1\n";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -88,6 +94,10 @@ pub(super) struct LoadedCredentials {
     roots: Arc<RootCertStore>,
     pub crls: Vec<CertificateRevocationListDer<'static>>,
     pub revoked: Arc<RevokedSet>,
+    /// The only workers that are accepted, if the roster lists them.
+    pub workers: Option<Arc<AdmittedWorkers>>,
+    /// A secret that follows from the private key, and does not reveal it.
+    pub key_secret: [u8; 32],
     provider: Arc<CryptoProvider>,
     files: TlsFiles,
 }
@@ -122,8 +132,10 @@ impl LoadedCredentials {
         if let Some(name) = duplicate_ca_name(&trusted_cas).filter(|_| !crls.is_empty()) {
             return Err(TlsError::DuplicateCaName { path: files.ca.clone(), name });
         }
-        let certified_key =
-            match_key_and_chain(cert.certificates, read_keys(&files.key)?, &provider, files)?;
+        let keys = read_keys(&files.key)?;
+        let secrets: Vec<&[u8]> = keys.iter().map(PrivateKeyDer::secret_der).collect();
+        let Hash(key_secret) = Hash::of(&[KEY_SECRET_CONTEXT, &secrets.concat()].concat());
+        let certified_key = match_key_and_chain(cert.certificates, keys, &provider, files)?;
 
         let leaf = certified_key.end_entity_cert()?;
         let unnamed = |source| TlsError::Identity { path: files.cert.clone(), source };
@@ -145,6 +157,8 @@ impl LoadedCredentials {
             roots,
             crls,
             revoked: Arc::new(revoked),
+            workers: None,
+            key_secret,
             provider,
             files: files.clone(),
         };
@@ -245,8 +259,7 @@ impl LoadedCredentials {
             &self.crls,
             Arc::clone(&self.revoked),
             &self.provider,
-            expect.clone(),
-            &self.id.trust_domain,
+            self.identity_check(expect),
         )
         .map_err(|error| self.crl_error(error))?;
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
@@ -272,10 +285,14 @@ impl LoadedCredentials {
             chain: chains.remove(0),
             additional_chains: chains,
             revoked: Arc::clone(&self.revoked),
-            expect: expect.clone(),
-            trust_domain: self.id.trust_domain.clone(),
+            identity: self.identity_check(expect),
             refusals: Arc::clone(refusals),
         }))
+    }
+
+    fn identity_check(&self, expect: &Expect) -> IdentityCheck {
+        let (expect, trust_domain) = (expect.clone(), self.id.trust_domain.clone());
+        IdentityCheck { expect, trust_domain, workers: self.workers.clone() }
     }
 
     /// Returns verifiers of the chain, validity period and revocation status, but not the identity. There is at least

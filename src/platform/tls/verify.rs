@@ -1,8 +1,11 @@
 //! Certificate verifiers for TLS handshakes: rustls verifies the chain, then this module checks the peer's identity.
 
+use std::collections::BTreeSet;
 use std::error::Error as StdError;
 use std::sync::Arc;
 
+use cryptorun_core::model::session::worker_name;
+use cryptorun_core::types::position::Hash;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
     VerifierBuilderError, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor,
@@ -19,7 +22,7 @@ use webpki::KeyUsage;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::identity::SpiffeId;
+use crate::identity::{IdentityClass, SpiffeId};
 
 use super::revocation::crl_layers;
 use super::revoked::RevokedSet;
@@ -57,6 +60,11 @@ pub(super) fn serial_of(cert: &CertificateDer<'_>) -> Option<String> {
     Some(super::credentials::hex(parsed.raw_serial()))
 }
 
+/// Returns the hash of a certificate's public key, or zero if the certificate is damaged.
+pub(super) fn key_hash(cert: &CertificateDer<'_>) -> Hash {
+    X509Certificate::from_der(cert).map_or(Hash::ZERO, |(_, it)| Hash::of(it.public_key().raw))
+}
+
 /// Finds the rustls error in an error's chain of sources.
 pub(super) fn find_rustls<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e rustls::Error> {
     let mut next = Some(error);
@@ -73,14 +81,35 @@ pub(super) fn find_rustls<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e
     None
 }
 
-fn check_identity(
-    cert: &CertificateDer<'_>,
-    expect: &Expect,
-    trust_domain: &str,
-) -> Result<(), rustls::Error> {
-    spiffe_of(cert)
-        .and_then(|id| expect.check(trust_domain, &id))
-        .map_err(|mismatch| CertificateError::Other(OtherError(Arc::new(mismatch))).into())
+/// The name and the hash of the TLS key of each worker that may connect.
+pub type AdmittedWorkers = BTreeSet<(String, Hash)>;
+
+/// The requirements on the identity in a certificate that the CA vouches for.
+#[derive(Debug)]
+pub(super) struct IdentityCheck {
+    pub expect: Expect,
+    pub trust_domain: String,
+    /// `None` admits every worker.
+    pub workers: Option<Arc<AdmittedWorkers>>,
+}
+
+impl IdentityCheck {
+    fn check(&self, cert: &CertificateDer<'_>) -> Result<(), rustls::Error> {
+        let check = |id: SpiffeId| {
+            self.expect.check(&self.trust_domain, &id)?;
+            let admitted = self.workers.as_ref().filter(|_| id.class == IdentityClass::Worker);
+            if admitted
+                .is_none_or(|it| it.contains(&(worker_name(&id.region, &id.id), key_hash(cert))))
+            {
+                return Ok(());
+            }
+            let text = format!("peer is {id}, with a key that the roster does not admit");
+            Err(Mismatch { reason: Reason::WrongId, text })
+        };
+        spiffe_of(cert)
+            .and_then(check)
+            .map_err(|mismatch| CertificateError::Other(OtherError(Arc::new(mismatch))).into())
+    }
 }
 
 /// Maps a bad signature to an unknown issuer, because a CA with the same name but another key is a different CA. The
@@ -105,8 +134,7 @@ pub(super) struct ClientVerifier {
     /// Additional verifiers for CAs that have more than one revocation list.
     pub additional_chains: Vec<Arc<dyn ClientCertVerifier>>,
     pub revoked: Arc<RevokedSet>,
-    pub expect: Expect,
-    pub trust_domain: String,
+    pub identity: IdentityCheck,
     /// Receives a report of each rejected certificate.
     pub refusals: Arc<RefusedHandshakes>,
 }
@@ -129,7 +157,7 @@ impl ClientCertVerifier for ClientVerifier {
         }
         let verified = verified.map_err(map_bad_signature_to_unknown_issuer).and_then(|verified| {
             self.revoked.check(end_entity, intermediates, now, KeyUsage::client_auth())?;
-            check_identity(end_entity, &self.expect, &self.trust_domain).map(|()| verified)
+            self.identity.check(end_entity).map(|()| verified)
         });
         verified.inspect_err(|error| {
             self.refusals.record_denial(DeniedLogin::refused(error, end_entity))
@@ -168,8 +196,7 @@ pub(super) struct ServerVerifier {
     /// needs several verifiers.
     revocation: Vec<Arc<WebPkiServerVerifier>>,
     revoked: Arc<RevokedSet>,
-    expect: Expect,
-    trust_domain: String,
+    identity: IdentityCheck,
 }
 
 impl ServerVerifier {
@@ -178,8 +205,7 @@ impl ServerVerifier {
         crls: &[CertificateRevocationListDer<'static>],
         revoked: Arc<RevokedSet>,
         provider: &Arc<CryptoProvider>,
-        expect: Expect,
-        trust_domain: &str,
+        identity: IdentityCheck,
     ) -> Result<Self, VerifierBuilderError> {
         let build_verifier = |lists| {
             WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -190,14 +216,7 @@ impl ServerVerifier {
         let lists = crl_layers(crls).into_iter().filter(|lists| !lists.is_empty());
         let revocation = lists.map(build_verifier).collect::<Result<_, _>>()?;
         let algorithms = provider.signature_verification_algorithms;
-        Ok(Self {
-            roots,
-            algorithms,
-            revocation,
-            revoked,
-            expect,
-            trust_domain: trust_domain.to_owned(),
-        })
+        Ok(Self { roots, algorithms, revocation, revoked, identity })
     }
 }
 
@@ -226,7 +245,7 @@ impl ServerCertVerifier for ServerVerifier {
             }
         }
         self.revoked.check(end_entity, intermediates, now, KeyUsage::server_auth())?;
-        check_identity(end_entity, &self.expect, &self.trust_domain)?;
+        self.identity.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 

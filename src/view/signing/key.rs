@@ -5,7 +5,7 @@ use crate::contexts::{self, BUNDLE_FILE};
 use crate::failure::Failure;
 use crate::render::text::{list, one_line};
 use crate::terminal::TerminalInfo;
-use cryptorun_core::model::statement::Statement;
+use cryptorun_core::model::statement::{Statement, action};
 use cryptorun_core::types::ssh::{NAMESPACE, PrivateKey, PublicKey, Signature, SshError};
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Read, Write};
@@ -114,7 +114,8 @@ impl KeyFile {
                 return Err(unusable(&self.path, why, format!("run: ssh-add {}", self.quoted())));
             }
             Secret::Encrypted | Secret::Other => {
-                Signer::File { path: self.path.clone(), may_prompt: self.may_prompt }
+                // For a key in PEM form, `ssh-keygen` reads the `.pub` file beside the real one.
+                Signer::File { path: self.real_path(), may_prompt: self.may_prompt }
             }
         };
         Ok(SigningKey { public, signer })
@@ -178,12 +179,21 @@ impl KeyFile {
         Ok(loaded?.public)
     }
 
-    /// Links to the key that `--ssh-key` names, or else does the same as [`Self::ensure`].
-    pub fn set_up(&self, ssh_key: Option<&str>) -> Result<PublicKey, Failure> {
-        match ssh_key {
-            Some(text) => self.link(&ExistingKey::find(text)?),
-            None => self.ensure(),
+    /// Links to the key that `--ssh-key` names, or else does the same as [`Self::ensure`]. Then makes a test signature.
+    ///
+    /// # Errors
+    /// The key does not sign. A new file is then removed again.
+    pub async fn set_up(&self, ssh_key: Option<&str>) -> Result<PublicKey, Failure> {
+        let is_new = !self.exists();
+        let key = match ssh_key {
+            Some(text) => self.link(&ExistingKey::find(text)?)?,
+            None => self.ensure()?,
+        };
+        let tested = async { self.load()?.test().await }.await;
+        if tested.is_err() && is_new {
+            drop(std::fs::remove_file(&self.path));
         }
+        tested.map(|()| key)
     }
 
     /// Renames the file to the first free name such as `signing_key.old1`, and returns that name.
@@ -229,8 +239,11 @@ impl KeyFile {
 
     /// Returns the real path for a suggested command.
     fn quoted(&self) -> String {
-        let real = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
-        shell_quote(&real.to_string_lossy())
+        shell_quote(&self.real_path().to_string_lossy())
+    }
+
+    fn real_path(&self) -> PathBuf {
+        self.path.canonicalize().unwrap_or_else(|_| self.path.clone())
     }
 
     fn cannot_write(&self, error: &io::Error) -> Failure {
@@ -266,9 +279,23 @@ impl ExistingKey {
         };
         Ok(Self { public, private: private.and_then(|path| path.canonicalize().ok()) })
     }
+
+    /// Makes a test signature, and returns the public key.
+    pub async fn test(&self) -> Result<PublicKey, Failure> {
+        let signer = match &self.private {
+            Some(path) => KeyFile::at(path).load()?,
+            None => SigningKey { public: self.public.clone(), signer: Signer::Agent },
+        };
+        signer.test().await.map(|()| signer.public)
+    }
 }
 
 impl SigningKey {
+    /// Signs a statement that approves nothing, to show that the key works here.
+    pub async fn test(&self) -> Result<(), Failure> {
+        self.sign(&Statement::new(action::TEST)).await.map(drop)
+    }
+
     /// Signs a statement, which the caller must have checked.
     pub async fn sign(&self, statement: &Statement) -> Result<Signature, Failure> {
         let signed = match &self.signer {

@@ -5,11 +5,14 @@ use crate::render::text::one_line;
 use cryptorun_core::model::config::edit::{Edit, format_duration};
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::model::roster::change::RosterChange;
-use cryptorun_core::model::roster::{Roster, RosterUser};
+use cryptorun_core::model::roster::{QUORUM_MIN, Roster, RosterUser};
 use cryptorun_core::model::rules::{RuleDiff, RuleId};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::session::split_worker_name;
 use cryptorun_core::model::statement::{ProposalId, Purpose, Statement, action};
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::ssh::PublicKey;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 /// The content that a statement must have.
@@ -109,15 +112,7 @@ impl Terms {
             (None, Self::OwnReinstatement(..)) => action::CHANGE_ROSTER,
             (None, _) if purpose == Purpose::BreakGlass => action::BREAK_GLASS,
             (None, _) => action::PROMOTE,
-            (Some(RuleDiff::ClusterVersion { .. }), _) => action::UPGRADE,
-            (Some(RuleDiff::Restore { .. }), _) => action::RESTORE,
-            (Some(RuleDiff::Drain { .. }), _) => action::DRAIN,
-            (Some(RuleDiff::Switchover { .. }), _) => action::SCHEDULE,
-            (Some(RuleDiff::Drill(_)), _) => action::DRILL,
-            (Some(RuleDiff::Configuration { .. }), _) => action::CONFIGURE,
-            (Some(RuleDiff::Adopt), _) => action::ADOPT,
-            (Some(RuleDiff::Roster(_)), _) => action::CHANGE_ROSTER,
-            (Some(RuleDiff::Members(_)), _) => action::CHANGE_MEMBERS,
+            (Some(change), _) => change.action(),
         }
     }
 }
@@ -195,12 +190,41 @@ fn implied_entry(current: Option<&Roster>, change: &RuleDiff, next: &Roster) -> 
     if current.is_none() {
         accept_configured_values(&mut implied, next);
     }
+    accept_reconciled_scopes(&mut implied, next);
+    // The users see the names that enter with a complete roster, and the workers that enter with a second approver.
+    let takes_workers = current.and_then(Roster::workers).is_none() || next.workers().is_none();
+    match (&mut implied.listed, &next.listed) {
+        (None, listed)
+            if current.is_none() || *change == RuleDiff::Roster(RosterChange::Complete) =>
+        {
+            implied.listed.clone_from(listed);
+        }
+        (Some(own), Some(listed)) if takes_workers => own.workers.clone_from(&listed.workers),
+        _ => {}
+    }
     implied
+}
+
+/// Accepts that whole scopes enter or leave. After a restore or an adoption, the configuration may have other scopes
+/// than the roster, and the next entry brings them into line.
+fn accept_reconciled_scopes(implied: &mut Roster, next: &Roster) {
+    let known: BTreeSet<ScopeId> = implied.rules.keys().cloned().collect();
+    let is_new = |id: &ScopeId| !known.contains(id) && next.rules.contains_key(id);
+    if known.iter().any(|id| !next.rules.contains_key(id)) {
+        implied.quorum = next.quorum.max(implied.quorum.min(QUORUM_MIN));
+    }
+    implied.rules.retain(|id, _| next.rules.contains_key(id));
+    implied.rules.extend(next.rules.clone().into_iter().filter(|(id, _)| is_new(id)));
+    if let Some((own, listed)) = implied.listed.as_mut().zip(next.listed.as_ref()) {
+        own.services.retain(|id, _| next.rules.contains_key(id));
+        own.services.extend(listed.services.clone().into_iter().filter(|(id, _)| is_new(id)));
+    }
 }
 
 fn apply_roster_change(roster: &mut Roster, change: &RosterChange, next: &Roster) {
     let mut add = |user, key: &PublicKey| {
-        let roles = next.users.get(user).map(|it| it.roles.clone()).unwrap_or_default();
+        let stated = next.users.get(user).map(|it| it.roles.clone());
+        let roles = roster.remove_keyless(user).or(stated).unwrap_or_default();
         let new = RosterUser { roles, ..RosterUser::default() };
         roster.users.entry(Clone::clone(user)).or_insert(new).keys.insert(key.clone());
     };
@@ -219,20 +243,45 @@ fn apply_roster_change(roster: &mut Roster, change: &RosterChange, next: &Roster
         RosterChange::Recover { lost, user, key, .. } => {
             let roles = roster.users.remove(lost).unwrap_or_default().roles;
             roster.suspended.remove(lost);
+            roster.remove_keyless(user);
             roster.users.insert(user.clone(), RosterUser { roles, keys: [key.clone()].into() });
         }
         RosterChange::Settings { becomes, .. } => roster.settings = becomes.clone(),
+        RosterChange::Complete => {}
+        RosterChange::AddWorker { worker, key } => {
+            roster
+                .listed
+                .iter_mut()
+                .for_each(|it| drop(it.workers.insert(worker.clone(), key.clone())));
+        }
+        RosterChange::RemoveWorker { worker } => {
+            roster.listed.iter_mut().for_each(|it| drop(it.workers.remove(worker)));
+        }
     }
 }
 
 fn apply_edit(roster: &mut Roster, edit: &Edit, next: &Roster) {
     match edit {
         Edit::Person { id, becomes: Some(roles), .. } => {
-            roster.users.get_mut(id).into_iter().for_each(|user| user.roles = roles.clone());
+            match (roster.users.get_mut(id), &mut roster.listed) {
+                (Some(user), _) => user.roles = roles.clone(),
+                (None, Some(listed)) => drop(listed.keyless.insert(id.clone(), roles.clone())),
+                (None, None) => {}
+            }
+        }
+        Edit::Services { id, becomes, .. } => {
+            let Some(listed) = &mut roster.listed else { return };
+            listed.services.remove(id);
+            return listed.services.extend(becomes.clone().map(|names| (id.clone(), names)));
+        }
+        Edit::Region { name, becomes: None, .. } => {
+            let is_kept = |worker: &str| split_worker_name(worker).0 != Some(name.as_str());
+            return roster.listed.iter_mut().for_each(|it| it.workers.retain(|it, _| is_kept(it)));
         }
         Edit::Person { id, becomes: None, .. } => {
             roster.users.remove(id);
             roster.suspended.remove(id);
+            roster.remove_keyless(id);
         }
         Edit::Scope { id, .. }
         | Edit::Placement { id, .. }

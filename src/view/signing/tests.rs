@@ -19,26 +19,26 @@ fn the_key_is_beside_the_tls_key_unless_it_is_named() {
     assert_eq!(KeyFile::locate(&args).unwrap().path, Path::new("id"));
 }
 
-#[test]
-fn a_key_is_created_once_and_never_overwritten() {
+#[tokio::test]
+async fn a_key_is_created_once_and_never_overwritten() {
     let folder = tempfile::tempdir().unwrap();
     let (file, other) = (file_in(folder.path(), KEY_FILE), file_in(folder.path(), "other"));
     let key = file.ensure().unwrap();
     assert_eq!(file.path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(file.ensure().unwrap(), key);
     other.ensure().unwrap();
-    let refusal = file.set_up(other.path.to_str()).unwrap_err();
+    let refusal = file.set_up(other.path.to_str()).await.unwrap_err();
     assert!(refusal.to_string().contains("already holds the key"), "{refusal}");
     assert_eq!(file.load().unwrap().public, key);
 }
 
-#[test]
-fn a_public_key_file_links_to_the_private_key_beside_it() {
+#[tokio::test]
+async fn a_public_key_file_links_to_the_private_key_beside_it() {
     let folder = tempfile::tempdir().unwrap();
     let (file, own) = (file_in(folder.path(), KEY_FILE), file_in(folder.path(), "id_ed25519"));
     let (key, public) = (own.ensure().unwrap(), own.path.with_extension("pub"));
     std::fs::write(&public, format!("{key} ana@laptop\r\n")).unwrap();
-    assert_eq!(file.set_up(public.to_str()).unwrap(), key);
+    assert_eq!(file.set_up(public.to_str()).await.unwrap(), key);
     assert_eq!(file.path.read_link().unwrap(), own.path.canonicalize().unwrap());
 }
 

@@ -5,7 +5,8 @@ use crate::tiers::cold::import::BatchImportError;
 use crate::tiers::cold::replica::{Inventory, ReplicaError, ScanOptions, TableReplica};
 use axum::Json;
 use axum::extract::{Query, State};
-use cryptorun_core::model::data_act::DataAct;
+use cryptorun_client::session::control::Answer;
+use cryptorun_core::model::data_act::{DataAct, MARK_LOST, ROLL_BACK};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
@@ -58,7 +59,7 @@ pub(super) async fn mark_lost(
     })?;
     let (first, last) = (WallTime(file.first_us / 1000), WallTime(file.last_us / 1000));
     let detail = format!("{table}/{}, {} rows from {first} to {last}", file.path(), file.rows);
-    audit(&api, &peer, scope, "mark_lost", detail).await?;
+    audit(&api, &peer, scope, MARK_LOST, detail).await?;
     replica.copier.pending_losses.add(&table, file.clone());
     tracing::warn!(%scope, table, file = file.path(), rows = file.rows, by = %peer.id, "given up");
     let (scope, rows) = (scope.clone(), file.rows);
@@ -78,13 +79,14 @@ pub(super) async fn roll_back(
             ahead.iter().map(|(table, it)| format!("{table} {} to {}", it.start, it.end - 1));
         let ranges = ranges.collect::<Vec<_>>().join(", ");
         let detail = format!("discards in {} the versions {ranges}", api.region);
-        audit(&api, &peer, handle.sink.scope(), "roll_back", detail).await?;
+        audit(&api, &peer, handle.sink.scope(), ROLL_BACK, detail).await?;
         replica.roll_back().await.map_err(failed)?;
     }
     Ok(Json(ahead.into_iter().map(|(table, it)| (table, it.end - it.start)).collect()))
 }
 
-/// Commits the audit entry that a destructive request needs before it takes effect.
+/// Commits the audit entry that a change of stored history needs before it takes effect. The cluster refuses it if the
+/// change needs a permit and has none.
 pub(super) async fn audit(
     api: &WorkerApi,
     peer: &Peer,
@@ -98,8 +100,14 @@ pub(super) async fn audit(
         return Ok(());
     }
     let (scope, action, by) = (scope.clone(), action.to_owned(), peer.id.id.clone());
-    let sent = api.client.audit(&DataAct { scope, action, by, detail }).await;
-    sent.map_err(|error| BatchImportError::AuditFailed(error.to_string()))
+    match api.client.announce(&DataAct { scope, action, by, detail }).await {
+        Answer::Done(_) => Ok(()),
+        Answer::Refused(problem) if problem.permit.is_some() => {
+            Err(BatchImportError::ApprovalRequired(Box::new(problem)))
+        }
+        Answer::Refused(problem) => Err(BatchImportError::AuditFailed(problem.detail)),
+        Answer::NoAnswer(failed) => Err(BatchImportError::AuditFailed(failed.what)),
+    }
 }
 
 /// Returns a scope's tables, or 409 if this worker does not hold the scope's lease.

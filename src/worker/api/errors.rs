@@ -37,16 +37,21 @@ impl From<StoreError> for ErrorResponse {
 }
 
 pub(super) fn problem(status: u16, kind: &str, detail: impl Display) -> ErrorResponse {
-    let body = Problem {
+    ErrorResponse::from(Problem {
         kind: format!("https://cryptorun.dev/problems/{kind}"),
         title: kind.replace('_', " "),
         status,
         detail: detail.to_string(),
         ..Problem::default()
-    };
-    let code = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = (code, Json(body)).into_response();
-    let kind = HeaderValue::from_static("application/problem+json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    ErrorResponse(Box::new(response))
+    })
+}
+
+impl From<Problem> for ErrorResponse {
+    fn from(body: Problem) -> Self {
+        let code = StatusCode::from_u16(body.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut response = (code, Json(body)).into_response();
+        let kind = HeaderValue::from_static("application/problem+json");
+        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        Self(Box::new(response))
+    }
 }

@@ -22,11 +22,12 @@ use cryptorun_archive::imports::{
 };
 use cryptorun_archive::responses::ImportProgress;
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::model::data_act::{IMPORT, REVERT_IMPORT, REVERT_OWN_IMPORT};
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::feature::{CHECKS_SINCE, UNIVERSE_SINCE};
+use cryptorun_core::types::feature::{CHECKS_SINCE, COMPLETE_ROSTER_SINCE, UNIVERSE_SINCE};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_core::wire::ImportedRows;
+use cryptorun_core::wire::{ImportedRows, Problem};
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -39,6 +40,8 @@ const NAME_CHARS_MAX: usize = 200;
 const RESERVED_FOR_LIVE_FEED_US: u64 = 60_000_000;
 /// An open import counts as unfinished after this long without a batch, which is longer than a request may take.
 const CLIENT_SILENCE_MAX: Millis = Millis::mins(2);
+/// For this long after its start, an import can be reverted by its user without approval.
+const OWN_REVERT_WITHIN: Millis = Millis::days(1);
 
 /// By source, the number of rows that were left out because the venue's candles contradict them.
 type LeftOut = BTreeMap<String, u64>;
@@ -82,6 +85,9 @@ pub(super) struct StepQuery {
 impl From<BatchImportError> for ErrorResponse {
     fn from(error: BatchImportError) -> Self {
         let (status, kind) = match error {
+            BatchImportError::ApprovalRequired(refusal) => {
+                return Problem { status: 403, ..*refusal }.into();
+            }
             BatchImportError::Busy => (503, "busy"),
             BatchImportError::AuditFailed(_) => (503, "not_audited"),
             BatchImportError::NotReplicated => (503, "one_copy"),
@@ -213,7 +219,11 @@ pub(super) async fn revert(
     let unit = if has_trades { "trades" } else { "candles" };
     let content = format!("of {:?} by {}, {rows} {unit}", import.name, import.by);
     let detail = audit_detail(&api, handle.sink.scope(), &id, &content);
-    let record = async || audit(&api, &peer, handle.sink.scope(), "revert_import", detail).await;
+    let is_own = import.by == peer.id.id
+        && api.session.cluster_time().since(import.at) < OWN_REVERT_WITHIN
+        && api.session.has_cluster_version(COMPLETE_ROSTER_SINCE);
+    let action = if is_own { REVERT_OWN_IMPORT } else { REVERT_IMPORT };
+    let record = async || audit(&api, &peer, handle.sink.scope(), action, detail).await;
     let note = ImportNote { id, by: peer.id.id.clone(), reverts: true, ..ImportNote::default() };
     let reply =
         replica.copier.submit(&handle.sink, &api.session, ImportJob::Revert(note), record).await?;
@@ -315,7 +325,7 @@ async fn submit_batch(
         sources.join(", ")
     );
     let detail = audit_detail(api, scope, id, &content);
-    let record = async || audit(api, peer, scope, "import", detail).await;
+    let record = async || audit(api, peer, scope, IMPORT, detail).await;
     let order = BatchOrder { import: id, number: q.batch, after: q.after };
     let submitted = replica.copier.submit_in_order(&handle.sink, &api.session, job, order, record);
     let mut rows = submitted.await?.rows;

@@ -21,6 +21,7 @@ use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, TRADES, VENUE_FACTS};
 use crate::replication::server::DataService;
 use crate::scope::job::{Job, job};
 use crate::scope::roster::file::ROSTER_FILE;
+use crate::scope::roster::identity::{TlsIdentity, WorkerIdentity};
 use crate::scope::roster::{self, RosterGuard};
 use crate::scope::scrubber::Scrubber;
 use crate::scope::validation::{CheckResults, RowComparisons, ValidationSchedule};
@@ -44,6 +45,7 @@ use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::config::CLUSTER_VERSION_MIN;
 use cryptorun_core::model::roster::pinned::PinnedRoster;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::session::worker_name;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SpaceWatch;
@@ -73,6 +75,7 @@ pub struct Environment {
     pub id: String,
     /// An id that distinguishes this process from one started on a copy of its host or data folder.
     pub instance: u32,
+    pub tls: TlsIdentity,
     pub stores: StoreOptions,
     pub peers: Arc<dyn Peers>,
     pub set_peer_address: SetAddress,
@@ -90,6 +93,7 @@ pub struct Worker {
     scope_jobs: Vec<Job>,
     /// Named background jobs, which are stopped together with the scopes.
     jobs: Jobs,
+    identity: Option<WorkerIdentity>,
     inputs: Option<(mpsc::Receiver<FeedEvent>, mpsc::UnboundedReceiver<ComparedTrades>)>,
 }
 
@@ -106,6 +110,7 @@ impl Worker {
         let Environment {
             id,
             instance,
+            tls,
             stores,
             peers,
             set_peer_address,
@@ -122,6 +127,8 @@ impl Worker {
         for scope in settings.scopes.keys() {
             opened.insert(scope.clone(), store::open_with(platform, &stores, scope, region)?);
         }
+        let identity =
+            WorkerIdentity::load(&*platform.disk, worker_name(region.as_str(), &id), tls);
         let roster = restore_roster(settings, platform)?;
         let session = restore_session(platform, &roster);
         let overrides = settings.peers.iter().map(|(name, at)| (name.clone(), at.data.clone()));
@@ -243,6 +250,7 @@ impl Worker {
             reporter,
             scope_jobs: runners,
             jobs,
+            identity: Some(identity),
             inputs: Some((received, comparisons)),
         })
     }

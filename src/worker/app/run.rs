@@ -9,6 +9,7 @@ use crate::app::backup;
 use crate::app::report::ReportSources;
 use crate::app::settings::{WorkerSettings, read_worker};
 use crate::replication::access;
+use crate::scope::roster::identity::{TlsIdentity, refuse_unlisted_workers};
 use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::fence;
 use crate::tiers::store::StoreOptions;
@@ -28,6 +29,7 @@ use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::systemd;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore, error_chain};
+use futures_util::future::join;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -117,6 +119,8 @@ pub async fn run(
     let settings = settings.assigned(known.as_ref());
     let mut worker = Worker::open(&settings, &platform, environment(&settings, &platform, &tls)?)?;
     let revocations = access::enforce_revocations(&worker.shared.session, Arc::clone(&tls));
+    let admissions =
+        refuse_unlisted_workers(&worker.shared.roster, &worker.shared.session, Arc::clone(&tls));
 
     let limits = ListenerLimits::default();
     let anyone = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
@@ -129,8 +133,8 @@ pub async fn run(
     let routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
     routes.keep_factors_ready(ports.clone());
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
-    let revocations = ports.clone().run_until_cancelled_owned(revocations);
-    spawn.spawn("revocations", Box::pin(async { _ = revocations.await }));
+    let refusals = ports.clone().run_until_cancelled_owned(join(revocations, admissions));
+    spawn.spawn("refusals", Box::pin(async { _ = refusals.await }));
     let backups = report_backups(settings.clone(), Arc::clone(&worker.reporter), platform.clone());
     let backups = ports.clone().run_until_cancelled_owned(backups);
     spawn.spawn("backups", Box::pin(async { _ = backups.await }));
@@ -236,6 +240,7 @@ fn environment(
         ))),
         venues: Arc::new(venues.map_err(|error| WorkerError::Venue(error.to_string()))?),
         instance: instance_id(&settings.data),
+        tls: TlsIdentity { secret: tls.key_secret(), key: tls.own_key() },
         id: id.id,
         metrics,
     })

@@ -7,6 +7,7 @@
 //! 4. A refusal applies at once, but is reported only if it lasts: a directive can overtake the entry that it names.
 
 pub mod file;
+pub mod identity;
 pub mod offer;
 
 use cryptorun_client::session::check::{CheckedDirectives, DirectiveCheck};
@@ -108,6 +109,12 @@ impl RosterGuard {
             roster_refused: state.chain_refusal.clone(),
             refused_moves: lasting.map(|(scope, it)| (scope.clone(), it.reason.clone())).collect(),
         }
+    }
+
+    /// Offers all pinned entries to a cluster that does not list this worker, and so sends it no roster to compare. A
+    /// restored cluster may lack the entry that admitted it.
+    fn offer_whole_chain(&self) {
+        self.lacking.send_replace(lock(&self.state).pinned.chain.statements());
     }
 
     /// Logs each refusal of a move once, when it has lasted.

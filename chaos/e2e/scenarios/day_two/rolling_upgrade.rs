@@ -12,8 +12,10 @@ use cryptorun_core::wire::ClusterStatus;
 use cryptorun_lab::demo::REGIONS;
 use cryptorun_lab::probe::{OrFail, Result, wait_for};
 use cryptorun_lab::protocol::KillSignal;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 const NAME: &str = "rolling-upgrade";
 const RUNBOOK: &str = include_str!("../../../../docs/runbooks/rolling-upgrade.md");
@@ -37,12 +39,24 @@ pub async fn run(arguments: &Arguments) -> Result {
     let program = bin.join("cryptorun");
     install(older, &program)?;
     let with_older = Arguments { program: program.clone(), is_released: true, ..arguments.clone() };
-    let result = run_case(&LabConfig::default(), &name, &with_older, async |world| {
+    let mut config = LabConfig::default();
+    if Command::new(older).args(["roster", "--help"]).output()?.status.success() {
+        config.adjust_options = Some(|options| options.signed_approvals = true);
+    }
+    let result = run_case(&config, &name, &with_older, async |world| {
         let before = world.baseline().await?;
+        let earlier_hash = world.first_roster_hash().await.ok();
         check_no_write_lost(world, NAME, &before, upgrade(world, &new)).await?;
         check_older_binary_refused(world, older, &new).await?;
         Runbook::new(world, NAME, RUNBOOK).follow(&["Turn on signed approvals"]).await?;
-        check_signed_switchover(world, world.first_roster_hash().await?).await
+        let workers = world.roster().await?.workers().map_or(0, BTreeMap::len);
+        check(
+            "the roster lists the workers",
+            workers == REGIONS.len(),
+            format!("{workers} workers"),
+        );
+        let first_hash = earlier_hash.unwrap_or(world.first_roster_hash().await?);
+        check_signed_switchover(world, first_hash).await
     })
     .await;
     fs::remove_dir_all(&bin)?;

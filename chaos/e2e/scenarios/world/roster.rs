@@ -34,8 +34,13 @@ impl World {
         let text = fs::read_to_string(self.lab.config_file("cluster"))?;
         let file = self.lab.config_file("without-eve").display().to_string();
         fs::write(&file, text.replace("  eve: { roles: [approver] }\n", ""))?;
-        let apply = ["config", "apply", &file, "--execute", "--reason", "eve leaves"];
-        let output = self.run_cli(&apply, &[6]).await?;
+        self.request_and_approve(&["config", "apply", &file, "--execute", "--reason", "eve leaves"])
+            .await
+    }
+
+    /// Runs a command that requests a rule change, and has ben approve it.
+    pub async fn request_and_approve(&self, args: &[&str]) -> Result {
+        let output = self.run_cli(args, &[6]).await?;
         let rule = requested_rule(&output.stdout).or_fail(&output)?.to_string();
         let approve = ["replication", "approve", &rule, "--yes"];
         run_cli_as(&self.users.ben, &approve, &[0]).await.map(drop)

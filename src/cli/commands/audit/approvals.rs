@@ -4,6 +4,7 @@
 //! approval is rebuilt from the signatures before it, and checked as a worker checks it.
 
 use super::roster::{self, RosterHistory, RosterSpan, WeakEntry};
+use super::solo_acts::{SoloAct, permits};
 use cryptorun_core::machine::AUDIT_ROSTER;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::roster::chain::{ChainError, RosterChain};
@@ -42,6 +43,8 @@ pub struct ApprovalsVerdict {
     pub rule_changes: u64,
     /// The number of verified moves to another region.
     pub moves: u64,
+    /// The acts that one user or service made alone.
+    pub by_one_user: Vec<SoloAct>,
     /// The audit entries that were checked only in part, because their request is older than the range.
     pub unchecked: Vec<u64>,
     /// The first failures. Empty if the approvals are proven.
@@ -113,6 +116,11 @@ impl ApprovalCheck {
             return;
         }
         let expects_roster = std::mem::take(&mut self.expects_roster);
+        if self.in_force > 0 {
+            let is_permitted = |request, change: &str| self.may_permit(request, change);
+            let act = SoloAct::of(entry, |request| self.with_all_signatures(request), is_permitted);
+            self.verdict.by_one_user.extend(act);
+        }
         let outcome = match entry.action.as_str() {
             AUDIT_ROSTER => self.install_roster(entry),
             _ if expects_roster => {
@@ -279,6 +287,26 @@ impl ApprovalCheck {
         Ok(())
     }
 
+    /// Returns a request's statement, unless some of its signatures may precede the range.
+    fn with_all_signatures(&self, request: ProposalId) -> Option<&SignedStatement> {
+        if self.holds_next_roster(request) {
+            return self.chain.entry(self.in_force + 1).map(|it| &it.record.signed);
+        }
+        self.statements.get(&request).filter(|it| {
+            it.statement.action() == action::BREAK_GLASS || !self.precedes_range(request)
+        })
+    }
+
+    /// Returns whether a rule change permits a change of stored history, or is too old to tell.
+    fn may_permit(&self, request: ProposalId, change: &str) -> bool {
+        let signed = self.statements.get(&request).filter(|_| self.applied.contains(&request));
+        signed.map_or(self.precedes_range(request), |it| permits(&it.statement, change))
+    }
+
+    fn precedes_range(&self, request: ProposalId) -> bool {
+        matches!(self.unsigned(request, ""), Doubt::OutOfRange)
+    }
+
     /// Returns whether a rule change is the roster's next entry. A recovery may have no `signed` entry at all.
     fn holds_next_roster(&self, request: ProposalId) -> bool {
         let Some(next) = self.chain.entry(self.in_force + 1).map(|it| &it.record.signed) else {
@@ -304,7 +332,7 @@ impl ApprovalCheck {
         require(signed.statement.get("entry").is_none(), "its roster entry is not the next one")?;
         let strictest = roster.rules.values().map(|rule| rule.approvals).max();
         let needs = match signed.statement.action() {
-            action::CHANGE_MEMBERS => roster.quorum,
+            name if roster.needs_quorum_for(name) => roster.quorum,
             _ => strictest.unwrap_or(QUORUM_MIN).min(roster.quorum).max(1),
         };
         let has = roster.count_global_signers(signed, Role::Approver);

@@ -333,7 +333,7 @@ mod tests {
 
     fn certificate(authority: &str, until: u64) -> CertificateSeen {
         let (serial, authority) = ("01".to_owned(), authority.to_owned());
-        CertificateSeen { serial, authority, until: WallTime(until) }
+        CertificateSeen { serial, authority, until: WallTime(until), renew_from: None }
     }
 
     fn revocation_list(authority: &str) -> RevocationList {

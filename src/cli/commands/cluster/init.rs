@@ -54,11 +54,7 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> CommandResul
     let name = config.name.clone();
     let expect = args.expect.unwrap_or(u32::try_from(config.regions.len()).unwrap_or(u32::MAX));
     let signing_key = match (is_signed, args.ssh_key.as_deref()) {
-        (true, ssh_key) => {
-            let file = context.key_file()?;
-            file.set_up(ssh_key)?;
-            Some(file.load()?.public)
-        }
+        (true, ssh_key) => Some(context.key_file()?.set_up(ssh_key).await?),
         (false, Some(_)) => {
             return Err(Failure::usage(
                 "--ssh-key needs `signed_approvals: true` in the configuration",

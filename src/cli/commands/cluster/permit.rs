@@ -1,7 +1,6 @@
 //! Sends a change of the voters, and requests its approval if the cluster requires one.
 
 use crate::commands::replication::rules;
-use crate::commands::signing::check_key;
 use crate::{CommandResult, Context, Exit, Failure};
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::membership::MemberChange;
@@ -30,16 +29,10 @@ pub async fn run(
 ) -> CommandResult {
     let accepted = match change.send(context).await {
         Err(Failure::Refused(problem)) if problem.name() == "approval_required" => {
-            check_key(context).await?;
             let permit = change.permit(context).await?;
-            let (asked, diff) =
-                (RuleAsked::Members(permit.clone()), RuleDiff::Members(permit.clone()));
-            let opened = rules::open_once(asked, &diff, reason, context).await?;
-            let signed = crate::commands::signing::sign_rule(opened, diff, context).await?;
-            if rules::id_and_missing_approvals(&signed)?.1 > 0 {
-                let exit = rules::show_requested(&signed, &permit.to_string(), context);
-                context.screen.print_stderr("after the approval, repeat this command within a day");
-                return exit;
+            let (asked, diff) = (RuleAsked::Members(permit.clone()), RuleDiff::Members(permit));
+            if let Some(exit) = rules::request_permit(asked, diff, reason, context).await? {
+                return Ok(exit);
             }
             change.send(context).await?
         }

@@ -1,6 +1,7 @@
 //! `cold imports` and `cold revert`: list and undo imports.
 
 use super::import::ColdHolderClient;
+use super::permit;
 use crate::output::screen::Screen;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
@@ -22,6 +23,9 @@ pub struct Revert {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Reason, for the approvers
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
 }
 
 pub async fn list(
@@ -66,7 +70,10 @@ pub async fn revert(args: Revert, context: &mut Context) -> CommandResult {
         return Ok(Exit::Done);
     }
     let mut writer = ColdHolderClient::new(super::parse_cold_scope(&args.group));
-    writer.post_until_done("imports/revert", &format!("&id={}", args.id), context).await?;
+    let id = format!("&id={}", args.id);
+    if let Err(failure) = writer.post_until_done("imports/revert", &id, context).await {
+        return permit::request(permit::required_by(failure)?, args.reason.clone(), context).await;
+    }
     writer.post_until_done("imports/finish", "", context).await?;
     let reverted = [find(context).await?];
     context.show(&reverted, |imports, screen| table(imports, screen))?;

@@ -1,5 +1,6 @@
 //! `cold rollback`: discards table versions that are newer than a worker's restored state.
 
+use super::permit;
 use crate::commands::warm::find_worker;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
@@ -18,6 +19,9 @@ pub struct Rollback {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Reason, for the approvers
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
 }
 
 pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
@@ -40,7 +44,12 @@ pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
             context.screen.print_stderr("nothing was changed");
             return Ok(Exit::Done);
         }
-        versions = worker.ask(&path, &()).await?;
+        versions = match worker.ask(&path, &()).await {
+            Ok(versions) => versions,
+            Err(failure) => {
+                return permit::request(permit::required_by(failure)?, args.reason, context).await;
+            }
+        };
     }
     context.show(&versions, |versions, _| match versions.is_empty() {
         true => format!(

@@ -6,10 +6,10 @@ use crate::commands::signing::caller;
 use crate::{Context, Failure};
 use cryptorun_client::worker_roster::WorkerRoster;
 use cryptorun_core::model::config::ClusterConfig;
-use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::roster::chain::RosterChain;
+use cryptorun_core::model::roster::{QUORUM_MIN, Roster};
 use cryptorun_core::model::users::{OperatorId, Role};
-use cryptorun_core::wire::SessionStatus;
+use cryptorun_core::wire::{SessionStatus, Status};
 use cryptorun_view::render::text::{format_time, list};
 use cryptorun_view::signing::{VerifiedRoster, fetch_roster};
 
@@ -35,11 +35,20 @@ pub(super) async fn check(
     findings.extend(check_users(&config, chain.current()));
     findings.extend(status.recoveries.iter().map(|it| {
         probe.warn(
-            format!("{} can take effect at {}: {}", it.rule, format_time(it.due), it.what),
+            format!("{} {}: {}", it.rule, it.outlook(format_time(it.due)), it.what),
             format!("ask its user; if it is not theirs: cryptorun replication deny {}", it.rule),
         )
     }));
+    let cluster: Status = context.client.get("/v1/status").await?;
+    let users = FindingBuilder::new(CHECK, "users");
+    findings.extend(
+        cluster
+            .expiring_approvers
+            .iter()
+            .map(|it| users.warn(it, "see the runbook renew-certificates.md")),
+    );
     if let Some(roster) = chain.current() {
+        findings.extend(check_completeness(roster));
         findings.extend(check_own_key(roster, context).await?);
     }
     for session in sessions.iter().filter(|it| !it.barred) {
@@ -70,7 +79,7 @@ fn check_users(config: &ClusterConfig, roster: Option<&Roster>) -> Vec<Finding> 
     let mut findings = Vec::new();
     match roster {
         None if configured.len() > 1 => findings.push(probe.warn(
-            "signed approvals are off, so the holder of the CA's key or a dishonest node can approve in any user's name",
+            "signed approvals are off, so the holder of the CA's key or a dishonest node can approve in any user's name, and one admin can add a worker or destroy history",
             ENABLE_HINT,
         )),
         None => {}
@@ -109,11 +118,26 @@ fn check_users(config: &ClusterConfig, roster: Option<&Roster>) -> Vec<Finding> 
     findings
 }
 
+fn check_completeness(roster: &Roster) -> Option<Finding> {
+    (!roster.is_complete() && roster.quorum >= QUORUM_MIN).then(|| {
+        FindingBuilder::new(CHECK, "roster").warn(
+            "it names no workers, so one admin can make another machine the writer, destroy history, and change rules \
+             where `people` is 1; a restore can bring a removed user back",
+            "finish the upgrade; then an admin runs `cryptorun roster enable`, and a second user approves",
+        )
+    })
+}
+
 async fn check_own_key(roster: &Roster, context: &Context) -> Result<Option<Finding>, Failure> {
     let me = roster.users.get(&caller(context).await?).filter(|it| !it.keys.is_empty());
-    let probe = FindingBuilder::new(CHECK, "your key");
-    Ok(me.map(|me| match context.key_file().and_then(|file| file.load_one_of(&me.keys)) {
-        Ok(key) => probe.ok(format!("{} is in the roster", key.public.fingerprint())),
+    let (Some(me), probe) = (me, FindingBuilder::new(CHECK, "your key")) else { return Ok(None) };
+    let tested = async {
+        let key = context.key_file()?.load_one_of(&me.keys)?;
+        key.test().await.map(|()| key.public)
+    };
+    Ok(Some(match tested.await {
+        Ok(key) => probe
+            .ok(format!("{} is in the roster, and has made a test signature", key.fingerprint())),
         Err(failure) => probe.fail(&failure, failure.hint().unwrap_or("see: cryptorun whoami")),
     }))
 }

@@ -6,9 +6,11 @@ use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::rules::{RuleDiff, RuleId, RuleOutcome, RuleState};
 use cryptorun_core::model::statement::Purpose;
 use cryptorun_core::model::users::format_missing_approvers;
-use cryptorun_core::wire::{Accepted, ReasonRequest, RuleAsked, RuleRequest, RuleStatus};
+use cryptorun_core::wire::{
+    Accepted, ReasonRequest, RuleAsked, RuleRequest, RuleStatus, StatementStatus,
+};
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{format_time, one_line, or_none};
+use cryptorun_view::render::text::{format_time, list, one_line, or_none};
 use cryptorun_view::signing::Terms;
 use cryptorun_view::terminal::TerminalInfo;
 
@@ -80,6 +82,40 @@ pub async fn open_once(
     context.post("/v1/rules", &RuleRequest { change: asked, reason }).await
 }
 
+/// Requests and signs the rule change that permits a command. Returns `None` if it is applied, and otherwise prints what
+/// it waits for.
+pub async fn request_permit(
+    asked: RuleAsked,
+    change: RuleDiff,
+    reason: Option<String>,
+    context: &mut Context,
+) -> Result<Option<Exit>, Failure> {
+    check_key(context).await?;
+    let (opened, what) = (open_once(asked, &change, reason, context).await?, change.to_string());
+    let signed = sign_rule(opened, change, context).await?;
+    if id_and_missing_approvals(&signed)?.1 == 0 {
+        return Ok(None);
+    }
+    let exit = show_requested(&signed, &one_line(&what), context)?;
+    context.screen.print_stderr("after the approval, repeat this command within a day");
+    Ok(Some(exit))
+}
+
+/// Warns about the waiting requests that have lost signatures, as after a change of the roster.
+pub async fn warn_of_lost_signatures(index: u64, context: &mut Context) {
+    let waiting = context
+        .client
+        .get::<Vec<StatementStatus>>(&format!("/v1/statements?wait_index={index}"))
+        .await;
+    for it in waiting.unwrap_or_default().iter().filter(|it| !it.lost_signatures.is_empty()) {
+        context.screen.print_stderr(format_args!(
+            "warning: {0} must be signed again, because the signature of {1} no longer counts: cryptorun replication approve {0}",
+            it.request,
+            list(&it.lost_signatures)
+        ));
+    }
+}
+
 /// Prints the response to a request for a rule change.
 pub fn show_requested(accepted: &Accepted, what: &str, context: &mut Context) -> CommandResult {
     let (id, missing) = id_and_missing_approvals(accepted)?;
@@ -134,6 +170,9 @@ pub async fn post_action(
 async fn show_state(id: RuleId, accepted: &Accepted, context: &mut Context) -> CommandResult {
     let status = fetch(id, Some(accepted.index), context).await?;
     context.show(&status, |status, _| format!("{}\n", format_state(status)))?;
+    if status.rule.state == RuleState::Ended(RuleOutcome::Applied) {
+        warn_of_lost_signatures(accepted.index, context).await;
+    }
     Ok(match &status.rule.state {
         RuleState::Waiting => Exit::Pending,
         RuleState::Ended(RuleOutcome::Applied) => Exit::Done,
@@ -180,7 +219,14 @@ fn format_state(status: &RuleStatus) -> String {
     let id = status.rule.id;
     match &status.rule.state {
         RuleState::Waiting => {
-            format!("{id} waits for {}", format_missing_approvers(status.people_missing))
+            let again = match &status.lost_signatures[..] {
+                [] => String::new(),
+                users => format!(
+                    "; it must be signed again, because the signature of {} no longer counts",
+                    list(users)
+                ),
+            };
+            format!("{id} waits for {}{again}", format_missing_approvers(status.people_missing))
         }
         // For a scheduled change, `Applied` only means that it was approved. The change itself runs later.
         RuleState::Ended(RuleOutcome::Applied) if status.rule.change.is_scheduled() => {

@@ -1,14 +1,15 @@
-//! `roster enable`: requests the first roster of a running cluster.
+//! `roster enable`: requests the first roster of a running cluster, or completes one of an earlier release.
 
 use super::{offer_key, request_change};
 use crate::commands::signing::caller;
-use crate::{CommandResult, Context, Exit};
+use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::users::Role;
-use cryptorun_core::wire::Accepted;
+use cryptorun_core::types::feature::COMPLETE_ROSTER_SINCE;
+use cryptorun_core::wire::{Accepted, ClusterStatus};
 use cryptorun_view::render::text::list;
 use cryptorun_view::signing::fetch_roster;
 
@@ -24,6 +25,9 @@ pub struct Enable {
 
 pub async fn run(args: Enable, context: &mut Context) -> CommandResult {
     let status = fetch_roster(&context.client).await?;
+    if status.current.as_ref().is_some_and(|it| !it.is_complete()) && can_complete(context).await? {
+        return request_change(RosterChange::Complete, args.reason, context).await;
+    }
     if status.current.is_some() {
         let unchanged = Accepted { index: 0, outcome: Outcome::Done };
         context.show(&unchanged, |_, _| "signed approvals are already on\n".to_owned())?;
@@ -49,4 +53,10 @@ pub async fn run(args: Enable, context: &mut Context) -> CommandResult {
         "each user must check their own key's fingerprint; see: cryptorun roster show",
     );
     Ok(exit)
+}
+
+/// Returns whether the cluster's version has complete rosters.
+async fn can_complete(context: &Context) -> Result<bool, Failure> {
+    let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
+    Ok(cluster.version >= COMPLETE_ROSTER_SINCE)
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::roster::chain::EntryBasis;
 use cryptorun_core::model::users::Role;
+use cryptorun_core::model::worker_key::WorkerKey;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::RosterStatus;
 use cryptorun_view::render::text::{format_time, list, one_line, or_none};
@@ -64,10 +65,28 @@ fn format_roster(roster: &Roster, verified: &VerifiedRoster) -> String {
         text.push_str(&format!("  {id}: {}\n", format_grants(&user.roles.grants)));
         text.extend(user.keys.iter().map(|key| format!("    {}\n", key.fingerprint())));
     }
+    let keyless = roster.listed.iter().flat_map(|it| &it.keyless);
+    text.extend(keyless.map(|(id, it)| format!("  {id}: {}; no key\n", format_grants(&it.grants))));
     text.extend(roster.suspended.iter().map(|(id, by)| format!("  {id} is suspended by {by}\n")));
+    text.push_str(&format_workers(roster));
     text.push_str("standing rules\n");
     text.extend(roster.rules.iter().map(|(id, rule)| format!("  {id}: {}\n", describe_rule(rule))));
+    let services = roster.listed.iter().flat_map(|it| &it.services);
+    text.extend(services.map(|(id, names)| format!("  {id}: may be held by {}\n", list(names))));
     text
+}
+
+fn format_workers(roster: &Roster) -> String {
+    let lines = match roster.workers() {
+        Some(workers) => {
+            workers.iter().map(|(name, key)| format!("  {name}: {}\n", key.fingerprint())).collect()
+        }
+        None if roster.is_complete() => {
+            "  any with a certificate, until a second approver has a key\n".to_owned()
+        }
+        None => "  any with a certificate; to list them, run: cryptorun roster enable\n".to_owned(),
+    };
+    format!("workers\n{lines}")
 }
 
 fn format_warnings(status: &RosterStatus, verified: &VerifiedRoster) -> String {
@@ -77,13 +96,24 @@ fn format_warnings(status: &RosterStatus, verified: &VerifiedRoster) -> String {
     });
     let waiting = status.recoveries.iter().map(|it| {
         format!(
-            "{0} can take effect at {1}: {2}\n   deny with:  cryptorun replication deny {0} --reason \"…\"\n",
+            "{0} {1}: {2}\n   deny with:  cryptorun replication deny {0} --reason \"…\"\n",
             it.rule,
-            format_time(it.due),
+            it.outlook(format_time(it.due)),
             one_line(&it.what)
         )
     });
-    unsigned.chain(waiting).collect()
+    let listed = status.current.as_ref().and_then(Roster::workers);
+    let is_unlisted =
+        |it: &&WorkerKey| listed.is_some_and(|all| all.get(&it.worker) != Some(&it.key));
+    let unlisted = status.worker_keys.iter().filter(is_unlisted).map(|it| {
+        let (key, at) = (it.key.fingerprint(), format_time(it.seen.wall));
+        format!(
+            "not listed: the worker {} with the key {key}, last seen at {at} from {}\n",
+            one_line(&it.worker),
+            one_line(&it.address)
+        )
+    });
+    unsigned.chain(waiting).chain(unlisted).collect()
 }
 
 fn format_history(verified: &VerifiedRoster) -> String {

@@ -36,9 +36,9 @@ pub async fn run(args: AddKey, context: &mut Context) -> CommandResult {
                 "{} stays your signing key; use the new one with --signing-key FILE",
                 file.path.display()
             ));
-            ExistingKey::find(text)?.public
+            ExistingKey::find(text)?.test().await?
         }
-        (None, ssh_key) => file.set_up(ssh_key.as_deref())?,
+        (None, ssh_key) => file.set_up(ssh_key.as_deref()).await?,
     };
     if roster.owner(&key) == Some(&user) {
         let unchanged = Accepted { index: 0, outcome: Outcome::Done };

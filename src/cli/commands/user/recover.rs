@@ -44,7 +44,7 @@ pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
     // The old key stays in place until the cluster has accepted the request.
     let path = if is_old { file.path.with_extension("new") } else { file.path.clone() };
     let new = KeyFile { path, ..file.clone() };
-    let key = new.set_up(args.ssh_key.as_deref())?;
+    let key = new.set_up(args.ssh_key.as_deref()).await?;
     let change =
         RosterChange::Recover { lost: user.clone(), user, key, unsigned: args.all_keys_lost };
     let opened = open_change(&change, args.reason, context).await?;

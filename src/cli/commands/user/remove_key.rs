@@ -32,7 +32,8 @@ pub async fn run(args: RemoveKey, context: &mut Context) -> CommandResult {
         None => caller(context).await?,
     };
     let keys = roster.users.get(&user).map(|it| it.keys.clone()).unwrap_or_default();
-    let named: Vec<&PublicKey> = keys.iter().filter(|key| names(&args.fingerprint, key)).collect();
+    let named: Vec<&PublicKey> =
+        keys.iter().filter(|key| names_key(&args.fingerprint, key)).collect();
     let [key] = named[..] else {
         let known = list(keys.iter().map(PublicKey::fingerprint));
         return Err(Failure::usage_hint(
@@ -40,11 +41,18 @@ pub async fn run(args: RemoveKey, context: &mut Context) -> CommandResult {
             "see all keys: cryptorun user list",
         ));
     };
+    let file = context.key_file()?;
+    if keys.len() > 1 && file.public_key().is_ok_and(|own| own == *key) {
+        context.screen.print_stderr(format_args!(
+            "warning: you sign with this key; after its removal, delete {} and run: cryptorun user add-key --ssh-key NEW_KEY",
+            file.path.display()
+        ));
+    }
     request_change(RosterChange::RemoveKey { user, key: key.clone() }, args.reason, context).await
 }
 
 /// Returns whether `text` is a key's fingerprint, its beginning, its line from `ssh-keygen -l`, or the key itself.
-fn names(text: &str, key: &PublicKey) -> bool {
+pub fn names_key(text: &str, key: &PublicKey) -> bool {
     let digest = text.split_once(PREFIX).map_or(text, |(_, rest)| rest);
     let digest =
         digest.split_whitespace().next().unwrap_or_default().trim_end_matches(['=', ',', '.', '…']);

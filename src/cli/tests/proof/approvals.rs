@@ -19,6 +19,7 @@ use cryptorun_core::model::statement::{
 use cryptorun_core::model::users::{Actor, Grant, Person, Role};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::ssh::PrivateKey;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_view::exit::Exit;
 use std::path::Path;
@@ -85,7 +86,7 @@ impl Cluster {
         let add_ben = RosterChange::AddKey { user: "ben".into(), key: key("ben").public_key() };
         cluster.change(RuleDiff::Roster(add_ben), &["ana"]);
         let edits =
-            vec![Edit::Person { id: "eve".into(), was: None, becomes: Some(user(Role::Reader)) }];
+            vec![Edit::Retention { id: warm(), was: None, becomes: Some(Millis::days(30)) }];
         cluster.change(RuleDiff::Configuration { edits }, &["ana", "ben"]);
         cluster
     }
@@ -232,6 +233,8 @@ async fn signed_changes_and_moves_are_proven() {
     let first = log.first_hash();
     let counts = "signatures: 7, rule changes: 2, moves: 2 · under roster entries 1 to 2 of 2";
     log.assert_verdict(&format!("--roster {first}"), Exit::Done, counts).await;
+    let alone = "is by ben alone: P-2 (break glass) moved warm/global to us-east-1";
+    log.assert_verdict("", Exit::Done, alone).await;
     log.assert_verdict("", Exit::Done, &format!("begins with {first}, which was not compared"))
         .await;
 }
@@ -313,6 +316,8 @@ async fn every_range_of_an_honest_log_verifies() {
         for range in [format!("--from {seq}"), format!("--to {seq}")] {
             let ran = log.verify_export(&range, "").await;
             assert_eq!(ran.exit, Exit::Done, "{range}: {ran:?}");
+            let mut alone = ran.out.lines().filter(|it| it.contains(" alone"));
+            assert!(alone.all(|it| it.contains("add ben's key")), "{range}: {ran:?}");
         }
     }
     let after_first_signature = format!("--from {}", log.position("signed", "P-1") + 1);

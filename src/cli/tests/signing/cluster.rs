@@ -186,6 +186,7 @@ impl Node {
         self.tamper.iter_mut().for_each(|tamper| tamper(&mut statement));
         let your_keys = self.machine.usable_keys(user, request, Purpose::Approve);
         Ok(json!(StatementStatus {
+            lost_signatures: Vec::new(),
             request,
             statement,
             signed_by: Vec::new(),
@@ -198,7 +199,13 @@ impl Node {
 
 fn rule_status(rule: &RuleChange) -> Value {
     let (what, people_missing) = (rule.change.to_string(), rule.approvals_missing());
-    json!(RuleStatus { rule: rule.clone(), what, people_missing, can_approve: true })
+    json!(RuleStatus {
+        rule: rule.clone(),
+        what,
+        people_missing,
+        can_approve: true,
+        lost_signatures: Vec::new()
+    })
 }
 
 fn config() -> ClusterConfig {

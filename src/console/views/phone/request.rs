@@ -26,15 +26,40 @@ pub fn obstacle(status: &StatementStatus, snapshot: &NodeSnapshot) -> Option<Str
     is_blocked.then(|| "It cannot be approved until its conditions pass.".to_owned())
 }
 
-pub fn render(status: &StatementStatus, snapshot: &NodeSnapshot) -> Markup {
-    let StatementStatus { request, statement, signed_by, people_missing, .. } = status;
+/// Returns whether a check of the target's data fails for a promotion.
+pub fn has_failed_check(status: &StatementStatus, snapshot: &NodeSnapshot) -> bool {
+    let decision = snapshot.promotion(status.request).and_then(|it| it.decision.as_ref());
+    decision.is_some_and(|it| {
+        target_checks(it, &snapshot.status).iter().any(|it| it.verdict == Verdict::No)
+    })
+}
+
+/// Describes a request in one line, with the loss that its approval accepts.
+pub fn summary(status: &StatementStatus, snapshot: &NodeSnapshot) -> Markup {
+    let StatementStatus { request, statement, .. } = status;
+    let line = |key| statement.get(key).unwrap_or_default();
+    html! {
+        li {
+            strong { (request) } " "
+            @if let Some(PromotionStatus { promotion, .. }) = snapshot.promotion(*request) {
+                (line("scope")) " → " (line("to")) "; possible loss: " strong { (promotion.bound.loss_ceiling.describe(promotion.scope.tier)) }
+                @if has_failed_check(status, snapshot) { " " (badge(DisplaySeverity::Bad, "check fails")) }
+            } @else { (statement.action()) ", as shown above" }
+        }
+    }
+}
+
+/// Renders a request. With `is_separate`, it has a button of its own, and the page's button leaves it out.
+pub fn render(status: &StatementStatus, snapshot: &NodeSnapshot, is_separate: bool) -> Markup {
+    let StatementStatus { request, statement, signed_by, people_missing, lost_signatures, .. } =
+        status;
     let line = |key| statement.get(key).unwrap_or_default();
     let promotion = snapshot.promotion(*request);
     let decision = promotion.and_then(|it| it.decision.as_ref());
     let facts = decision.map(|it| Facts::of(it, &snapshot.status).encode());
     let obstacle = obstacle(status, snapshot);
     html! {
-        section.panel id=(request) data-nonce=[obstacle.is_none().then(|| line("nonce"))] data-facts=[facts] {
+        section.panel id=(request) data-nonce=[obstacle.is_none().then(|| line("nonce"))] data-facts=[facts] data-separate[is_separate] {
             h2 { (request) " " (statement.get("kind").unwrap_or(statement.action())) }
             (terms(statement))
             dl.fields {
@@ -49,12 +74,14 @@ pub fn render(status: &StatementStatus, snapshot: &NodeSnapshot) -> Markup {
                 dd {
                     @if signed_by.is_empty() { "nobody yet" } @else { (list(signed_by)) }
                     @if *people_missing > 0 { "; needs " (format_missing_approvers(*people_missing)) }
+                    @if !lost_signatures.is_empty() { "; it must be signed again, because the signature of " (list(lost_signatures)) " no longer counts" }
                 }
                 dt { "Expires" }
                 dd { @match promotion { Some(it) => (time(it.promotion.expires_wall)), None => (line("expires")) } }
             }
             @if let Some(decision) = decision { (warnings(decision, &snapshot.status)) }
             @if let Some(obstacle) = &obstacle { p.alert.bad { (obstacle) } }
+            @if is_separate { button id={ "approve-" (request) } { "Approve " (request) " anyway" } }
             (folded_statements(&[status]))
         }
     }

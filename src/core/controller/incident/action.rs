@@ -18,6 +18,7 @@ use crate::model::promotion::Kind;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
+use crate::model::session::split_worker_name;
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -42,6 +43,13 @@ pub fn remedy(machine: &Machine, class: &Class) -> Option<String> {
 pub fn worker_advice(machine: &Machine, region: &RegionName) -> String {
     if diagnose::has_renewing_worker(machine, region) {
         format!("the worker in {region} is running, so read its log")
+    } else if machine
+        .unlisted_workers()
+        .any(|it| split_worker_name(&it.worker).0 == Some(region.as_str()))
+    {
+        format!(
+            "a worker in {region} is running, but the roster does not list it; see `cryptorun roster show`"
+        )
     } else if diagnose::is_worker_reachable(machine, region) {
         format!("the worker in {region} is running, so check its connection to the nodes")
     } else {
@@ -63,6 +71,18 @@ pub(super) fn next_action(
         }
         Cause::Diagnosed(found) if found.class == Class::IsolatedSelf => {
             return quorum_action(machine, group, local);
+        }
+        Cause::UnlistedWorker(offer) => {
+            return match machine.admission_request(offer) {
+                Some(rule) => run(
+                    "compare the key with the one in that worker's log, then approve",
+                    format!("replication approve {rule}"),
+                ),
+                None => run(
+                    "find out who started it, and revoke its certificate unless it is yours; to admit it",
+                    format!("roster set --add-worker {}", offer.worker),
+                ),
+            };
         }
         Cause::DrillFailed(drill, report) => {
             let first =

@@ -10,6 +10,7 @@ use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::model::drill::{Drill, DrillReport};
 use crate::model::node_condition::NodeCondition;
 use crate::model::scope::ScopeId;
+use crate::model::worker_key::WorkerKey;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
@@ -29,6 +30,8 @@ pub(super) enum Cause<'a> {
     Restore,
     /// A drill failed, and none has passed since.
     DrillFailed(&'a Drill, &'a DrillReport),
+    /// A worker that the roster does not list keeps trying to join.
+    UnlistedWorker(&'a WorkerKey),
     /// No diagnosis explains the effects.
     Unknown,
 }
@@ -87,6 +90,12 @@ pub(super) fn group_by_cause<'a>(
     for drill in machine.drills().values() {
         let failed = drill.failed.as_ref().map(|report| Cause::DrillFailed(drill, report));
         groups.extend(failed.map(|cause| Group::new(drill.rule, None, cause)));
+    }
+    for offer in machine.unlisted_workers() {
+        let subject = format!("worker {}", offer.worker);
+        if groups.iter().all(|it| it.subject != subject) {
+            groups.push(Group::new(subject, None, Cause::UnlistedWorker(offer)));
+        }
     }
     groups
 }
@@ -241,7 +250,10 @@ impl<'a> Group<'a> {
             Cause::Diagnosed(found) => &found.class,
             Cause::RegionSilent(_) => return is_here || is_errors,
             Cause::SlowCommits | Cause::Restore => return follows_slow_commits(class),
-            Cause::Diverged | Cause::DrillFailed(..) | Cause::Unknown => return false,
+            Cause::Diverged
+            | Cause::DrillFailed(..)
+            | Cause::UnlistedWorker(_)
+            | Cause::Unknown => return false,
             Cause::NodeDown(_) | Cause::Node(..) => {
                 return is_errors
                     || is_here && (is_link(class) || matches!(class, Class::Overloaded { .. }));

@@ -27,6 +27,12 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
         Cause::Node(node, condition) => return format!("node {node} in {subject} {condition}"),
         Cause::Unknown => return without_cause(machine, group),
         Cause::Restore => return "the restored cluster grants no leases yet".to_owned(),
+        Cause::UnlistedWorker(offer) => {
+            return format!(
+                "the unlisted worker {} at {} tries to join",
+                offer.worker, offer.address
+            );
+        }
         Cause::DrillFailed(drill, _) => {
             return format!("the drill of {} in {} failed", drill.plan.scope, drill.plan.to);
         }

@@ -38,6 +38,12 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
         (Cause::Diverged, _) => {
             return "acknowledged changes may be missing from the cluster; nodes that differ do not vote together".to_owned();
         }
+        (Cause::UnlistedWorker(offer), _) => {
+            let key = offer.key.fingerprint();
+            return format!(
+                "it has a valid certificate, but gets no lease and no data, because the roster lacks its key {key}"
+            );
+        }
         (Cause::DrillFailed(_, report), _) => {
             return format!(
                 "a real move may fail too: {}",

@@ -1,8 +1,10 @@
 //! Derives the current notifications, the drivers that each one goes to, and the deliveries that are still due.
 
+use super::authority::authority_notices;
 use super::incidents::{as_follow_up, incident_notices};
 use super::isolation::isolation_notices;
-use super::rule_changes::rule_change_notices;
+use super::removed_drivers::removal_notices;
+use super::rule_changes::{awaits_requester, rule_change_notices};
 use crate::machine::{Machine, needs_own_page, shares_lost_region_page, traffic};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::drill::Drill;
@@ -18,7 +20,7 @@ use crate::model::scope::Tier;
 use crate::model::statement::ProposalId;
 use crate::model::users::format_missing_approvers;
 use crate::model::wording::plain;
-use crate::types::feature::{OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
+use crate::types::feature::{AUTHORITY_NOTICES_SINCE, OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
 use crate::types::name::Name;
 use crate::types::time::{Millis, Stamp};
 
@@ -57,6 +59,9 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     }
     found.extend(machine.incidents().values().flat_map(|record| incident_notices(machine, record)));
     found.extend(rule_change_notices(machine));
+    if machine.has_cluster_version(AUTHORITY_NOTICES_SINCE) {
+        found.extend(authority_notices(machine));
+    }
     found.extend(machine.schedule().values().filter_map(missed_switchover_notice));
     found.extend(machine.drills().values().filter_map(failed_drill_notice));
     found.extend(machine.unreviewed_break_glass().values().map(break_glass_notice));
@@ -138,6 +143,8 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     let soon = Millis(EXPIRES_SOON.0.min(p.expires_log.since(p.opened.log).0 / 3));
     let mut resolutions = Vec::new();
     match &p.state {
+        State::Waiting
+            if awaits_requester(machine, ProposalId::Promotion(p.id), &p.requester, p.opened) => {}
         State::Waiting => {
             let missing = p.approvals_missing();
             let reason = p.shown_reason().unwrap_or_else(|| "none given".to_owned());
@@ -239,15 +246,16 @@ pub(crate) fn due_deliveries_for_promotions(
     let mut due: Vec<PendingDelivery> = traffic::due_traffic_deliveries(machine).collect();
     let notices =
         if notify.drivers.is_empty() { Vec::new() } else { recent_notices(machine, promotions) };
-    for notice in notices {
-        for driver in escalated_drivers(machine, notify, &notice) {
-            let call = PendingDelivery { notice: notice.clone(), driver, failed: None };
-            match machine.receipts().get(&call.key()) {
-                None => due.push(call),
-                Some(Receipt { failed: None, .. }) => {}
-                Some(Receipt { failed, .. }) => {
-                    due.push(PendingDelivery { failed: failed.clone(), ..call })
-                }
+    let escalated = notices.iter().flat_map(|notice| {
+        let call = |driver| PendingDelivery { notice: notice.clone(), driver, failed: None };
+        escalated_drivers(machine, notify, notice).into_iter().map(call)
+    });
+    for call in escalated.chain(removal_notices(machine)) {
+        match machine.receipts().get(&call.key()) {
+            None => due.push(call),
+            Some(Receipt { failed: None, .. }) => {}
+            Some(Receipt { failed, .. }) => {
+                due.push(PendingDelivery { failed: failed.clone(), ..call })
             }
         }
     }

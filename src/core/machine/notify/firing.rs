@@ -44,6 +44,7 @@ pub fn firing_notices(machine: &Machine) -> Vec<Notice> {
         | NoticeEvent::Overdue
         | NoticeEvent::Incident
         | NoticeEvent::Recovery
+        | NoticeEvent::SignAgain
         | NoticeEvent::Alone => true,
         // No event resolves the alert about a failed promotion or a changed roster, so it fires for a fixed time.
         NoticeEvent::Ended | NoticeEvent::RosterChanged => {
@@ -52,6 +53,10 @@ pub fn firing_notices(machine: &Machine) -> Vec<Notice> {
         NoticeEvent::Approved
         | NoticeEvent::Resolved
         | NoticeEvent::Test
+        | NoticeEvent::DataChanged
+        | NoticeEvent::UnlistedWorker
+        | NoticeEvent::RenewalDue
+        | NoticeEvent::Removed
         | NoticeEvent::Leads
         | NoticeEvent::Moving => false,
     };

@@ -12,6 +12,8 @@ use crate::types::time::{Millis, Stamp};
 
 /// How long a requester whose signature suffices has to sign before other approvers are paged.
 const SIGNING_GRACE: Millis = Millis::mins(5);
+/// How long a request waits for its requester's own signature, so that its notice says how many others must sign.
+const OWN_SIGNATURE_GRACE: Millis = Millis::secs(10);
 /// How often a waiting recovery pages again.
 const RECOVERY_REMINDER_INTERVAL: Millis = Millis::days(1);
 
@@ -20,7 +22,7 @@ pub(super) fn rule_change_notices(machine: &Machine) -> Vec<Notice> {
     let now = machine.now();
     let mut found: Vec<Notice> = machine
         .pending_recoveries()
-        .flat_map(|(rule, due)| recovery_notices(now, rule, due))
+        .flat_map(|(rule, due)| recovery_notices(machine, rule, due))
         .collect();
     for rule in machine.rules().values() {
         if rule.is_open() {
@@ -33,18 +35,33 @@ pub(super) fn rule_change_notices(machine: &Machine) -> Vec<Notice> {
     found
 }
 
+/// Returns whether a request is new, and its requester is about to sign it.
+pub(super) fn awaits_requester(
+    machine: &Machine,
+    request: ProposalId,
+    requester: &Actor,
+    opened: Stamp,
+) -> bool {
+    machine.now().log.since(opened.log) < OWN_SIGNATURE_GRACE
+        && may_sign(machine, request, requester)
+}
+
+fn may_sign(machine: &Machine, request: ProposalId, actor: &Actor) -> bool {
+    matches!(actor, Actor::Person(user) if !machine.usable_keys(user, request, Purpose::Approve).is_empty())
+}
+
 /// Returns the page for a rule change that waits for approval. A recovery has its own.
 fn approval_page(machine: &Machine, rule: &RuleChange) -> Option<Notice> {
     let (now, id, request) = (machine.now(), rule.id, ProposalId::Rule(rule.id));
     // No other user can sign a suspension.
     if rule.change.is_recovery()
         || matches!(rule.change, RuleDiff::Roster(RosterChange::Suspend { .. }))
+        || awaits_requester(machine, request, &rule.requester, rule.opened)
     {
         return None;
     }
-    let needs_only_requester = rule.people_needed == 1
-        && matches!(&rule.requester, Actor::Person(user)
-            if !machine.usable_keys(user, request, Purpose::Approve).is_empty());
+    let needs_only_requester =
+        rule.people_needed == 1 && may_sign(machine, request, &rule.requester);
     let at = match needs_only_requester {
         true => now.earlier(Millis(now.log.since(rule.opened.log).0.checked_sub(SIGNING_GRACE.0)?)),
         false => rule.opened,
@@ -52,25 +69,31 @@ fn approval_page(machine: &Machine, rule: &RuleChange) -> Option<Notice> {
     let people = format_missing_approvers(rule.approvals_missing());
     let key = NoticeKey::new(id, NoticeEvent::Asked, rule.opened.log);
     let text = format!("{id} waits for {people}: {}: {}", rule.change, reason(rule));
-    Some(Notice {
+    let notice = Notice {
         command: Some(format!("cryptorun replication approve {id}")),
         link: machine.approval_link(request),
         until: rule.expires.map(|(_, wall)| wall),
-        ..Notice::new(key, at, text).urgent(Audience::Escalating)
-    })
+        ..Notice::new(key, at, text)
+    };
+    // No user need be woken for a colleague's new key.
+    let is_enrollment = matches!(rule.change, RuleDiff::Roster(RosterChange::AddKey { .. }));
+    Some(if is_enrollment { notice } else { notice.urgent(Audience::Escalating) })
 }
 
 /// Returns the latest page for a waiting recovery, and the resolution of the one before. Each reminder is a new notice,
 /// so that it is neither too old to be sent nor already delivered.
 ///
 /// It has no approval link, because it asks users to check for an impostor.
-fn recovery_notices(now: Stamp, rule: &RuleChange, due: Stamp) -> Vec<Notice> {
+fn recovery_notices(machine: &Machine, rule: &RuleChange, due: Stamp) -> Vec<Notice> {
+    let now = machine.now();
     let RuleChange { id, change, requester, opened, .. } = rule;
     let waited = now.log.since(opened.log).0;
     let offset = Millis(waited - waited % RECOVERY_REMINDER_INTERVAL.0);
     let at = Stamp { log: opened.log + offset, wall: opened.wall + offset };
+    let is_signed = machine.lost_signers(ProposalId::Rule(*id)).is_empty();
+    let condition = if is_signed { "" } else { "must be signed again, and then " };
     let text = format!(
-        "{id} takes effect at {} unless an approver denies it: {change}; requested by {requester}: {}",
+        "{id} {condition}takes effect at {} unless an approver denies it: {change}; requested by {requester}: {}",
         due.wall,
         reason(rule)
     );

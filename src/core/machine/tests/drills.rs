@@ -1,8 +1,6 @@
 //! Tests of recurring drills.
 
 use super::world::{EAST, WEST, World, assert_refused, warm};
-use crate::controller::incident::{LocalView, incidents};
-use crate::machine::diagnose::diagnose;
 use crate::machine::notify::due::notices;
 use crate::model::command::{CancelRules, Command, RequestPromotion};
 use crate::model::drill::{DrillPlan, DrillReport, DrillResult};
@@ -29,15 +27,6 @@ fn world_with_drill(mode: Mode) -> World {
 
 fn last_report(world: &World) -> &DrillReport {
     world.machine.drills()[&warm()].last.as_ref().unwrap()
-}
-
-fn incident_causes(world: &World) -> Vec<String> {
-    let (conditions, timers) = Default::default();
-    let local = LocalView { region: EAST.into(), wall: world.wall(), conditions, timers };
-    incidents(&world.machine, &diagnose(&world.machine), &local)
-        .into_iter()
-        .map(|it| it.cause)
-        .collect()
 }
 
 /// Runs until the drill's target holds the scope, and stops the target's worker before the return.
@@ -108,7 +97,7 @@ fn failed_target_returns_the_scope_and_opens_an_incident_until_a_drill_passes() 
             last_report(&world).verdict(),
             "failed: us-west-2 failed while it held the scope"
         );
-        assert!(incident_causes(&world).contains(&"drill_failed".to_owned()));
+        assert!(world.incident_causes().contains(&"drill_failed".to_owned()));
         assert!(
             notices(&world.machine)
                 .iter()
@@ -117,7 +106,7 @@ fn failed_target_returns_the_scope_and_opens_an_incident_until_a_drill_passes() 
         world.workers.get_mut(WEST).unwrap().restart();
         world.advance(EVERY);
         assert_eq!(
-            (last_report(&world).result, incident_causes(&world)),
+            (last_report(&world).result, world.incident_causes()),
             (DrillResult::Passed, Vec::new())
         );
     }

@@ -1,14 +1,17 @@
 //! Tests of signed approvals. The world's workers verify every directive, so each move here also passes their check.
 
+mod authority;
 mod moves;
 mod pinning;
 mod restores;
 mod roster;
 
 use super::world::{World, promotion_request};
+use crate::machine::notify::due::notices;
 use crate::model::command::signing::{OfferKey, Sign};
 use crate::model::command::{Command, CommandResult, Outcome};
 use crate::model::config::edit::Edit;
+use crate::model::notify::NoticeEvent;
 use crate::model::promotion::Kind;
 use crate::model::roster::change::RosterChange;
 use crate::model::rules::RuleDiff;
@@ -55,6 +58,7 @@ impl World {
     }
 
     fn enable_signing(&mut self, users: &[&str]) {
+        self.offer_worker_keys();
         for user in users {
             self.propose_as(user, Command::OfferKey(OfferKey { key: public(user) })).unwrap();
         }
@@ -116,6 +120,13 @@ impl World {
         RuleDiff::Configuration {
             edits: vec![Edit::Person { id: user.into(), was, becomes: None }],
         }
+    }
+
+    /// Returns the text of the latest notice about an event, or nothing.
+    fn notice(&self, event: NoticeEvent) -> String {
+        let own = notices(&self.machine).into_iter().filter(|it| it.key.event == event);
+        let latest = own.max_by_key(|it| it.at.log);
+        latest.map(|it| it.summary).unwrap_or_default()
     }
 
     fn last_refusal(&self) -> &str {

@@ -4,10 +4,13 @@
 //! applied entry is checked against the invariants in `machine.rs`.
 
 use crate::controller::directive::{self, Directive, HandOver, Want};
+use crate::controller::incident::{LocalView, incidents};
 use crate::controller::steps;
 use crate::machine::decide::{self, MoveRequest};
+use crate::machine::diagnose::diagnose;
 use crate::machine::notify::due;
 use crate::machine::{ApplyOutput, Machine};
+use crate::model::command::signing::OfferWorkerKey;
 use crate::model::command::{
     Approve, ApproveRules, Command, CommandResult, EndSession, Entry, Found, Handover,
     NotificationResult, OpenSession, Outcome, ProposeRules, Release, Renew, Report,
@@ -26,12 +29,14 @@ use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::scope::{
     Epoch, Mode, PartitionWrites, Scope, ScopeId, ScopePolicy, SinkRole, Tier,
 };
-use crate::model::session::{SessionKey, WorkerAddresses};
+use crate::model::session::{SessionKey, WorkerAddresses, worker_name};
 use crate::model::users::{Actor, Grant, OperatorId, Person, Role as PersonRole};
+use crate::model::worker_key::TlsKeyProof;
 use crate::types::chain::Chain;
 use crate::types::link_stats::Path;
-use crate::types::position::Position;
+use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName, SHIPPED_ALIASES};
+use crate::types::ssh::PrivateKey;
 use crate::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
 use crate::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -495,9 +500,36 @@ impl World {
         self.workers.insert(name.clone(), worker);
     }
 
+    /// Lets each worker offer its key, as it does at the latest cluster version.
+    pub fn offer_worker_keys(&mut self) {
+        for worker in self.workers.clone().values() {
+            self.offer_worker_key(worker, worker.name.as_str()).unwrap();
+        }
+    }
+
+    /// Offers, in a worker's name, the key and the TLS key that follow from `host`.
+    pub fn offer_worker_key(&mut self, worker: &Worker, host: &str) -> CommandResult {
+        let name = worker_name(worker.region.as_str(), &format!("w-{}", worker.name));
+        let secret = Hash::of(host.as_bytes());
+        let proof = TlsKeyProof::new(&PrivateKey::from_seed(secret.0), &name, secret);
+        let offer = OfferWorkerKey { proof, address: "192.0.2.1".to_owned() };
+        self.propose(Actor::Worker(name), Command::OfferWorkerKey(offer)).answer
+    }
+
+    /// Returns the causes of the incidents that a healthy node sees.
+    pub fn incident_causes(&self) -> Vec<String> {
+        let (conditions, timers) = Default::default();
+        let local = LocalView { region: EAST.into(), wall: self.wall(), conditions, timers };
+        let found = incidents(&self.machine, &diagnose(&self.machine), &local);
+        found.into_iter().map(|it| it.cause).collect()
+    }
+
     fn renew(&mut self, worker: &mut Worker) {
         let boot_ns = self.now.0 * 1_000_000;
         if worker.leases.is_none() {
+            if self.machine.roster().is_some() {
+                _ = self.offer_worker_key(worker, worker.name.as_str());
+            }
             worker.boot += 1;
             let session =
                 SessionKey { worker: format!("w-{}", worker.name).into(), boot: worker.boot };
@@ -858,6 +890,9 @@ impl Machine {
             RecordKey::Proof(id) => drop(self.signing.proofs.remove(id)),
             RecordKey::Enrollment => self.signing.enrollment = Default::default(),
             RecordKey::Revocations => self.signing.revoked.clear(),
+            RecordKey::WorkerKeys => self.worker_keys.clear(),
+            RecordKey::LostSignatures => self.lost_signatures.clear(),
+            RecordKey::UserCertificates => self.user_certificates.clear(),
             RecordKey::Drill(id) => drop(self.drills.remove(id)),
             RecordKey::Job(id) => drop(self.job_runs.remove(id)),
             RecordKey::Universe(id, venue) => {

@@ -57,7 +57,8 @@ tags! {
     32 RemoveNode, 33 TurnedAway, 34 NotificationResult, 35 RestoreRegion, 36 BreakGlass,
     37 ReviewGlass, 38 Reconcile, 39 ClaimReview, 40 CompareTrades, 41 Initialize, 42 AuditDataAct,
     43 OpenIncident, 44 CloseIncident, 45 Sign, 46 InitializeSigned, 47 OfferKey, 48 OfferRoster,
-    49 Invite, 50 Join, 51 DeliverCertificate, 52 Revoke, 53 RecordUniverse, 54 RecordDrill;
+    49 Invite, 50 Join, 51 DeliverCertificate, 52 Revoke, 53 RecordUniverse, 54 RecordDrill,
+    55 OfferWorkerKey, 56 RecordCertificate;
     24 Tick,
 }
 

@@ -3,6 +3,7 @@
 use super::Initialize;
 use crate::model::revocation::RevokedCertificate;
 use crate::model::statement::{ProposalId, Purpose, SignedStatement};
+use crate::model::worker_key::TlsKeyProof;
 use crate::types::ssh::{PublicKey, Signature};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -48,4 +49,12 @@ pub struct DeliverCertificate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoke {
     pub certificates: BTreeSet<RevokedCertificate>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OfferWorkerKey {
+    /// The worker's signature of the TLS key with which it has connected.
+    pub proof: TlsKeyProof,
+    /// The IP address from which it has connected.
+    pub address: String,
 }

@@ -182,7 +182,8 @@ impl Roster {
     fn basis_for(&self, next: &Self, signed: &SignedStatement) -> Result<EntryBasis, ChainError> {
         let has = self.count_global_signers(signed, Role::Approver);
         let only_suspensions_differ = (self.quorum, &self.settings, &self.users, &self.rules)
-            == (next.quorum, &next.settings, &next.users, &next.rules);
+            == (next.quorum, &next.settings, &next.users, &next.rules)
+            && self.listed == next.listed;
         let is_suspension = || {
             let admins = self.active_with_role(Role::Admin);
             next.one_more_suspension_than(self)
@@ -224,6 +225,7 @@ impl Roster {
         let mut expected = Self { number: next.number, previous: next.previous, ..self.clone() };
         expected.users.remove(lost);
         expected.suspended.remove(lost);
+        expected.remove_keyless(user);
         let is_new = expected.users.insert(user.clone(), after.clone()).is_none();
         is_new && before.roles == after.roles && after.keys.len() == 1 && expected == *next
     }

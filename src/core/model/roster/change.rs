@@ -1,9 +1,12 @@
 //! The changes that users can request of the roster.
 
+use super::listed::Listed;
 use super::{Roster, RosterSettings, RosterUser};
 use crate::model::config::edit::format_duration;
 use crate::model::refusal::{Refusal, invalid};
+use crate::model::session::split_worker_name;
 use crate::model::users::{OperatorId, Role};
+use crate::types::feature::{COMPLETE_ROSTER_SINCE, SIGNED_APPROVALS_SINCE};
 use crate::types::ssh::PublicKey;
 use crate::types::text::comma_list;
 use crate::types::time::Millis;
@@ -46,6 +49,16 @@ pub enum RosterChange {
     },
     /// Changes the settings.
     Settings { was: RosterSettings, becomes: RosterSettings },
+    /// Makes a roster of an earlier release name all users, services and workers.
+    Complete,
+    /// Admits a worker, in place of an earlier one of the same name.
+    AddWorker {
+        /// The worker's region and id, such as `us-east-1/w2`.
+        worker: String,
+        key: PublicKey,
+    },
+    /// Takes all access from a worker.
+    RemoveWorker { worker: String },
 }
 
 impl RosterChange {
@@ -54,6 +67,16 @@ impl RosterChange {
         match self {
             Self::Recover { .. } => Role::Approver,
             _ => Role::Admin,
+        }
+    }
+
+    /// Returns the first cluster version that has this change.
+    pub fn min_cluster_version(&self) -> u32 {
+        match self {
+            Self::Complete | Self::AddWorker { .. } | Self::RemoveWorker { .. } => {
+                COMPLETE_ROSTER_SINCE
+            }
+            _ => SIGNED_APPROVALS_SINCE,
         }
     }
 
@@ -87,6 +110,7 @@ impl RosterChange {
                 let roles =
                     earlier.ok_or_else(|| refusal(format!("{lost} is not in the roster")))?.roles;
                 roster.suspended.remove(lost);
+                roster.remove_keyless(user);
                 let successor = RosterUser { roles, ..RosterUser::default() };
                 let is_new = roster.users.insert(user.clone(), successor).is_none();
                 require(is_new, || {
@@ -99,6 +123,23 @@ impl RosterChange {
                 require(was != becomes, || "nothing would change".to_owned())?;
                 roster.settings = becomes.clone();
                 becomes.validate()
+            }
+            Self::Complete => {
+                let earlier = roster.listed.replace(Listed::default());
+                require(earlier.is_none(), || "it is already complete".to_owned())
+            }
+            Self::AddWorker { worker, key } => {
+                key.validate().map_err(|error| refusal(error.to_string()))?;
+                require(split_worker_name(worker).0.is_some(), || {
+                    "a worker is named by its region and id, such as us-east-1/w2".to_owned()
+                })?;
+                let earlier = workers(roster)?.insert(worker.clone(), key.clone());
+                require(earlier.as_ref() != Some(key), || format!("{worker} is already listed"))
+            }
+            Self::RemoveWorker { worker } => {
+                require(workers(roster)?.remove(worker).is_some(), || {
+                    format!("{worker} is not listed")
+                })
             }
         }
     }
@@ -119,6 +160,11 @@ impl fmt::Display for RosterChange {
             }
             Self::AddKey { user, key } => write!(f, "add {}", owned(user, key)),
             Self::RemoveKey { user, key } => write!(f, "remove {}", owned(user, key)),
+            Self::Complete => f.write_str("name all users, services and workers in the roster"),
+            Self::AddWorker { worker, key } => {
+                write!(f, "admit the worker {worker} with the key {}", key.fingerprint())
+            }
+            Self::RemoveWorker { worker } => write!(f, "remove the worker {worker}"),
             Self::Suspend { user } => write!(f, "suspend {user}"),
             Self::Reinstate { user } => write!(f, "reinstate {user}"),
             Self::Recover { lost, user, key, unsigned } => {
@@ -167,6 +213,15 @@ impl RosterSettings {
         require(self.approval_page.as_ref().is_none_or(is_valid), || {
             "the approval page must be a host name without a path, such as https://approve.example.org".to_owned()
         })
+    }
+}
+
+fn workers(roster: &mut Roster) -> Result<&mut BTreeMap<String, PublicKey>, Refusal> {
+    let is_binding = roster.binds_each_user();
+    match &mut roster.listed {
+        Some(listed) if is_binding => Ok(&mut listed.workers),
+        Some(_) => Err(refusal("every worker is admitted until a second approver has a key")),
+        None => Err(refusal("it names no workers yet; first run: cryptorun roster enable")),
     }
 }
 

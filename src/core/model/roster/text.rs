@@ -1,5 +1,6 @@
 //! The lines in which a statement holds a roster. They are frozen (`docs/formats.md`).
 
+use super::listed::Listed;
 use super::{Roster, RosterSettings, RosterUser, StandingRule};
 use crate::model::notify::OnSilence;
 use crate::model::scope::{Mode, ScopeId};
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 const NONE: &str = "none";
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 14] = [
     "entry",
     "previous",
     "quorum",
@@ -21,6 +22,10 @@ const KEYS: [&str; 10] = [
     "key",
     "suspended",
     "rule",
+    "complete",
+    "keyless",
+    "service",
+    "worker",
 ];
 
 impl Roster {
@@ -34,10 +39,7 @@ impl Roster {
         statement.push("recovery delay ms", recovery_delay.0);
         statement.push("approval page", approval_page.as_deref().unwrap_or(NONE));
         for (id, user) in &self.users {
-            statement.push(
-                "user",
-                format_args!("{id} {}", list(user.roles.grants.iter().map(grant_text))),
-            );
+            statement.push("user", user_text(id, &user.roles));
             user.keys.iter().for_each(|key| statement.push("key", format_args!("{id} {key}")));
         }
         for (id, by) in &self.suspended {
@@ -45,6 +47,17 @@ impl Roster {
         }
         for (id, rule) in &self.rules {
             statement.push("rule", format_args!("{id} {}", rule_text(rule)));
+        }
+        let Some(Listed { keyless, services, workers }) = &self.listed else { return };
+        statement.push("complete", "yes");
+        for (id, roles) in keyless {
+            statement.push("keyless", user_text(id, roles));
+        }
+        for (id, names) in services {
+            statement.push("service", format_args!("{id} {}", list(names)));
+        }
+        for (name, key) in workers {
+            statement.push("worker", format_args!("{name} {key}"));
         }
     }
 
@@ -64,9 +77,8 @@ impl Roster {
             ..Self::default()
         };
         for line in statement.all("user") {
-            let (id, grants) = line.split_once(' ')?;
-            let roles = Person { grants: read_list(grants, read_grant)? };
-            roster.users.insert(id.into(), RosterUser { roles, ..RosterUser::default() });
+            let (id, roles) = read_user(line)?;
+            roster.users.insert(id, RosterUser { roles, ..RosterUser::default() });
         }
         for line in statement.all("key") {
             let (id, key) = line.split_once(' ')?;
@@ -77,12 +89,40 @@ impl Roster {
             let (id, by) = line.split_once(" by ")?;
             roster.suspended.insert(id.into(), by.into());
         }
+        if statement.says("complete", "yes") {
+            roster.listed = Some(read_listed(statement)?);
+        }
         let mut canonical = Statement::new("");
         roster.write(&mut canonical);
         let is_roster_line = |(key, _): &(&str, &str)| KEYS.contains(key);
         let lines = statement.lines().filter(is_roster_line);
         lines.eq(canonical.lines().filter(is_roster_line)).then_some(roster)
     }
+}
+
+fn read_listed(statement: &Statement) -> Option<Listed> {
+    let service = |line: &str| {
+        let (scope, names) = line.split_once(' ')?;
+        Some((scope.parse().ok()?, names.split(',').map(str::to_owned).collect()))
+    };
+    let worker = |line: &str| {
+        let (name, key) = line.split_once(' ')?;
+        Some((name.to_owned(), key.parse().ok()?))
+    };
+    Some(Listed {
+        keyless: statement.all("keyless").map(read_user).collect::<Option<_>>()?,
+        services: statement.all("service").map(service).collect::<Option<_>>()?,
+        workers: statement.all("worker").map(worker).collect::<Option<_>>()?,
+    })
+}
+
+fn user_text(id: &OperatorId, roles: &Person) -> String {
+    format!("{id} {}", list(roles.grants.iter().map(grant_text)))
+}
+
+fn read_user(line: &str) -> Option<(OperatorId, Person)> {
+    let (id, grants) = line.split_once(' ')?;
+    Some((id.into(), Person { grants: read_list(grants, read_grant)? }))
 }
 
 fn list(items: impl IntoIterator<Item = impl Display>) -> String {

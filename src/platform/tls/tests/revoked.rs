@@ -123,3 +123,26 @@ async fn replicated_revocation_closes_connections_and_applies_to_servers() {
         "{dialed:?}"
     );
 }
+
+#[test]
+fn list_of_workers_refuses_another_key_in_a_listed_name_and_survives_a_reload() {
+    let pki = TestPki::new();
+    let name = id(IdentityClass::Worker, "w2");
+    let [listed, forged] = [(); 2].map(|()| der(&pki.leaf(&name).cert_pem));
+    let store = pki.store(IdentityClass::Worker, "w1");
+    let accepted = || {
+        let (material, expect) = (store.current.load(), Expect::workers(CLUSTER));
+        [&listed, &forged].map(|it| {
+            material
+                .verify_connected_client(std::slice::from_ref(it), &expect, &store.refusals)
+                .is_ok()
+        })
+    };
+    assert_eq!(accepted(), [true, true]);
+    let worker = format!("{}/{}", name.region, name.id);
+    store.admit_workers(Some([(worker, crate::tls::verify::key_hash(&listed))].into()));
+    assert_eq!(accepted(), [true, false]);
+    pki.write("w1", &pki.leaf(&id(IdentityClass::Worker, "w1")));
+    store.reload().unwrap();
+    assert_eq!(accepted(), [true, false]);
+}

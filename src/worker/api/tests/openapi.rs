@@ -202,7 +202,7 @@ fn document() -> Value {
                 format!("Needs the role {role} for the {tier} tier.")
             }
             Some(Route { role, .. }) => format!("Needs the role {role}."),
-            None => "Needs no role, and is also served on the health port.".to_owned(),
+            None => "Needs the role reader on this port, and none on the health port.".to_owned(),
         };
         paths[*path][*method] = json!({
             "operationId": format!("{method}{}", path.replace("/v1", "").replace(['/', '.'], "_")),

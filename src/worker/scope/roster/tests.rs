@@ -48,6 +48,7 @@ fn entry(before: &[SignedStatement], users: &[&str], signers: &[&str]) -> Signed
         since: 1,
     };
     let roster = Roster {
+        listed: None,
         number: before.len() as u64 + 1,
         previous: before.last().map(|it| it.statement.hash()),
         quorum: 2,

@@ -39,6 +39,9 @@ pub enum BatchImportError {
     Busy,
     #[error("nothing was changed, because the audit entry could not be written: {0}")]
     AuditFailed(String),
+    /// The cluster's refusal, which holds the permit that users must approve.
+    #[error("{}", _0.detail)]
+    ApprovalRequired(Box<cryptorun_core::wire::Problem>),
     #[error(
         "no second region has confirmed these rows, so a failover could lose them: bring another region's worker \
          back and import again; rows that are stored are not stored twice"

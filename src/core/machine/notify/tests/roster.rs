@@ -3,14 +3,17 @@
 use super::{P1, respond_to_calls, world};
 use crate::machine::notify::due::{due_deliveries, notices};
 use crate::machine::notify::firing::firing_alerts;
-use crate::machine::tests::world::{World, warm};
+use crate::machine::tests::world::{EU, World, warm};
 use crate::model::command::signing::{OfferKey, Sign};
 use crate::model::command::{Command, DenyRules};
+use crate::model::config::edit::Edit;
 use crate::model::notify::{Notice, NoticeEvent};
 use crate::model::roster::RosterSettings;
 use crate::model::roster::change::RosterChange;
 use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::statement::{ProposalId, Purpose};
+use crate::model::user_certificate::UserCertificate;
+use crate::model::users::Actor;
 use crate::types::ssh::PrivateKey;
 use crate::types::time::Millis;
 
@@ -35,6 +38,7 @@ fn sign(world: &mut World, signers: &[&str], rule: RuleId) {
 /// Returns a world in which the admin ana and the given approvers are in the roster, and no delivery is due.
 fn signed_world(approvers: &[&str], settings: Option<RosterSettings>) -> World {
     let mut world = world(None);
+    world.offer_worker_keys();
     let people = &mut world.machine.cluster.as_mut().unwrap().config.people;
     let admin = people.remove(&"root".into()).unwrap();
     people.insert("ana".into(), admin);
@@ -72,7 +76,11 @@ fn latest(world: &World, event: NoticeEvent) -> Notice {
 /// Lets time pass without the workers' rounds.
 fn skip(world: &mut World, span: Millis) {
     world.now = world.now + span;
-    world.propose(crate::model::users::Actor::Controller, Command::Tick);
+    world.propose(Actor::Controller, Command::Tick);
+}
+
+fn removal_of_a_worker() -> RosterChange {
+    RosterChange::RemoveWorker { worker: format!("{EU}/w-{EU}") }
 }
 
 fn recovery() -> RosterChange {
@@ -88,6 +96,7 @@ fn requests_carry_a_link_only_if_there_is_an_approval_page() {
         let mut world = signed_world(&["ben"], Some(settings));
         let change = RosterChange::AddKey { user: "eve".into(), key: key("eve").public_key() };
         let rule = request(&mut world, "ana", change);
+        sign(&mut world, &["ana"], rule);
         let link = latest(&world, NoticeEvent::Asked).link;
         assert_eq!(link, world.machine.approval_link(ProposalId::Rule(rule)));
         assert_eq!(link.is_some(), has_page);
@@ -152,8 +161,9 @@ fn suspension_pages_only_if_it_leaves_too_few_approvers() {
 #[test]
 fn change_that_needs_only_its_requester_pages_only_if_it_stays_unsigned() {
     let mut world = signed_world(&["ben"], None);
-    let change = RosterChange::AddKey { user: "eve".into(), key: key("eve").public_key() };
-    let rule = request(&mut world, "ana", change);
+    let rule = request(&mut world, "ana", removal_of_a_worker());
+    assert_eq!(due_deliveries(&world.machine), [], "ana is about to sign");
+    skip(&mut world, Millis::secs(10));
     let set_needed = |world: &mut World, count| {
         world.machine.rules.get_mut(&rule).unwrap().people_needed = count;
     };
@@ -164,4 +174,53 @@ fn change_that_needs_only_its_requester_pages_only_if_it_stays_unsigned() {
     skip(&mut world, Millis::mins(5));
     set_needed(&mut world, 1);
     assert_eq!(deliver(&mut world, rule), ["asked pager true"]);
+}
+
+#[test]
+fn new_key_of_a_colleague_wakes_no_user() {
+    let mut world = signed_world(&["ben"], None);
+    let change = RosterChange::AddKey { user: "eve".into(), key: key("eve").public_key() };
+    let rule = request(&mut world, "eve", change);
+    assert_eq!(deliver(&mut world, rule), ["asked pager false"]);
+}
+
+#[test]
+fn target_is_told_once_about_its_removal() {
+    let mut world = signed_world(&["ben"], None);
+    let was = world.machine.cluster().unwrap().config.notify.clone();
+    let edits = vec![Edit::Notify { was, becomes: Default::default() }];
+    world.propose_rule("ana", RuleDiff::Configuration { edits }).unwrap();
+    let rule = *world.machine.rules().keys().next_back().unwrap();
+    sign(&mut world, &["ana", "ben"], rule);
+    assert_eq!(
+        deliver(&mut world, rule),
+        ["pager", "phone"].map(|it| format!("removed {it}@{rule} false"))
+    );
+    assert_eq!(deliver(&mut world, rule), [""; 0]);
+}
+
+#[test]
+fn team_is_warned_about_an_approvers_certificate_until_it_is_renewed() {
+    let mut world = signed_world(&["ben"], None);
+    let record = |world: &mut World, user: &str| {
+        let seen_at = world.wall();
+        let (renew_from, until) = (seen_at + Millis::days(60), seen_at + Millis::days(90));
+        let seen = UserCertificate { user: user.into(), seen_at, renew_from, until };
+        world.propose(Actor::Node(1), Command::RecordCertificate(seen)).answer.unwrap();
+    };
+    let warnings = |world: &World| {
+        let due = notices(&world.machine).into_iter();
+        due.filter(|it| it.key.event == NoticeEvent::RenewalDue)
+            .map(|it| it.summary)
+            .collect::<Vec<_>>()
+    };
+    for user in ["ben", "guest"] {
+        record(&mut world, user);
+    }
+    skip(&mut world, Millis::days(59));
+    assert_eq!(warnings(&world), [""; 0]);
+    skip(&mut world, Millis::days(1));
+    assert!(matches!(&warnings(&world)[..], [only] if only.contains("approver ben expires")));
+    record(&mut world, "ben");
+    assert_eq!(warnings(&world), [""; 0]);
 }

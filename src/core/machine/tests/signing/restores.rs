@@ -1,10 +1,13 @@
 //! The roster across a restore and an adoption.
 
+use super::roster::suspension;
 use super::*;
 use crate::machine::tests::administration::{restore, take_backup};
 use crate::machine::tests::world::{EAST, EU, WEST, assert_refused};
 use crate::model::command::CancelRules;
 use crate::model::command::signing::OfferRoster;
+use crate::model::record::Record;
+use crate::model::restore::Begin;
 use crate::model::roster::chain::RosterChain;
 use crate::model::rules::RuleId;
 use crate::model::users::Actor;
@@ -41,6 +44,52 @@ fn backup_brings_back_neither_a_removed_user_nor_an_unsigned_holder() {
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), Some(EAST.into()));
     world.move_to(EU, ["root", "ben"]);
+}
+
+/// Restores a backup with the signatures of root and ben, and waits for the holder.
+fn restore_and_approve(world: &mut World, backup: &(Begin, Vec<Record>)) {
+    let request = id_of(restore(world, backup));
+    reconnect(world);
+    for user in ["root", "ben"] {
+        world.sign(user, request).unwrap();
+    }
+    world.advance(Millis::secs(30));
+    assert_eq!(world.holder(), Some(EAST.into()));
+}
+
+#[test]
+fn access_that_was_withdrawn_after_a_backup_stays_withdrawn() {
+    let mut world = World::signed(&["root", "ben", "eve"]);
+    let backup = take_backup(&world);
+    world.agree(world.departure("guest"), &["root", "ben"]);
+    world.agree(suspension("ana"), &["root"]);
+    let worker = format!("{WEST}/w-{WEST}");
+    world.agree(RuleDiff::Roster(RosterChange::RemoveWorker { worker }), &["root", "ben"]);
+    let withdrawn = world.machine.roster().unwrap().clone();
+    restore_and_approve(&mut world, &backup);
+    // A change of the configuration writes a new entry from it.
+    world.agree(world.departure("eve"), &["root", "ben"]);
+    assert_eq!(world.machine.user(&"guest".into()), None);
+    let roster = world.machine.roster().unwrap();
+    assert_eq!((&roster.suspended, &roster.listed), (&withdrawn.suspended, &withdrawn.listed));
+    assert!(world.machine.live_workers().all(|it| it.region.as_str() != WEST));
+}
+
+#[test]
+fn user_and_worker_that_were_added_after_a_backup_stay() {
+    let mut world = World::signed(&["root", "ben"]);
+    let backup = take_backup(&world);
+    let becomes = world.machine.user(&"guest".into()).cloned();
+    let edits = vec![Edit::Person { id: "service:scanner".into(), was: None, becomes }];
+    world.agree(RuleDiff::Configuration { edits }, &["root", "ben"]);
+    world.join(WEST, "second");
+    let admission =
+        RosterChange::AddWorker { worker: format!("{WEST}/w-second"), key: public("second") };
+    world.agree(RuleDiff::Roster(admission), &["root", "ben"]);
+    restore_and_approve(&mut world, &backup);
+    world.agree(world.departure("eve"), &["root", "ben"]);
+    assert!(world.machine.user(&"service:scanner".into()).is_some());
+    assert_eq!(world.machine.live_workers().count(), 4);
 }
 
 #[test]

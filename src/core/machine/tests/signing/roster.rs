@@ -1,7 +1,7 @@
 //! Changes of the roster and of the voters, invitations and revocations.
 
 use super::*;
-use crate::machine::tests::world::{WEST, assert_refused, config};
+use crate::machine::tests::world::{EAST, EU, WEST, assert_refused, config};
 use crate::model::command::signing::{InitializeSigned, Revoke};
 use crate::model::command::{DenyRules, Found, Initialize, RemoveNode};
 use crate::model::config::{CLUSTER_VERSION, ClusterId};
@@ -12,7 +12,7 @@ use crate::model::roster::RosterSettings;
 use crate::model::roster::chain::{EntryBasis, RosterChain};
 use crate::model::users::Actor;
 
-fn suspension(user: &str) -> RuleDiff {
+pub(super) fn suspension(user: &str) -> RuleDiff {
     RuleDiff::Roster(RosterChange::Suspend { user: user.into() })
 }
 
@@ -78,7 +78,9 @@ fn first_entry_has_its_frozen_form() {
         "entry: 1\nprevious: none\nquorum: 2\nbreak glass: allowed\nrecovery delay ms: 259200000\napproval page: none\n\
          user: ben approver\nkey: ben {ben}\nuser: root admin\nkey: root {root}\n\
          rule: warm/eu mode=approve approvals=2 members=eu-west-1 first=eu-west-1 since=1\n\
-         rule: warm/global mode=approve approvals=2 members=us-east-1,us-west-2,eu-west-1 first=us-east-1 since=1\n"
+         rule: warm/global mode=approve approvals=2 members=us-east-1,us-west-2,eu-west-1 first=us-east-1 since=1\n\
+         complete: yes\nkeyless: ana approver\nkeyless: eve approver\nkeyless: guest reader\n{}",
+        [EU, EAST, WEST].map(|it| format!("worker: {it}/w-{it} {}\n", public(it))).concat()
     );
     assert!(text.ends_with(&expected), "{text}");
 }
@@ -115,10 +117,13 @@ fn waiting_change_is_signed_again_after_another_has_changed_the_roster() {
     world.sign("root", request).unwrap();
     let outdated = world.signature("ben", request);
     world.agree(add("ana"), &["root", "ben"]);
+    assert_eq!(world.machine.lost_signers(request), ["root".into()]);
+    assert!(world.notice(NoticeEvent::SignAgain).contains("signature of root no longer counts"));
     assert_refused(world.submit("ben", request, outdated), "not for this statement");
     world.sign("ben", request).unwrap();
     assert_eq!(world.outcome(request), "waiting");
     world.sign("root", request).unwrap();
+    assert_eq!(world.machine.lost_signatures().count(), 0);
     assert_eq!(
         (world.machine.roster().unwrap().users.len(), last_basis(&world)),
         (4, EntryBasis::Quorum)

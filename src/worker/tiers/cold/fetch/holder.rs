@@ -14,7 +14,7 @@ use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_client::session::client::SessionClient;
-use cryptorun_core::model::data_act::DataAct;
+use cryptorun_core::model::data_act::{BY_HOLDER, DataAct, IMPORT};
 use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{ImportedRows, RestLimit};
@@ -36,8 +36,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause after the tables failed to take a batch.
 const STORE_RETRY_MAX: Duration = Duration::from_secs(60);
-/// The user that the look-back's notes and audit entry name.
-const HOLDER: &str = "the holder";
 
 pub(super) struct Holder {
     pub scope: FetchScope,
@@ -244,10 +242,10 @@ impl Holder {
         if let Some(note) = new_lookback {
             return Ok(note.clone());
         }
-        let note = note_of(&format_import_id(self.random.next_u64()), HOLDER, plan);
+        let note = note_of(&format_import_id(self.random.next_u64()), BY_HOLDER, plan);
         let (scope, detail) =
             (self.scope.sink.scope().clone(), format!("{} {}", note.id, note.name));
-        let act = DataAct { scope, action: "import".to_owned(), by: note.by.clone(), detail };
+        let act = DataAct { scope, action: IMPORT.to_owned(), by: note.by.clone(), detail };
         self.client.audit(&act).await.map_err(BatchImportError::AuditFailed)?;
         Ok(new_lookback.insert(note).clone())
     }

@@ -1,0 +1,57 @@
+//! The notices that tell the team who has acted, and what keeps users from approving.
+
+use crate::machine::Machine;
+use crate::machine::worker_keys::AUDIT_UNLISTED;
+use crate::model::audit::AuditEntry;
+use crate::model::data_act::{self, BY_HOLDER};
+use crate::model::notify::{Audience, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey};
+use crate::model::statement::LostSignatures;
+use crate::model::user_certificate::RecordedCertificate;
+use crate::types::time::Stamp;
+
+pub(super) fn authority_notices(machine: &Machine) -> Vec<Notice> {
+    let now = machine.now();
+    let entries = machine.audit().values().rev();
+    let recent = entries.take_while(|it| now.log.since(it.at.log) < NOTICE_AGE_MAX);
+    let mut found: Vec<Notice> = recent.filter_map(audited_notice).collect();
+    found.extend(machine.lost_signatures().map(lost_signatures_notice));
+    found.extend(machine.approver_certificates().filter_map(|it| certificate_notice(now, it)));
+    found
+}
+
+/// Returns the notice about a user's change of stored history, or about a worker that is not listed.
+fn audited_notice(entry: &AuditEntry) -> Option<Notice> {
+    let AuditEntry { seq, at, action, subject, detail, .. } = entry;
+    let (event, text) = match action.as_str() {
+        AUDIT_UNLISTED => (
+            NoticeEvent::UnlistedWorker,
+            format!("the worker {subject} was refused, because the roster lacks its key {detail}"),
+        ),
+        _ if detail.starts_with(&format!("by {BY_HOLDER}: ")) => return None,
+        other => {
+            (NoticeEvent::DataChanged, format!("{subject}: {} {detail}", data_act::noun(other)?))
+        }
+    };
+    let key = NoticeKey::new(format_args!("{subject}/{seq}"), event, at.log);
+    let scope = subject.parse().ok().filter(|_| event == NoticeEvent::DataChanged);
+    Some(Notice { scope, ..Notice::new(key, *at, text) })
+}
+
+/// Returns the notice that a request has lost signatures. It does not page, because the request's own alert is still open.
+fn lost_signatures_notice(lost: &LostSignatures) -> Notice {
+    let LostSignatures { request, at, .. } = lost;
+    let key = NoticeKey::new(request, NoticeEvent::SignAgain, at.log);
+    Notice {
+        command: Some(format!("cryptorun replication approve {request}")),
+        audience: Audience::AllLevels,
+        ..Notice::new(key, *at, lost.to_string()).with_alert(format!("{request}/sign-again"))
+    }
+}
+
+fn certificate_notice(now: Stamp, known: &RecordedCertificate) -> Option<Notice> {
+    let RecordedCertificate { certificate, recorded } = known;
+    let text = certificate.warning(now.wall)?;
+    let at = now.earlier(now.wall.since(certificate.renew_from.max(recorded.wall)));
+    let key = NoticeKey::new(&certificate.user, NoticeEvent::RenewalDue, recorded.log);
+    Some(Notice::new(key, at, text))
+}
