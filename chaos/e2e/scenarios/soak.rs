@@ -14,13 +14,15 @@ use crate::{Arguments, stored};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::DemoOptions;
-use cryptorun_lab::probe::{Result, ensure};
+use cryptorun_lab::probe::{Result, ensure, wait_for};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use prometheus::Prometheus;
 use timeliness::Timeliness;
 use watch::SoakMonitor;
 
 const PAIRS: u16 = 100;
+/// The documented time within which `hot_lag` must be back within its target.
+const LAG_RECOVERY_LIMIT: Millis = Millis::secs(30);
 
 /// Runs the soak without faults. No alarm may fire, and candles must become complete in time. `--for` must be at least
 /// three minutes, so that at least one minute of candles is checked.
@@ -70,6 +72,9 @@ async fn run_soak_with(
     begin_case(name);
     let config = LabConfig { adjust_options: Some(options), ..LabConfig::default() };
     launch(&config, name, arguments, async |world| {
+        // A trade that was late while all feeds connected at once still counts for ten seconds.
+        let levels = async || world.run_cli(&["slo", "--check"], &[0]).await;
+        wait_for("the service levels after the start", LAG_RECOVERY_LIMIT, levels).await?;
         let prometheus =
             if arguments.no_prometheus { None } else { Some(Prometheus::start(world).await?) };
         body(world, prometheus.as_ref()).await?;
