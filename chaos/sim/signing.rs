@@ -138,9 +138,7 @@ pub(crate) async fn propose_rule(
 /// Signs the first roster of a new cluster, and adds each approver's key. Returns whether that succeeded.
 pub(crate) async fn enroll_users(world: &Arc<World>) -> bool {
     let mut is_enrolled = sign_rule(world, 1, RuleId(1), &[ADMIN]).await;
-    for region_id in 1..=3 {
-        is_enrolled &= offer_worker_key(world, region_id).await;
-    }
+    is_enrolled &= offer_worker_keys(world).await;
     for user in APPROVERS {
         let change = RosterChange::AddKey { user: user.into(), key: public_key(user, 0) };
         let Some(id) = propose_rule(world, 1, RuleAsked::Roster(change)).await else {
@@ -151,7 +149,17 @@ pub(crate) async fn enroll_users(world: &Arc<World>) -> bool {
     is_enrolled
 }
 
-/// Makes the offer of a worker that was installed with its node. The run starts its workers only later.
+/// Makes the offers of workers that were installed with their nodes, because a run may start a worker late. Returns
+/// whether a new roster would admit them all.
+pub(crate) async fn offer_worker_keys(world: &Arc<World>) -> bool {
+    for region_id in 1..=3 {
+        if !offer_worker_key(world, region_id).await {
+            return false;
+        }
+    }
+    true
+}
+
 async fn offer_worker_key(world: &Arc<World>, region_id: u64) -> bool {
     let address = WORKER + region_id;
     let Some(caller) = api_client::caller(address, &certificate_name(address)) else {
@@ -161,8 +169,13 @@ async fn offer_worker_key(world: &Arc<World>, region_id: u64) -> bool {
     let proof =
         TlsKeyProof::new(&key, &worker_name(&caller.spiffe.region, &caller.spiffe.id), Hash::ZERO);
     let offer = async move |api: Service, caller, _| api.offer_worker_key(&caller, proof).await;
-    let call = UserCall::new(world, USER + region_id, &caller, String::new());
-    matches!(call.send(TRIES, offer).await, CallOutcome::Done(_))
+    let call = UserCall::new(world, USER + 1, &caller, String::new());
+    match call.send(TRIES, offer).await {
+        CallOutcome::Done(_) => true,
+        // The roster of an earlier cluster version lists no workers.
+        CallOutcome::Rejected(error) => error.kind() == "version",
+        _ => false,
+    }
 }
 
 /// Returns a call from a region, with a new idempotency key.

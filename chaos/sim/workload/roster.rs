@@ -108,6 +108,10 @@ async fn enable_roster(world: &Arc<World>) {
             return;
         }
     }
+    // The simulated users admit no worker later.
+    if !signing::offer_worker_keys(world).await {
+        return;
+    }
     let keys = EVERYONE.map(|user| (user.into(), public_key(user, 0))).into();
     request_and_sign(world, RuleAsked::Roster(RosterChange::Start { keys })).await;
 }
