@@ -15,7 +15,7 @@ use crate::log::{Proposal, read_machine};
 use crate::service::{Service, every_node};
 use cryptorun_core::machine::notify::due::due_deliveries;
 use cryptorun_core::model::command::{Command, NotificationResult};
-use cryptorun_core::model::notify::{CallKey, NoticeEvent, PendingDelivery};
+use cryptorun_core::model::notify::{CallKey, PendingDelivery};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::backoff::exponential_delay;
@@ -84,20 +84,13 @@ async fn deliver_due_notices(service: &Service) {
         last_change.mark_unchanged();
         let now = service.boot_time();
         let local = service.local_view();
-        let (due, is_recorded) = read_machine(service.log(), |machine, _| {
-            let due = due_deliveries(machine);
-            let is_recorded = due.is_empty() || incidents::are_recorded(machine, &local);
-            (due, is_recorded)
+        let due = read_machine(service.log(), |machine, _| {
+            let mut due = due_deliveries(machine);
+            tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
+            incidents::retain_timely(&mut due, machine, &local);
+            due
         });
-        tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
-        // These notices may belong to an incident, so they wait until a newly confirmed one is in the log.
-        let needs_record = |it: &PendingDelivery| {
-            matches!(
-                it.notice.key.event,
-                NoticeEvent::Asked | NoticeEvent::Overdue | NoticeEvent::Isolated
-            )
-        };
-        for call in due.into_iter().filter(|it| is_recorded || !needs_record(it)) {
+        for call in due {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
             if busy.len() < MAX_CONCURRENT_DELIVERIES
                 && now >= before.not_before

@@ -4,12 +4,13 @@ use crate::grace::GracePeriod;
 use crate::log::Proposal;
 use crate::service::Service;
 use cryptorun_core::controller::incident::{
-    LocalView, ended_incidents, incidents, open_incident_commands,
+    LocalView, ended_incidents, incidents, open_incident_commands, recovering_incidents,
 };
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::diagnose;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::incident::CloseIncident;
+use cryptorun_core::model::notify::{NoticeEvent, PendingDelivery};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::name::Name;
 use cryptorun_platform::clock::BootTime;
@@ -34,9 +35,24 @@ pub(super) async fn time_effects(service: &Service) {
     }
 }
 
-/// Returns whether every incident that is severe enough to page an operator is recorded in the state machine.
-pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
-    open_incident_commands(machine, &incidents(machine, &diagnose(machine), local)).is_empty()
+/// Removes the deliveries that must wait because of the state of an incident.
+pub(super) fn retain_timely(due: &mut Vec<PendingDelivery>, machine: &Machine, local: &LocalView) {
+    if due.is_empty() {
+        return;
+    }
+    let diagnoses = diagnose(machine);
+    let are_recorded =
+        open_incident_commands(machine, &incidents(machine, &diagnoses, local)).is_empty();
+    let recovering = recovering_incidents(machine, &diagnoses, local);
+    due.retain(|call| match call.notice.key.event {
+        // These notices may belong to an incident, so they wait until a newly confirmed one is in the log.
+        NoticeEvent::Asked | NoticeEvent::Overdue | NoticeEvent::Isolated => are_recorded,
+        // A page that was delayed, or escalates, wakes no one unless the effects return.
+        NoticeEvent::Incident => {
+            recovering.iter().all(|it| it.opening.subject != call.notice.key.subject)
+        }
+        _ => true,
+    });
 }
 
 pub(super) struct IncidentTracker {

@@ -139,10 +139,21 @@ pub fn incidents(
 }
 
 /// Returns the subjects of the open incidents whose effects are measured to have ended.
-///
-/// An incident also stays open while one of its scopes has an effect that no page covers, so that users are never
-/// affected between two pages.
 pub fn ended_incidents(machine: &Machine, diagnoses: &[Diagnosis], local: &LocalView) -> Vec<Name> {
+    let recovering = recovering_incidents(machine, diagnoses, local).into_iter();
+    let recovered = recovering.filter(|it| !lacks_new_data(machine, it, local.wall));
+    recovered.map(|it| it.opening.subject.clone()).collect()
+}
+
+/// Returns the open incidents that have no effect now, and so justify no page.
+///
+/// An effect on one of an incident's scopes counts if no page covers it, so that users are never affected between two
+/// pages.
+pub fn recovering_incidents<'m>(
+    machine: &'m Machine,
+    diagnoses: &[Diagnosis],
+    local: &LocalView,
+) -> Vec<&'m IncidentRecord> {
     let groups = LazyCell::new(|| group_by_cause(machine, diagnoses, local));
     let continues = |OpenIncident { subject, scopes, .. }: &OpenIncident| {
         // A node that does not respond cannot say whether it still differs.
@@ -154,9 +165,11 @@ pub fn ended_incidents(machine: &Machine, diagnoses: &[Diagnosis], local: &Local
             || groups.iter().flat_map(|it| &it.effects).any(|it| it.kind.place() == Some(subject.as_str()))
             || unpaged_effects(machine, &groups).any(|it| scopes.contains(&it.scope.id))
     };
-    let open = machine.incidents().values().filter(|it| it.ended.is_none());
-    let recovered = open.filter(|it| !lacks_new_data(machine, it, local.wall));
-    recovered.filter(|it| !continues(&it.opening)).map(|it| it.opening.subject.clone()).collect()
+    machine
+        .incidents()
+        .values()
+        .filter(|it| it.ended.is_none() && !continues(&it.opening))
+        .collect()
 }
 
 /// Returns whether an incident's region has a copy without new data since the page. After a quick failover, such a copy
