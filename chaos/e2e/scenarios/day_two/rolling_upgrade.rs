@@ -40,12 +40,13 @@ pub async fn run(arguments: &Arguments) -> Result {
     install(older, &program)?;
     let with_older = Arguments { program: program.clone(), is_released: true, ..arguments.clone() };
     let mut config = LabConfig::default();
-    if Command::new(older).args(["roster", "--help"]).output()?.status.success() {
+    let has_roster = Command::new(older).args(["roster", "--help"]).output()?.status.success();
+    if has_roster {
         config.adjust_options = Some(|options| options.signed_approvals = true);
     }
     let result = run_case(&config, &name, &with_older, async |world| {
         let before = world.baseline().await?;
-        let earlier_hash = world.first_roster_hash().await.ok();
+        let earlier_hash = if has_roster { Some(world.first_roster_hash().await?) } else { None };
         check_no_write_lost(world, NAME, &before, upgrade(world, &new)).await?;
         check_older_binary_refused(world, older, &new).await?;
         Runbook::new(world, NAME, RUNBOOK).follow(&["Turn on signed approvals"]).await?;

@@ -4,9 +4,10 @@
 //! approval is rebuilt from the signatures before it, and checked as a worker checks it.
 
 use super::roster::{self, RosterHistory, RosterSpan, WeakEntry};
-use super::solo_acts::{SoloAct, permits};
+use super::solo_acts::{SoloAct, escaped, permits, split_request};
 use cryptorun_core::machine::AUDIT_ROSTER;
 use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::roster::chain::{ChainError, RosterChain};
 use cryptorun_core::model::roster::moves::{AUDIT_AUTHORIZED, MoveError, MoveProof};
 use cryptorun_core::model::roster::pinned::use_of;
@@ -14,7 +15,7 @@ use cryptorun_core::model::roster::{QUORUM_MIN, Roster};
 use cryptorun_core::model::rules::RuleOutcome;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::statement::{
-    AUDIT_SIGNED, ProposalId, SignedStatement, Statement, action, split_audit_detail,
+    AUDIT_SIGNED, ProposalId, SignedStatement, action, split_audit_detail,
 };
 use cryptorun_core::model::users::{Actor, Role};
 use cryptorun_core::types::position::Hash;
@@ -117,7 +118,7 @@ impl ApprovalCheck {
         }
         let expects_roster = std::mem::take(&mut self.expects_roster);
         if self.in_force > 0 {
-            let is_permitted = |request, change: &str| self.may_permit(request, change);
+            let is_permitted = |request, change: &DataAct| self.may_permit(request, change);
             let act = SoloAct::of(entry, |request| self.with_all_signatures(request), is_permitted);
             self.verdict.by_one_user.extend(act);
         }
@@ -261,16 +262,13 @@ impl ApprovalCheck {
 
     /// Checks that a change of the configuration is in the statement of its rule change, which is applied next.
     fn check_configured(&self, entry: &AuditEntry) -> Result<(), Doubt> {
-        let parts = entry.detail.strip_suffix(')').and_then(|it| it.rsplit_once(" ("));
-        let (change, request) =
-            parts.and_then(|(line, id)| Some((line, id.parse().ok()?))).ok_or_else(malformed)?;
+        let (change, request) = split_request(&entry.detail).ok_or_else(malformed)?;
         let signed = self
             .statements
             .get(&request)
             .ok_or_else(|| self.unsigned(request, "no user signed it"))?;
-        let mut escaped = Statement::new(action::CONFIGURE);
-        escaped.push("change", change);
-        let is_listed = signed.statement.all("change").any(|it| Some(it) == escaped.get("change"));
+        let change = escaped(change);
+        let is_listed = signed.statement.all("change").any(|it| it == change);
         require(
             is_listed && !self.applied.contains(&request),
             format_args!("the signed statement of {request} lacks this change"),
@@ -298,7 +296,7 @@ impl ApprovalCheck {
     }
 
     /// Returns whether a rule change permits a change of stored history, or is too old to tell.
-    fn may_permit(&self, request: ProposalId, change: &str) -> bool {
+    fn may_permit(&self, request: ProposalId, change: &DataAct) -> bool {
         let signed = self.statements.get(&request).filter(|_| self.applied.contains(&request));
         signed.map_or(self.precedes_range(request), |it| permits(&it.statement, change))
     }
