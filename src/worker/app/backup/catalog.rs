@@ -129,6 +129,22 @@ impl Catalog {
         self.backups.keys().chain(self.unreadable.keys()).map(String::as_str).collect()
     }
 
+    /// Returns the time, and so the name, of a backup that begins `now`. The name of a pruned backup is not used again
+    /// while another backup supersedes it, because the new one would then count as superseded too.
+    pub(super) fn time_for_new_backup(&self, now: WallTime) -> WallTime {
+        let mut taken = self.names();
+        taken.extend(
+            self.backups.values().flat_map(|it| &it.manifest.supersedes).map(String::as_str),
+        );
+        // Backups within one second get later times. A larger lead comes from a wrong clock, and is not followed.
+        let times = self.backups.values().map(|it| it.manifest.at);
+        let mut at = times.filter(|it| it.since(now) < Millis::mins(1)).fold(now, WallTime::max);
+        while taken.contains(Manifest { at, ..Manifest::default() }.name().as_str()) {
+            at.0 += 1000;
+        }
+        at
+    }
+
     /// Returns the last complete backup, or the last one if none is complete. The order is that of descent, and then
     /// that of time, because a host's clock may have been wrong.
     pub fn newest(&self) -> Option<(&String, &CatalogEntry)> {

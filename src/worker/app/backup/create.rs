@@ -57,15 +57,11 @@ impl Backups {
     /// Fails if a file is unreadable, or the destination cannot be written.
     pub fn create(
         &self,
-        BackupRequest { at: mut now, mut problems, has_bucket }: BackupRequest,
+        BackupRequest { at, mut problems, has_bucket }: BackupRequest,
         progress: Progress<'_>,
     ) -> io::Result<Created> {
         let catalog = self.catalog()?;
-        let is_taken =
-            |at| catalog.names().contains(Manifest { at, ..Manifest::default() }.name().as_str());
-        while is_taken(now) {
-            now.0 += 1000;
-        }
+        let now = catalog.time_for_new_backup(at);
         let previous = match catalog.newest() {
             Some((name, entry)) => Some((entry, self.manifest(name)?)),
             None => None,

@@ -204,6 +204,15 @@ fn backups_are_incremental_and_pruning_deletes_unused_chunks() {
 }
 
 #[test]
+fn last_of_many_backups_within_a_second_is_the_default() {
+    let host = Host::new();
+    for _ in 0..5 {
+        let last = host.back_up(1, 2).manifest;
+        assert_eq!(host.catalog().default_backup(), DefaultBackup::Is(last.name()));
+    }
+}
+
+#[test]
 fn backup_is_withdrawn_if_another_host_prunes_its_chunks() {
     let host = Host::new();
     let name = host.add_table_file(b"trades", 1);
