@@ -13,7 +13,7 @@
 //! 4. A connection is replaced if it stays silent despite pings, or if consecutive calls time out.
 //! 5. Queues, windows, in-flight calls and streams are bounded.
 //!
-//! There are deliberately no checksums (TLS authenticates every record), compression or retries.
+//! There are deliberately no checksums (TLS authenticates every record) or retries.
 
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ pub use server::serve_framed;
 #[cfg(doc)]
 use crate::net::{PeerHandler, Peers};
 
+mod compression;
 mod mux;
 mod peers;
 mod server;

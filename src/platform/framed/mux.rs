@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 use crate::net::{CallError, Duplex, Peer, PeerHandler};
 use crate::spawn::Spawn;
 
+use super::compression::Compressor;
 use super::streams::Streams;
 use super::wire::{Frame, FrameReader, FrameType, protocol_error};
 use super::{FRAME_BYTES_MAX, FramedTiming};
@@ -158,6 +159,11 @@ impl Mux {
         self.close(error.map_or_else(|| reason.to_owned(), |error| error.to_string()));
     }
 
+    /// Compresses all later frames. The peer must be able to read them.
+    pub fn compress(&self) {
+        self.writer.try_send(Frame::without_body(FrameType::Compress, 0));
+    }
+
     pub fn rtt(&self) -> Option<Duration> {
         Some(Duration::from_micros(self.rtt_us.load(Ordering::Relaxed)))
             .filter(|rtt| !rtt.is_zero())
@@ -283,6 +289,8 @@ impl Mux {
                 }
             }
             (FrameType::Bye, ConnectionRole::Client) => self.retired.cancel(),
+            (FrameType::Compress, ConnectionRole::Server { .. }) => self.compress(),
+            (FrameType::Compress, ConnectionRole::Client) => {}
             (FrameType::Data, _) => self.streams.on_data(id, body)?,
             (FrameType::End, _) => self.streams.end(id),
             (FrameType::Reset, _) => self.streams.on_reset(id),
@@ -372,17 +380,26 @@ async fn write_all<W: AsyncWrite + Unpin>(
     mut queued: mpsc::Receiver<Queued>,
 ) -> io::Result<()> {
     let mut buffer = BytesMut::with_capacity(FLUSH_BYTES);
-    let mut flushed = Vec::new();
+    let (mut flushed, mut compressor) = (Vec::new(), None);
     while let Some(first) = queued.recv().await {
         let mut next = Some(first);
         while let Some(item) = next {
             match item {
-                Queued::Frame(frame, _room) => frame.encode(&mut buffer),
+                Queued::Frame(frame, _room) => {
+                    frame.encode(&mut buffer);
+                    if frame.typ == FrameType::Compress && compressor.is_none() {
+                        io.write_all_buf(&mut buffer).await?;
+                        compressor = Some(Compressor::new()?);
+                    }
+                }
                 Queued::Flush(done) => flushed.push(done),
             }
             next = if buffer.len() < FLUSH_BYTES { queued.try_recv().ok() } else { None };
         }
-        io.write_all(&buffer).await?;
+        match &mut compressor {
+            Some(compressor) => io.write_all(&compressor.compress(&buffer)?).await?,
+            None => io.write_all(&buffer).await?,
+        }
         io.flush().await?;
         for done in flushed.drain(..) {
             // The task that requested the flush may have stopped waiting.

@@ -20,6 +20,7 @@ use crate::spawn::Spawn;
 use crate::tls::{ClientTls, Expect, Protocol, TlsStore, error_chain, refused_by_peer};
 
 use super::FramedTiming;
+use super::compression::READS_COMPRESSED;
 use super::mux::{ConnectionRole, Mux};
 use super::wire::{FrameReader, FrameType};
 
@@ -289,13 +290,12 @@ impl Connector {
         let mut reader = FrameReader::new(read);
         let cause = match timeout_at(deadline, reader.next()).await {
             Ok(Ok(Some(frame))) if frame.typ == FrameType::Hello => {
-                return Ok(Mux::start(
-                    reader,
-                    write,
-                    ConnectionRole::Client,
-                    self.timing,
-                    &self.spawn,
-                ));
+                let mux =
+                    Mux::start(reader, write, ConnectionRole::Client, self.timing, &self.spawn);
+                if frame.kind >= READS_COMPRESSED {
+                    mux.compress();
+                }
+                return Ok(mux);
             }
             Ok(Ok(Some(_))) => format!("{addr} sent an invalid hello"),
             Ok(Ok(None)) => format!("{addr} closed the connection before its hello"),

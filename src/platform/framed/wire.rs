@@ -6,6 +6,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::FRAME_BYTES_MAX;
+use super::compression::Decompressor;
 
 pub const HEADER_BYTES: usize = 14;
 /// Size of the read buffer. It fits several hundred small frames, or four TLS records of the maximum size.
@@ -31,10 +32,12 @@ pub enum FrameType {
     Pong = 10,
     /// Sent by the server to stop new calls on this connection. In-flight calls still complete.
     Bye = 11,
+    /// All later bytes from the sender are compressed. A client sends it if the hello allows, and the server follows.
+    Compress = 12,
 }
 
 impl FrameType {
-    const ALL: [FrameType; 12] = [
+    const ALL: [FrameType; 13] = [
         FrameType::Hello,
         FrameType::Call,
         FrameType::Response,
@@ -47,6 +50,7 @@ impl FrameType {
         FrameType::Ping,
         FrameType::Pong,
         FrameType::Bye,
+        FrameType::Compress,
     ];
 }
 
@@ -81,11 +85,12 @@ impl Frame {
 pub struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
+    decompressor: Option<Decompressor>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub fn new(io: R) -> Self {
-        Self { io, buffer: BytesMut::with_capacity(READ_BUFFER_BYTES) }
+        Self { io, buffer: BytesMut::with_capacity(READ_BUFFER_BYTES), decompressor: None }
     }
 
     /// Reads the next frame. Returns `None` if the peer closed the connection at a frame boundary.
@@ -107,38 +112,43 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             .ok_or_else(|| protocol_error(format!("frame type {typ} is unknown")))?;
         self.buffer.advance(HEADER_BYTES);
         let body = self.body(length).await?;
+        if typ == FrameType::Compress && self.decompressor.is_none() {
+            self.decompressor = Some(Decompressor::new(std::mem::take(&mut self.buffer))?);
+        }
         Ok(Some(Frame { typ, kind, id, body }))
     }
 
     async fn body(&mut self, length: usize) -> io::Result<Bytes> {
-        if length <= READ_BUFFER_BYTES {
-            while self.buffer.len() < length {
-                if self.fill().await? == 0 {
-                    return Err(truncated_frame_error());
-                }
-            }
-            // Copy the body, because a slice would keep the whole receive buffer alive.
-            let body = Bytes::copy_from_slice(&self.buffer[..length]);
-            self.buffer.advance(length);
-            return Ok(body);
-        }
+        // Copy the body, because a slice would keep the whole receive buffer alive.
         let mut body = BytesMut::with_capacity(length);
-        let here = self.buffer.len().min(length);
-        body.extend_from_slice(&self.buffer[..here]);
-        self.buffer.advance(here);
         while body.len() < length {
-            let missing = length - body.len();
-            let mut rest = (&mut self.io).take(missing as u64);
-            if rest.read_buf(&mut body).await? == 0 {
+            if self.buffer.is_empty() && self.fill().await? == 0 {
                 return Err(truncated_frame_error());
             }
+            let here = self.buffer.len().min(length - body.len());
+            body.extend_from_slice(&self.buffer[..here]);
+            self.buffer.advance(here);
         }
         Ok(body.freeze())
     }
 
+    /// Adds bytes to the buffer, and returns their number, which is zero at the connection's end.
     async fn fill(&mut self) -> io::Result<usize> {
         self.buffer.reserve(READ_BUFFER_BYTES);
-        self.io.read_buf(&mut self.buffer).await
+        let Some(decompressor) = &mut self.decompressor else {
+            return self.io.read_buf(&mut self.buffer).await;
+        };
+        loop {
+            let bytes = decompressor.decompress()?;
+            if !bytes.is_empty() {
+                self.buffer.extend_from_slice(bytes);
+                return Ok(bytes.len());
+            }
+            decompressor.input.reserve(READ_BUFFER_BYTES);
+            if self.io.read_buf(&mut decompressor.input).await? == 0 {
+                return Ok(0);
+            }
+        }
     }
 }
 
@@ -169,6 +179,32 @@ mod tests {
         let mut reader = FrameReader::new(&bytes[..]);
         for frame in frames {
             assert_eq!(reader.next().await.unwrap(), Some(frame));
+        }
+        assert_eq!(reader.next().await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn frames_after_compress_are_read_from_one_stream() {
+        let mut compressor = crate::framed::compression::Compressor::new().unwrap();
+        let body = |size: u32| {
+            Bytes::from_iter((0..size).map(|it| crc32c::crc32c(&it.to_be_bytes()) as u8))
+        };
+        let frames = [0, 2_000, 2_000, 65_522, 3 << 20]
+            .map(|size| Frame::new(FrameType::Data, 1, 2, body(size)));
+        let (mut bytes, mut sizes) = (BytesMut::new(), Vec::new());
+        Frame::without_body(FrameType::Compress, 0).encode(&mut bytes);
+        for frame in &frames {
+            let mut plain = BytesMut::new();
+            frame.encode(&mut plain);
+            let part = compressor.compress(&plain).unwrap();
+            sizes.push(part.len());
+            bytes.extend(part);
+        }
+        assert!(sizes[2] < 50, "a repeated message is not sent again: {sizes:?}");
+        let mut reader = FrameReader::new(&bytes[..]);
+        assert_eq!(reader.next().await.unwrap().unwrap().typ, FrameType::Compress);
+        for frame in frames {
+            assert!(reader.next().await.unwrap() == Some(frame));
         }
         assert_eq!(reader.next().await.unwrap(), None);
     }
