@@ -20,7 +20,7 @@ use crate::write_times::WriteTimes;
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::time::{LogTime, Timing};
 use cryptorun_platform::clock::{BootTime, Clock};
-use cryptorun_platform::disk::{Disk, SyncMode};
+use cryptorun_platform::disk::Disk;
 use cryptorun_platform::lock;
 use cryptorun_platform::segments::{
     BatchBuffer, LogOffset, Owner, SegmentRecord, SegmentedLog, Settings, WriterMode,
@@ -119,8 +119,6 @@ impl LogStore {
     ) -> Result<Self, RaftStartError> {
         let cache = Arc::new(Mutex::new(LogCache::new(new_disk_id)));
         let mut settings = Settings::new(owner);
-        // A commit waits for consecutive syncs, and bypassing the page cache shortens each of them.
-        settings.sync = SyncMode::Direct;
         settings.segment_bytes = segment_bytes.unwrap_or(SEGMENT_BYTES);
         let shared_cache = cache.clone();
         settings.at_segment_start = Some(Arc::new(move |batch: &mut BatchBuffer| {

@@ -96,6 +96,7 @@ fn is_session_command(command: &Command) -> bool {
         command,
         Command::OpenSession(_)
             | Command::Renew(_)
+            | Command::RenewChanges(_)
             | Command::EndSession(_)
             | Command::Release(_)
             | Command::Handover(_)
@@ -143,9 +144,7 @@ impl Node {
 
     /// Returns the time that an entry would be stamped with now, or `None` unless this node is the leader.
     pub fn log_time(&self) -> Option<LogTime> {
-        let anchor = (*self.0.log_time_anchor.borrow())
-            .filter(|_| self.0.leadership.borrow().may_propose)?;
-        Some(self.0.stamp(&anchor).log)
+        self.0.log_time()
     }
 
     /// Returns the entries that this leader has appended and that await a result. Call this before reading the state
@@ -161,6 +160,12 @@ impl Node {
 }
 
 impl Inner {
+    pub fn log_time(&self) -> Option<LogTime> {
+        let anchor =
+            (*self.log_time_anchor.borrow()).filter(|_| self.leadership.borrow().may_propose)?;
+        Some(self.stamp(&anchor).log)
+    }
+
     pub async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         let Proposal { actor, via, request, command } = proposal;
         let semaphore = self.proposals.semaphore_for(&command);

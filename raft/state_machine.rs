@@ -7,7 +7,7 @@
 //!     at any index have different hashes at that index.
 //!  3. A snapshot is durable before openraft is told about it. On a full disk, the write waits for space.
 //!
-//! Reads are served from memory. The state store lags by up to a second ([`SAVE_INTERVAL`]): the log provides
+//! Reads are served from memory. The state store lags by up to 30 s ([`SAVE_INTERVAL`]): the log provides
 //! durability, and a record that changes many times in that interval is written once. If the store fails, a warning is
 //! logged, it is no longer updated, and it is rebuilt at the next start.
 
@@ -48,8 +48,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLo
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// How far the state store may lag. Changes that it loses in a crash are applied again from the log.
-pub const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How far the state store may lag. Changes that it loses in a crash are applied again from the log. Each save
+/// writes about 40 kB, however little has changed.
+pub const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Delay between attempts to write a snapshot on a full disk.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);

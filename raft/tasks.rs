@@ -8,10 +8,12 @@ use crate::node::Inner;
 use crate::propose::Proposal;
 use crate::state_machine::SAVE_INTERVAL;
 use cryptorun_core::machine::Machine;
+use cryptorun_core::machine::diagnose::next_confirmation;
 use cryptorun_core::model::audit::{self, AuditEntry};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::LogTime;
 use cryptorun_platform::lock;
 use openraft_rt::{Instant, WatchReceiver};
 use std::io;
@@ -22,6 +24,9 @@ use std::time::Duration;
 
 /// How often the leader advances `LogTime` while a lease, approval or anything else can expire.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest time between ticks while only sessions can expire and other entries advance `LogTime`. Each tick costs
+/// every node a sync.
+const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often missing audit entries are requested again.
 const AUDIT_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 const AUDIT_FETCH_BATCH_SIZE: u32 = 1000;
@@ -77,25 +82,47 @@ async fn publish_leadership(node: Arc<Inner>) {
     }
 }
 
-/// Advances `LogTime` while something can expire.
+/// Advances `LogTime` while something can expire, and exactly at the next deadline.
 async fn tick(node: Arc<Inner>) {
+    let (mut last_tick, mut wait) = (node.platform.clock.boot(), TICK_INTERVAL);
+    let machine = node.machine.inner();
     loop {
-        tokio::time::sleep(TICK_INTERVAL).await;
-        if node.leadership.borrow().may_propose && node.machine.inner().with_machine(needs_ticks) {
+        tokio::time::sleep(wait).await;
+        let since_tick = node.platform.clock.boot() - last_tick;
+        if node
+            .log_time()
+            .is_some_and(|now| machine.with_machine(|it| needs_tick(it, now, since_tick)))
+        {
+            last_tick = node.platform.clock.boot();
             let actor = Actor::Node(node.id);
             if let Err(error) = node.propose(Proposal::new(actor, Command::Tick)).await {
                 tracing::debug!(%error, "tick");
             }
         }
+        let to_deadline = node.log_time().map(|now| machine.with_machine(next_deadline).since(now));
+        wait = to_deadline
+            .map_or(TICK_INTERVAL, |it| it.to_duration().clamp(TICK_INTERVAL / 50, TICK_INTERVAL));
     }
 }
 
-/// Returns whether anything can expire by `LogTime`, such as a lease, an approval or a pause.
-fn needs_ticks(machine: &Machine) -> bool {
-    !machine.sessions().is_empty()
-        || machine.scopes().values().any(|scope| scope.lease.is_some() || scope.pause.is_some())
-        || machine.promotions().values().rev().any(|promotion| promotion.is_open())
-        || machine.rules().values().rev().any(|rule| rule.is_open())
+/// Returns when a lease ends or a failover becomes possible.
+fn next_deadline(machine: &Machine) -> LogTime {
+    let confirmed = next_confirmation(machine).map(|span| LogTime(machine.now().log.0 + span.0));
+    confirmed.into_iter().fold(machine.next_expiry(), LogTime::min)
+}
+
+fn needs_tick(machine: &Machine, now: LogTime, since_tick: Duration) -> bool {
+    let has_deadline = machine.scopes().values().any(|scope| scope.pause.is_some())
+        || machine.open_promotions().next().is_some()
+        || machine.rules().values().rev().any(|rule| rule.is_open());
+    let has_sessions = !machine.sessions().is_empty()
+        || machine.scopes().values().any(|scope| scope.lease.is_some());
+    // A vacant scope waits for the detection time, which passes only with entries.
+    let is_time_needed = since_tick >= IDLE_TICK_INTERVAL
+        || machine.scopes().values().any(|it| it.lease.is_none() && !it.id.is_application())
+        || now.since(machine.now().log).to_duration() >= TICK_INTERVAL
+        || next_deadline(machine) <= now;
+    has_deadline || has_sessions && is_time_needed
 }
 
 /// Periodically writes the state machine's changes to the state store.

@@ -10,12 +10,13 @@ use std::fmt::Write as _;
 pub(crate) fn describe_entry(seen: AppliedEntry<'_>) -> String {
     let Some(entry) = entry_of(&seen) else { return "blank".to_owned() };
     let actor = &entry.actor;
+    if let Some((session, seq)) = entry.command.renewal() {
+        let stored = seen.machine.sessions().get(session).filter(|it| it.renew_seq == seq);
+        let warm = stored.and_then(|it| it.report.scopes.values().next());
+        let state = warm.map(|w| (w.role, w.token, w.end.seq, w.sealed.map(|s| s.token)));
+        return format!("renew {session} {seq} {state:?}");
+    }
     match &entry.command {
-        Command::Renew(it) => {
-            let warm = it.report.scopes.values().next();
-            let state = warm.map(|w| (w.role, w.token, w.end.seq, w.sealed.map(|s| s.token)));
-            format!("renew {} {} {state:?}", it.session, it.seq)
-        }
         Command::Report(it) => format!("report {}", it.region),
         Command::Tick => "tick".to_owned(),
         Command::Found(_) | Command::Initialize(_) => "found".to_owned(),

@@ -82,8 +82,11 @@ impl RareStateCounter {
             self.reached_states.push("key_answered_again");
         }
         match &entry.command {
-            Command::Renew(renew) if machine.live_session(&renew.session).is_none() => {
-                let barred = machine.sessions().get(&renew.session).is_some_and(|s| s.barred);
+            command
+                if let Some((session, _)) = command.renewal()
+                    && machine.live_session(session).is_none() =>
+            {
+                let barred = machine.sessions().get(session).is_some_and(|s| s.barred);
                 self.reached_states.push(if barred {
                     "barred_session"
                 } else {

@@ -142,7 +142,10 @@ fn commands_are_forwarded_under_their_released_json() {
 fn is_internal(command: &Command) -> bool {
     matches!(
         command,
-        Command::NotificationResult(_) | Command::OpenIncident(_) | Command::CloseIncident(_)
+        Command::NotificationResult(_)
+            | Command::OpenIncident(_)
+            | Command::CloseIncident(_)
+            | Command::RenewChanges(_)
     )
 }
 

@@ -315,6 +315,11 @@ pub fn commands() -> Vec<Command> {
             address: "10.0.0.2".to_owned(),
         }),
         Command::RecordCertificate(user_certificate()),
+        Command::RenewChanges(cryptorun_core::model::command::renewal::RenewChanges {
+            session: session(),
+            seq: 6,
+            changes: vec![9, 1, 7],
+        }),
         Command::RecordDrill(RecordDrill {
             scope: warm_scope(),
             due: WallTime(20),

@@ -4,6 +4,7 @@ use crate::caller::{Permission, check, person, require_user};
 use crate::problem::{ApiResult, RequestFailure};
 use crate::routes::{Route, route};
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::command::renewal::RenewChanges;
 use cryptorun_core::model::command::signing::InitializeSigned;
 use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, RecordUniverse,
@@ -25,6 +26,7 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::Initialize(_)
         | Command::OpenSession(_)
         | Command::Renew(_)
+        | Command::RenewChanges(_)
         | Command::EndSession(_)
         | Command::Release(_)
         | Command::Handover(_)
@@ -100,6 +102,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
             Ok(machine.may_hold(service, &scope, &c.region)?)
         }
         Command::Renew(Renew { session, .. })
+        | Command::RenewChanges(RenewChanges { session, .. })
         | Command::EndSession(EndSession { session })
         | Command::Release(Release { session, .. })
         | Command::Handover(Handover { session, .. })

@@ -11,6 +11,7 @@ use crate::grace::GracePeriod;
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
 use cryptorun_core::controller::steps::{due_commands, is_any_promotion_under_way, plan_ahead};
 use cryptorun_core::machine::Machine;
+use cryptorun_core::machine::diagnose::next_confirmation;
 use cryptorun_core::machine::diagnose::{are_copies_verified, region_lost};
 use cryptorun_core::model::command::{Command, SetLink};
 use cryptorun_core::model::users::Actor;
@@ -27,6 +28,9 @@ use std::time::Duration;
 
 /// Maximum time between evaluations, because deadlines can pass without any new log entry.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The same in the last [`FAILOVER_NEAR`] before an automatic failover.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const FAILOVER_NEAR: Millis = Millis(1_500);
 /// Prevents a busy loop while the log still reports leadership but rejects proposals, as during shutdown or just after
 /// losing an election.
 const STEP_DOWN_DELAY: Duration = Duration::from_millis(50);
@@ -85,7 +89,11 @@ async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible
             memory.pending.insert(dedup_key(&command));
             under_way.push(propose(log, command));
         }
-        let rest = tokio::time::sleep(POLL_INTERVAL);
+        let rest =
+            tokio::time::sleep(match read_machine(log, |machine, _| next_confirmation(machine)) {
+                Some(span) if span <= FAILOVER_NEAR => FAILOVER_POLL_INTERVAL,
+                _ => POLL_INTERVAL,
+            });
         tokio::pin!(rest);
         loop {
             let idle = under_way.is_empty();

@@ -81,7 +81,7 @@ use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::reconcile::Reconciliation;
 use crate::model::record::{Clock, Record, RecordKey, RecordRef, Request, RequestKey, Review};
 use crate::model::refusal::Refusal;
-use crate::model::report::RegionRecord;
+use crate::model::report::{RegionRecord, WorkerReport};
 use crate::model::restore::Restored;
 use crate::model::rules::{RuleChange, RuleId};
 use crate::model::schedule::Scheduled;
@@ -378,10 +378,13 @@ impl Machine {
         let is_stable = |scope: &Scope| {
             scope.lease.is_some() && scope.reservation.is_none() && scope.moving.is_none()
         };
+        let has_unstable_scope = |report: &WorkerReport| {
+            !report.scopes.keys().filter_map(|id| self.scopes.get(id)).all(is_stable)
+        };
         match command {
-            Command::Renew(renew) => {
-                let mut scopes = renew.report.scopes.keys().filter_map(|id| self.scopes.get(id));
-                !scopes.all(is_stable)
+            Command::Renew(renew) => has_unstable_scope(&renew.report),
+            Command::RenewChanges(renew) => {
+                self.sessions.get(&renew.session).is_some_and(|it| has_unstable_scope(&it.report))
             }
             Command::Tick | Command::TurnedAway(_) | Command::NotificationResult(_) => false,
             _ => true,
@@ -408,6 +411,7 @@ impl Machine {
             Command::Restore(restore) => self.restore(context, restore),
             Command::OpenSession(open) => self.open_session(context, open),
             Command::Renew(renew) => self.renew(context, renew),
+            Command::RenewChanges(renew) => self.renew_with_changes(context, renew),
             Command::EndSession(end) => self.end_session(context, end),
             Command::Reserve(reserve) => self.reserve(context, reserve),
             Command::Grant(grant) => self.grant(context, grant),

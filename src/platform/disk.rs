@@ -97,6 +97,10 @@ pub trait DiskFile: Send {
     /// Makes all writes and the file length durable. After an error, the state of every write since the last successful
     /// sync is unknown, so the caller must stop rather than retry.
     fn sync_data(&mut self) -> io::Result<()>;
+    /// Like [`Self::write_at`], for a range that small writes will replace later.
+    fn fill_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_at(bytes, offset)
+    }
     fn len(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)

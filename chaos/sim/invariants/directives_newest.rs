@@ -3,7 +3,6 @@
 
 use super::{Context, Event, Invariant, Violation, entry_of};
 use crate::cluster::warm_scope;
-use cryptorun_core::model::command::Command;
 use cryptorun_core::model::session::SessionKey;
 use std::collections::BTreeMap;
 
@@ -16,17 +15,20 @@ pub struct DirectivesNeverRegress {
 impl Invariant for DirectivesNeverRegress {
     fn observe(&mut self, _: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
-        let Some(Command::Renew(renew)) = entry_of(seen).map(|entry| &entry.command) else {
+        let Some((session, seq)) = entry_of(seen).and_then(|it| it.command.renewal()) else {
             return Ok(());
         };
-        let Some(report) = renew.report.scopes.get(&warm_scope()) else { return Ok(()) };
-        let known = self.last_reported.entry(renew.session.clone()).or_default();
-        if renew.seq <= known.0 {
+        let stored = seen.machine.sessions().get(session).filter(|it| it.renew_seq == seq);
+        let Some(report) = stored.and_then(|it| it.report.scopes.get(&warm_scope())) else {
+            return Ok(());
+        };
+        let known = self.last_reported.entry(session.clone()).or_default();
+        if seq <= known.0 {
             return Ok(()); // Ignore a retried or older renewal.
         }
-        let before = std::mem::replace(known, (renew.seq, report.rev));
+        let before = std::mem::replace(known, (seq, report.rev));
         if report.rev < before.1 {
-            return Err(format!("{} obeys {} after {}", renew.session, report.rev, before.1));
+            return Err(format!("{session} obeys {} after {}", report.rev, before.1));
         }
         Ok(())
     }

@@ -128,7 +128,8 @@ impl Service {
                 self.read_machine(|it, _| it.sessions().get(&session).map_or(0, |it| it.renew_seq));
             lock(&self.state.outside_commits).record(&session, seq, applied, self.boot_time());
         }
-        let command = Command::Renew(Renew { session: session.clone(), seq, report });
+        let renew = Renew { session: session.clone(), seq, report };
+        let command = self.read_machine(|machine, _| machine.renewal_command(renew));
         let Accepted { index, outcome } = self.submit_renewal(caller, command).await?;
         let renewed = renewed(outcome)?;
         // Do not wait for this node to apply the renewal. Slightly old directives are safe, because each has a revision

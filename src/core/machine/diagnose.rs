@@ -20,7 +20,7 @@ pub use data::{are_copies_verified, degraded_holder, is_only_late};
 pub use faults::{current_faults, failover_cause, stalled_holder, worst_disk};
 pub use health::health;
 pub use links::node_unreachable;
-pub use lost::{region_lost, region_or_holder_lost};
+pub use lost::{next_confirmation, region_lost, region_or_holder_lost};
 pub use workers::{has_renewing_worker, is_worker_reachable};
 
 use crate::machine::Machine;

@@ -419,7 +419,7 @@ impl Machine {
     }
 
     /// Returns when the next lease or session expires, unless it is renewed.
-    pub(super) fn next_expiry(&self) -> LogTime {
+    pub fn next_expiry(&self) -> LogTime {
         let never = LogTime(u64::MAX);
         let Some(timing) = self.timing() else { return never };
         let leases = self.scopes.values().filter_map(|scope| self.lease_expires(scope));

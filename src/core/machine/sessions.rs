@@ -4,8 +4,9 @@ use super::actual_loss::may_reveal_loss;
 use super::{ApplyContext, Machine};
 use crate::machine::lease_expiry;
 use crate::model::application::KEPT_UNTIL_NEXT_RUN;
+use crate::model::command::renewal::RenewChanges;
 use crate::model::command::{
-    CommandResult, EndSession, Extended, OpenSession, Outcome, Renew, Renewed,
+    Command, CommandResult, EndSession, Extended, OpenSession, Outcome, Renew, Renewed,
 };
 use crate::model::reconcile::ReconcileResult;
 use crate::model::record::RecordKey;
@@ -15,7 +16,8 @@ use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
 use crate::model::session::{Session, SessionKey, Stall, split_worker_name, worker_name};
 use crate::model::users::{Actor, Role};
 use crate::types::feature::{
-    APPLICATIONS_SINCE, ENDED_SESSION_WAITS_SINCE, RELEASE_TIME_SINCE, SEVERAL_WORKERS_SINCE,
+    APPLICATIONS_SINCE, ENDED_SESSION_WAITS_SINCE, RELEASE_TIME_SINCE, REPORT_CHANGES_SINCE,
+    SEVERAL_WORKERS_SINCE,
 };
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
@@ -188,6 +190,27 @@ impl Machine {
         }
         answer.seq = renew.seq;
         Ok(Outcome::Renewed(answer))
+    }
+
+    pub(super) fn renew_with_changes(
+        &mut self,
+        context: &mut ApplyContext,
+        renew: &RenewChanges,
+    ) -> CommandResult {
+        let full = renew.expand(self.sessions.get(&renew.session));
+        let malformed = || invalid("report", "its changes do not fit the previous one".to_owned());
+        self.renew(context, &full.ok_or_else(malformed)?)
+    }
+
+    /// Returns the shortest command for a renewal.
+    pub fn renewal_command(&self, renew: Renew) -> Command {
+        let stored = self
+            .sessions
+            .get(&renew.session)
+            .filter(|_| self.has_cluster_version(REPORT_CHANGES_SINCE));
+        stored
+            .and_then(|it| RenewChanges::of(&renew, it))
+            .map_or(Command::Renew(renew), Command::RenewChanges)
     }
 
     /// Returns whether the holder of any scope in a report should yield to another worker of its region.

@@ -5,6 +5,7 @@
 //! changed payload needs a new struct and a new tag.
 
 pub mod codec;
+pub mod renewal;
 pub mod signing;
 
 use crate::model::config::edit::Edit;
@@ -28,7 +29,7 @@ use crate::model::user_certificate::UserCertificate;
 use crate::model::users::Actor;
 use crate::types::feature::{
     AUTHORITY_NOTICES_SINCE, COMPLETE_ROSTER_SINCE, DRILLS_SINCE, INCIDENTS_SINCE,
-    REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
+    REPORT_CHANGES_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
 };
 use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
@@ -172,6 +173,8 @@ pub enum Command {
     OfferWorkerKey(OfferWorkerKey),
     /// Records the certificate with which an approver has connected.
     RecordCertificate(UserCertificate),
+    /// Works like `Renew`, with only the changes of the report.
+    RenewChanges(renewal::RenewChanges),
 }
 
 impl Command {
@@ -199,6 +202,7 @@ impl Command {
             Self::Revoke(_) => REVOCATIONS_SINCE,
             Self::RecordUniverse(_) => UNIVERSE_SINCE,
             Self::RecordDrill(_) => DRILLS_SINCE,
+            Self::RenewChanges(_) => REPORT_CHANGES_SINCE,
             Self::OfferWorkerKey(_) => COMPLETE_ROSTER_SINCE,
             Self::RecordCertificate(_) => AUTHORITY_NOTICES_SINCE,
             Self::ProposeRules(request) => match &request.change {
@@ -260,7 +264,7 @@ impl Command {
         match self {
             Self::Found(_) | Self::Initialize(_) | Self::InitializeSigned(_) => "found",
             Self::OpenSession(_) => "open_session",
-            Self::Renew(_) => "renew",
+            Self::Renew(_) | Self::RenewChanges(_) => "renew",
             Self::EndSession(_) => "end_session",
             Self::Reserve(_) => "reserve",
             Self::Grant(_) => "grant",

@@ -103,3 +103,5 @@ pub const COMPLETE_ROSTER_SINCE: u32 = 6;
 pub const AUTHORITY_NOTICES_SINCE: u32 = 6;
 /// First version that tells a notification target about its removal.
 pub const REMOVAL_NOTICES_SINCE: u32 = 6;
+/// A worker's renewal may carry only the changes of its report.
+pub const REPORT_CHANGES_SINCE: u32 = 6;

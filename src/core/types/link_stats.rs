@@ -112,6 +112,8 @@ pub const STATS_WINDOW: Millis = Millis::mins(WINDOW_MINUTES as u64);
 pub const RTT_SAMPLES: usize = 5;
 /// The number of consecutive failed probes after which a peer counts as down.
 const FAILURES_BEFORE_DOWN: u32 = 3;
+/// The usual time between probes. A longer time without one is not counted against the peer.
+const PROBE_GAP: Millis = Millis::secs(1);
 const WINDOW_MINUTES: usize = 10;
 
 /// The probe history of one peer. The caller passes in the time, from a monotonic clock with any origin that keeps
@@ -121,7 +123,7 @@ pub struct PathMonitor {
     /// The most recent round-trip times in microseconds, newest last.
     recent_rtts_us: Vec<u64>,
     failed: u32,
-    /// The send time of the first probe in the current run of failures.
+    /// When the peer last responded, but at most [`PROBE_GAP`] before the first probe of the current run of failures.
     failing_since: Millis,
     /// Whether the peer counts as up, or `None` before the first verdict.
     up: Option<bool>,
@@ -142,7 +144,7 @@ struct MinuteStats {
 impl PathMonitor {
     /// Records a probe that received a response.
     pub fn record_success(&mut self, now: Millis, rtt_us: u64) {
-        self.failed = 0;
+        (self.failed, self.failing_since) = (0, now);
         if self.recent_rtts_us.len() == RTT_SAMPLES {
             self.recent_rtts_us.remove(0);
         }
@@ -155,7 +157,8 @@ impl PathMonitor {
     /// Records a probe that received no response.
     pub fn failed(&mut self, sent: Millis, now: Millis) {
         if self.failed == 0 {
-            self.failing_since = sent;
+            let earliest = Millis(sent.0.saturating_sub(PROBE_GAP.0));
+            self.failing_since = self.up.map_or(sent, |_| self.failing_since.clamp(earliest, sent));
         }
         self.failed = self.failed.saturating_add(1);
         if self.failed >= FAILURES_BEFORE_DOWN {
@@ -257,7 +260,7 @@ mod tests {
         assert_eq!(monitor.path(secs(4)), Some(Path::up(70_000)));
         monitor.failed(secs(4), secs(5));
         let down = monitor.path(secs(9)).unwrap();
-        assert_eq!(down.reach, Reach::Down { for_ms: secs(7) });
+        assert_eq!(down.reach, Reach::Down { for_ms: secs(8) });
         assert_eq!((down.usual_us, down.changes), (70_000, 1));
     }
 
@@ -269,7 +272,7 @@ mod tests {
         monitor.record_stall(secs(70));
         monitor.failed(secs(73), secs(74));
         monitor.failed(secs(74), secs(75));
-        assert_eq!(monitor.path(secs(75)).unwrap().down_for(), secs(3));
+        assert_eq!(monitor.path(secs(75)).unwrap().down_for(), secs(4));
     }
 
     #[test]
@@ -321,7 +324,9 @@ mod tests {
             let Some(path) = path else { return Ok(()) };
             match failing.len() >= 3 {
                 true => {
-                    let since = failing.last().map_or(0, |(at, _)| *at);
+                    let first = failing.last().map_or(0, |(at, _)| *at);
+                    let responded = seen.iter().rev().nth(failing.len());
+                    let since = responded.map_or(first, |(at, _)| first.saturating_sub(1_000).max(*at));
                     prop_assert_eq!(path.down_for(), Millis((now - since).max(1)));
                 }
                 false => prop_assert_eq!(path.down_for(), Millis::ZERO),

@@ -194,6 +194,12 @@ impl DiskFile for RealFile {
         result
     }
 
+    /// Linux caches a large write in large pages, and counts each later change of one as a write of all of it.
+    fn fill_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut blocks = bytes.chunks(BLOCK_BYTES as usize).zip(0..);
+        blocks.try_for_each(|(block, number)| self.write_at(block, offset + number * BLOCK_BYTES))
+    }
+
     fn sync_data(&mut self) -> io::Result<()> {
         match self.mode {
             SyncMode::FdataSync => self.file.sync_data(),

@@ -114,6 +114,10 @@ impl DiskFile for Watched<Box<dyn DiskFile>> {
         self.watch.record_if_full(self.inner.write_at(bytes, offset))
     }
 
+    fn fill_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.watch.record_if_full(self.inner.fill_at(bytes, offset))
+    }
+
     fn sync_data(&mut self) -> io::Result<()> {
         self.watch.record_if_full(self.inner.sync_data())
     }

@@ -165,7 +165,7 @@ fn write_zeros(file: &mut dyn DiskFile, from: u64, to: u64, stop: &AtomicBool) -
     let mut at = from;
     while at < to && !stop.load(Ordering::Relaxed) {
         let n = CHUNK_BYTES.min(to - at);
-        file.write_at(&zeros[..n as usize], at)?;
+        file.fill_at(&zeros[..n as usize], at)?;
         at += n;
         if at == to || (at / CHUNK_BYTES).is_multiple_of(8) {
             file.sync_data()?;

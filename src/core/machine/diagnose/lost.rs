@@ -22,6 +22,23 @@ fn last_renewal_age(machine: &Machine, region: &RegionName) -> Option<Millis> {
 /// Diagnoses a lost region: all other regions (at least two) reach none of its services, none of its data arrives, and
 /// neither its reports nor its workers' renewals commit. Any single sign of life means that the region is not lost.
 pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> {
+    // A brief silence is not a loss: two report periods must have been missed.
+    let shortest = machine.limits().report_fresh.min(machine.limits().detection);
+    region_silent(machine, region).filter(|silence| silence.lasting >= shortest)
+}
+
+/// Returns the time until the next loss of a holder in mode `auto` is confirmed, unless a sign of life comes first.
+pub fn next_confirmation(machine: &Machine) -> Option<Millis> {
+    let remaining = |scope: &Scope| {
+        let (vacant, limit) = machine.vacancy(scope)?;
+        let silent = region_silent(machine, &scope.assigned).map_or(Millis::ZERO, |it| it.lasting);
+        let of_region = machine.detection_time(&scope.id).0.checked_sub(silent.0)?;
+        Some(Millis(limit.0.checked_sub(vacant.0)?.min(of_region) + 1))
+    };
+    machine.scopes().values().filter(|scope| scope.mode == Mode::Auto).filter_map(remaining).min()
+}
+
+fn region_silent(machine: &Machine, region: &RegionName) -> Option<Diagnosis> {
     let record = machine.regions().get(region)?;
     let others = machine.regions().len().checked_sub(1)?;
     let witnesses: Vec<&RegionRecord> = other_regions(machine, region).collect();
@@ -51,10 +68,6 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
         if arrived.0 != u64::MAX {
             evidence.push(format!("last data of it in {} {arrived} ago", witness.name));
         }
-    }
-    // A brief silence is not a loss: two report periods must have been missed.
-    if lasting < Millis(machine.limits().report_fresh.0.min(machine.limits().detection.0)) {
-        return None;
     }
     let confirmed = lasting > machine.limits().detection;
     Some(Diagnosis {

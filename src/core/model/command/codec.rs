@@ -58,7 +58,7 @@ tags! {
     37 ReviewGlass, 38 Reconcile, 39 ClaimReview, 40 CompareTrades, 41 Initialize, 42 AuditDataAct,
     43 OpenIncident, 44 CloseIncident, 45 Sign, 46 InitializeSigned, 47 OfferKey, 48 OfferRoster,
     49 Invite, 50 Join, 51 DeliverCertificate, 52 Revoke, 53 RecordUniverse, 54 RecordDrill,
-    55 OfferWorkerKey, 56 RecordCertificate;
+    55 OfferWorkerKey, 56 RecordCertificate, 57 RenewChanges;
     24 Tick,
 }
 
