@@ -74,7 +74,8 @@ fn main() -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::from(8);
     }
-    let code = run(Program::parse().command);
+    let helper = cryptorun_cli::commands::lease::run_as_helper();
+    let code = helper.unwrap_or_else(|| run(Program::parse().command));
     cryptorun_platform::telemetry::flush();
     code
 }

@@ -7,7 +7,7 @@ mod health;
 mod processes;
 mod wrapper;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use cryptorun_platform::telemetry::{self, LogFormat};
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::exit::Exit;
@@ -28,17 +28,28 @@ enum Verb {
     Run(wrapper::Run),
     /// Hold a lease or observe its holder, and tell local programs whether their region has the lease
     Agent(agent::Agent),
-    #[command(hide = true)]
-    Guard(guard::GuardArgs),
-    #[command(hide = true)]
-    Exec(processes::ExecArgs),
+}
+
+/// The processes that `lease run` puts between itself and the user's program.
+#[derive(Debug, Parser)]
+enum Helper {
+    LeaseGuard(guard::GuardArgs),
+    LeaseExec(processes::ExecArgs),
+}
+
+/// Runs this process as a helper of `lease run`, if its first argument names one. Helpers start during a
+/// hand-over, so they skip the definition of the whole command line, which takes milliseconds.
+pub fn run_as_helper() -> Option<ExitCode> {
+    std::env::args_os().nth(1)?.to_str().filter(|name| Helper::has_subcommand(name))?;
+    Some(exit_code(match Helper::parse() {
+        Helper::LeaseGuard(args) => block_on(guard::serve(args)),
+        Helper::LeaseExec(args) => Ok(processes::exec(&args)),
+    }))
 }
 
 /// Runs a `lease` command. `lease run` exits with the exit code of the program that it ran.
 pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
     let ended = match verb {
-        Verb::Exec(args) => Ok(processes::exec(&args)),
-        Verb::Guard(args) => block_on(guard::serve(args)),
         Verb::Run(args) => {
             // cron mails every output, so a job that succeeds prints nothing.
             let level = if args.once { "error" } else { "info" };
@@ -48,6 +59,10 @@ pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
             start_logging("info").and_then(|()| block_on(agent::run(args, &client)))
         }
     };
+    exit_code(ended)
+}
+
+fn exit_code(ended: Result<u8, Failure>) -> ExitCode {
     ExitCode::from(ended.unwrap_or_else(|failure| {
         telemetry::write_error(&failure.text());
         failure.exit().code()

@@ -21,14 +21,14 @@ pub struct ExecArgs {
     program: Vec<OsString>,
 }
 
-/// Returns a command that runs a hidden `lease` subcommand of this executable, even if the executable's file was
-/// replaced.
+/// Returns a command that runs this executable as a helper, even if its file was replaced.
 ///
 /// The new process gets a different name, so that the guard process survives `pkill cryptorun` and can still kill the
 /// user's program.
 pub fn helper_command(verb: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
-    command.arg0(format!("lease-{verb}")).args(["lease", verb]).process_group(0);
+    let name = format!("lease-{verb}");
+    command.arg0(&name).arg(name).process_group(0);
     command
 }
 
