@@ -30,6 +30,8 @@ const EXCLUDED_BASES: [&str; 9] =
     ["USD*", "*USD", "EUR*", "DAI", "AUD", "CAD", "CHF", "GBP", "JPY"];
 /// With one region there is nowhere to fail over to, so a worker that keeps crashing still gets its scopes back.
 const REGRANT_MAX: u32 = 100;
+/// Older minutes are read from the tables, where they take a fraction of the space.
+const WARM_RETENTION: &str = "30d";
 const HEADER: &str =
     "# Written by `cryptorun start`, which keeps keys that you add, but not comments.\n";
 
@@ -303,6 +305,7 @@ fn new_deployment(is_simulated: bool) -> Value {
         ("venues", json!(["kraken"])),
         ("lookback", json!("30d")),
         ("liquidity", json!(true)),
+        ("scopes", json!({ "warm/global": { "retention": WARM_RETENTION }, "cold/global": {} })),
         ("symbols", json!(["*/USD"])),
         ("top", json!(DEFAULT_TOP)),
         ("exclude", json!(default_exclusions())),
