@@ -179,8 +179,8 @@ pub struct VenueArgs {
     /// With --whole-market: OKX quotes its dollar pairs in USDC
     #[arg(long, requires = "whole_market")]
     pub real_quotes: bool,
-    /// With --whole-market: every book changes 14 times a second
-    #[arg(long, requires = "whole_market")]
+    /// Change every book 14 times a second; without --whole-market, also trade every pair every 3 s at every venue
+    #[arg(long, requires = "websocket", conflicts_with = "busy")]
     pub real_books: bool,
     /// Recorded book frames
     #[arg(long, value_name = "FILE")]
@@ -206,6 +206,9 @@ pub struct VenueArgs {
     /// Stop all trades at a venue while its books keep moving
     #[arg(long, value_enum, value_name = "VENUE")]
     pub quiet: Option<Exchange>,
+    /// Multiply the trade rate of every pair, as in a crash
+    #[arg(long, value_name = "TIMES")]
+    pub surge: Option<u8>,
     /// Answer a venue's REST requests with 429
     #[arg(long, value_enum, value_name = "VENUE")]
     pub rate_limit: Option<Exchange>,
@@ -401,6 +404,7 @@ async fn run_venue_command(args: &VenueArgs, websocket: SocketAddr, rest: Socket
         seed: args.seed,
         shape: match args.whole_market {
             true => MarketShape::Whole { pairs: args.pairs.into(), realism },
+            false if args.real_books => MarketShape::uniformly_busy(args.pairs.into()),
             false => MarketShape::Realistic { pairs: args.pairs.into(), busy: args.busy },
         },
         frames: args.frames.clone(),
@@ -484,6 +488,7 @@ impl VenueArgs {
             return Some(VenueFault::Block { venue, status, ms, region, rest_only });
         }
         None.or(self.maintenance.map(|venue| VenueFault::Maintenance { venue, ms }))
+            .or(self.surge.map(|factor| VenueFault::Surge { factor, ms }))
             .or(self.quiet.map(|venue| VenueFault::Quiet { venue, ms }))
             .or(self.rate_limit.map(|venue| VenueFault::RateLimit { venue, ms, ban: false }))
             .or(self.address_limit.map(|venue| VenueFault::AddressLimit { venue, ms }))

@@ -68,6 +68,11 @@ pub enum VenueFault {
         venue: Exchange,
         ms: u64,
     },
+    /// Every pair trades `factor` times as often, at all venues.
+    Surge {
+        factor: u8,
+        ms: u64,
+    },
     /// REST requests get 429 with `Retry-After`, or Binance's 418 if `ban` is set.
     RateLimit {
         venue: Exchange,
@@ -259,6 +264,7 @@ impl VenueFault {
             | Self::Retire { client, .. } => client.as_deref(),
             Self::Maintenance { .. }
             | Self::Quiet { .. }
+            | Self::Surge { .. }
             | Self::RateLimit { .. }
             | Self::AddressLimit { .. }
             | Self::Rest { .. }

@@ -33,6 +33,10 @@ use tokio::sync::broadcast;
 
 /// The number of events that a reader may lag behind before it is disconnected: about 30 s for a hundred pairs.
 const LAG_EVENTS_MAX: usize = 4_096;
+/// The same for each pair of a market without quiet pairs: about 15 s.
+const LAG_EVENTS_PER_BUSY_PAIR: usize = 320;
+/// Each check for due events visits every pair, so a large market is checked less often.
+const SLEEP_US_PER_PAIR: u64 = 25;
 const TRADES_PER_FRAME: usize = 100;
 /// The maximum number of overdue trades to publish after the process was suspended. Older ones appear only in the REST
 /// history, as at an exchange whose gateway hung while its matching engine kept running.
@@ -134,7 +138,12 @@ impl SimulatedMarket {
             clock,
             delay_us,
             state,
-            events: broadcast::Sender::new(LAG_EVENTS_MAX),
+            events: broadcast::Sender::new(match shape {
+                MarketShape::Uniform { pairs, .. } => {
+                    LAG_EVENTS_MAX.max(pairs * LAG_EVENTS_PER_BUSY_PAIR)
+                }
+                _ => LAG_EVENTS_MAX,
+            }),
         }
     }
 
@@ -308,6 +317,7 @@ impl SimulatedMarket {
                 steps.chain(state.pairs.iter().map(|it| it.next_trade_us)).min()
             };
             let wait_us = next_us.unwrap_or(u64::MAX).saturating_sub(now_us);
+            let wait_us = wait_us.max(self.lock().pairs.len() as u64 * SLEEP_US_PER_PAIR);
             tokio::time::sleep(Duration::from_micros(wait_us.min(SLEEP_MAX_US))).await;
         }
     }

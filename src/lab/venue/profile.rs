@@ -70,6 +70,14 @@ pub enum PairListingStatus {
 }
 
 impl MarketShape {
+    /// Returns a market without quiet pairs, whose books change as often as with [`Realism::books`].
+    pub fn uniformly_busy(pairs: usize) -> Self {
+        let second = Duration::from_secs(1);
+        let activity =
+            Activity { book_every: Some(second / 14), trade_every: Some(second * 3), levels: 60 };
+        Self::Uniform { pairs, activity }
+    }
+
     pub fn pairs(self) -> usize {
         match self {
             Self::Realistic { pairs, .. }

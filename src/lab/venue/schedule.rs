@@ -9,8 +9,8 @@
 //! 2. A trade's time, price, quantity and side depend only on its id.
 //! 3. The book and the trades use the same mid price at any given time.
 //!
-//! A different seed or rate gives a different history, so both must stay the same across restarts. Pauses, tick size
-//! changes and id changes (`numbering.rs`) are injected faults, which a restart forgets.
+//! A different seed or rate gives a different history, so both must stay the same across restarts. Pauses, surges, tick
+//! size changes and id changes (`numbering.rs`) are injected faults, which a restart forgets.
 
 use super::whole::PairTraits;
 use std::ops::Range;
@@ -74,6 +74,8 @@ pub struct TradeSchedule {
     traits: Option<PairTraits>,
     /// Periods without trading, sorted and disjoint. Each one postpones all later trades.
     pauses: Vec<Range<u64>>,
+    /// Periods without pauses in which the schedule runs faster, in order, each with its factor.
+    surges: Vec<(Range<u64>, u64)>,
     /// Periods in which prices have one decimal less.
     large_tick_periods: Vec<Range<u64>>,
     /// The time from which prices are 1,000 times as high.
@@ -91,6 +93,7 @@ impl TradeSchedule {
             price_decimals,
             traits: None,
             pauses: Vec::new(),
+            surges: Vec::new(),
             large_tick_periods: Vec::new(),
             repriced_at_us: None,
         }
@@ -117,6 +120,32 @@ impl TradeSchedule {
             Some(last) => last.end = last.end.max(span.end),
             None => self.pauses.push(span),
         }
+    }
+
+    /// Multiplies the rate of trades from `us` on, for `length_us`. All later trades happen earlier.
+    pub fn surge(&mut self, us: u64, length_us: u64, factor: u64) {
+        let start = self.without_pauses(us);
+        self.surges.push((start..start + length_us, factor.max(1)));
+    }
+
+    fn without_pauses(&self, us: u64) -> u64 {
+        let begun = self.pauses.iter().filter(|pause| pause.start <= us);
+        us - begun.map(|it| it.end.min(us.saturating_add(1)) - it.start).sum::<u64>()
+    }
+
+    /// Returns when a time of the undisturbed schedule is reached.
+    fn hastened(&self, us: u64) -> u64 {
+        self.surges.iter().fold(us, |us, (span, factor)| {
+            let within = us.saturating_sub(span.start).min((span.end - span.start) * factor);
+            us - within + within / factor
+        })
+    }
+
+    /// Returns the last time of the undisturbed schedule that is reached by `us`.
+    fn unhastened(&self, us: u64) -> u64 {
+        self.surges.iter().rev().fold(us, |us, (span, factor)| {
+            us + (us + 1).min(span.end).saturating_sub(span.start) * (factor - 1)
+        })
     }
 
     /// Makes the tick ten times as large during `span`.
@@ -157,10 +186,10 @@ impl TradeSchedule {
 
     /// Returns the id of the last trade at or before time `us`, or 0 if there is none.
     pub fn last_trade_at(&self, us: u64) -> u64 {
-        let begun = self.pauses.iter().filter(|pause| pause.start <= us);
-        let paused: u64 = begun.map(|it| it.end.min(us.saturating_add(1)) - it.start).sum();
-        let us = us - paused;
-        let (Some(since), Some(block_us)) = (us.checked_sub(EPOCH_US), self.block_us) else {
+        let us = self.without_pauses(us);
+        let (Some(since), Some(block_us)) =
+            (self.unhastened(us).checked_sub(EPOCH_US), self.block_us)
+        else {
             return 0;
         };
         let first = since / block_us * TRADES_PER_BLOCK + 1;
@@ -227,12 +256,12 @@ impl TradeSchedule {
         let (block, place) = block_and_offset(id);
         let start = EPOCH_US + block * block_us;
         if self.is_sweep(block) {
-            return start
-                + seeded_hash(self.seed, 2, block) % (block_us - TRADES_PER_BLOCK)
-                + place;
+            return self.hastened(
+                start + seeded_hash(self.seed, 2, block) % (block_us - TRADES_PER_BLOCK),
+            ) + place;
         }
         let quarter = block_us / TRADES_PER_BLOCK;
-        start + place * quarter + seeded_hash(self.seed, 3, id) % quarter
+        self.hastened(start + place * quarter + seeded_hash(self.seed, 3, id) % quarter)
     }
 
     fn is_sweep(&self, block: u64) -> bool {

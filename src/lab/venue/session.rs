@@ -37,6 +37,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The connection is closed if a send blocks for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+const EVENTS_PER_WRITE_MAX: usize = 1_024;
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// The connection is closed if a fault has delayed more than this many of its requests.
 const DELAYED_REQUESTS_MAX: usize = 1_000;
@@ -177,25 +178,28 @@ impl SimulatorSession {
     async fn run(mut self, stop: CancellationToken) {
         if self.client.exchange == Exchange::Kraken {
             let banner = kraken::frames::status(self.connection_id, self.shared.kraken_status());
-            if self.send_response(banner).await.is_err() {
+            if self.send_response(banner).await.and(self.flush().await).is_err() {
                 return;
             }
         }
         let end = loop {
             let delayed_until = self.delayed_requests.front().map(|(due, _)| *due);
             let step = tokio::select! {
-                biased;
-                () = stop.cancelled() => Err(SessionCloseReason::Shutdown),
-                message = self.socket.next() => self.receive(message).await,
-                () = sleep_until_or_forever(delayed_until) => match self.delayed_requests.pop_front() {
-                    Some((_, text)) => self.handle_request(&text).await,
-                    None => Ok(()),
-                },
-                event = self.events.recv() => self.publish(event).await,
-                () = sleep_until_or_forever(self.ends_at) => Err(SessionCloseReason::Shutdown),
-                () = tokio::time::sleep_until(self.heartbeat_at) => self.tick().await,
-            };
-            if let Err(end) = step {
+                            biased;
+                            () = stop.cancelled() => Err(SessionCloseReason::Shutdown),
+                            message = self.socket.next() => self.receive(message).await,
+                            () = sleep_until_or_forever(delayed_until) => match self.delayed_requests.pop_front() {
+                                Some((_, text)) => self.handle_request(&text).await,
+                                None => Ok(()),
+                            },
+                            event = self.events.recv() => match self.publish(event).await {
+             Ok(()) => self.publish_pending(EVENTS_PER_WRITE_MAX).await,
+             failed => failed,
+            },
+                            () = sleep_until_or_forever(self.ends_at) => Err(SessionCloseReason::Shutdown),
+                            () = tokio::time::sleep_until(self.heartbeat_at) => self.tick().await,
+                        };
+            if let Err(end) = step.and(self.flush().await) {
                 break end;
             }
         };
@@ -212,7 +216,7 @@ impl SimulatorSession {
             Some(Ok(Message::Close(_))) | Some(Err(_)) | None => {
                 Err(SessionCloseReason::Disconnected)
             }
-            Some(Ok(_)) => self.flush().await, // For a ping, tungstenite has already queued the pong.
+            Some(Ok(_)) => Ok(()), // For a ping, tungstenite has already queued the pong.
         }
     }
 
@@ -263,15 +267,20 @@ impl SimulatorSession {
     /// is safe to use as a response's timestamp.
     pub async fn catch_up(&mut self) -> SessionResult<u64> {
         let at_us = self.market.advance();
-        loop {
+        self.publish_pending(usize::MAX).await.map(|()| at_us)
+    }
+
+    async fn publish_pending(&mut self, events_max: usize) -> SessionResult {
+        for _ in 0..events_max {
             match self.events.try_recv() {
                 Ok(event) => self.publish(Ok(event)).await?,
                 Err(TryRecvError::Lagged(frames)) => {
-                    self.publish(Err(RecvError::Lagged(frames))).await?;
+                    self.publish(Err(RecvError::Lagged(frames))).await?
                 }
-                Err(TryRecvError::Empty | TryRecvError::Closed) => return Ok(at_us),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
             }
         }
+        Ok(())
     }
 
     /// Subscribes to a book, and returns the snapshot to which the following updates apply.
@@ -450,9 +459,10 @@ impl SimulatorSession {
         self.send(heartbeat).await
     }
 
+    /// Queues a frame. The session's loop writes it.
     async fn send(&mut self, text: String) -> SessionResult {
         self.heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
-        match tokio::time::timeout(SEND_TIMEOUT, self.socket.send(Message::text(text))).await {
+        match tokio::time::timeout(SEND_TIMEOUT, self.socket.feed(Message::text(text))).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(SessionCloseReason::Disconnected),
             Err(_) => {

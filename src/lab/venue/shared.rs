@@ -205,6 +205,9 @@ impl SimulatorState {
         match &fault {
             VenueFault::Maintenance { venue, ms } => self.market(*venue).begin_maintenance(*ms),
             VenueFault::Quiet { venue, ms } => self.market(*venue).pause_trades(*ms),
+            VenueFault::Surge { factor, ms } => {
+                self.markets.iter().for_each(|it| it.begin_surge(*factor, *ms))
+            }
             VenueFault::RateLimit { venue, ms, ban } => {
                 self.limits.throttle(*venue, Duration::from_millis(*ms), *ban);
             }

@@ -40,6 +40,15 @@ impl SimulatedMarket {
         state.pairs.iter_mut().for_each(|listed| pause(listed, now_us, ms));
     }
 
+    pub fn begin_surge(&self, factor: u8, ms: u64) {
+        let mut state = self.lock();
+        let now_us = self.advance_locked(&mut state);
+        for listed in &mut state.pairs {
+            listed.schedule.surge(now_us + 1, end_us(0, ms), factor.into());
+            listed.next_trade_us = listed.schedule.at_us(listed.last_published_trade + 1);
+        }
+    }
+
     pub fn begin_maintenance(&self, ms: u64) {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
