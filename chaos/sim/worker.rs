@@ -218,6 +218,7 @@ fn environment(
         };
     };
     Environment {
+        cores: 1,
         id: certificate_name(address),
         instance,
         tls: TlsIdentity::without_tls(&address.to_string()),

@@ -7,6 +7,7 @@ use super::feed::{FeedEvent, FeedReport};
 use super::history::VenueHistory;
 use super::intake::Intake;
 use super::model::Symbol;
+use super::overload::Overload;
 use super::pace::MessageBudget;
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
 use super::rest::RestClient;
@@ -17,6 +18,7 @@ use super::socket::{Connector, VenueAddress};
 use super::venue::{Channel, VenueAdapter};
 use cryptorun_platform::dial::{Dial, UrlError};
 use cryptorun_platform::random::Random;
+use cryptorun_platform::spawn::Spawn;
 use cryptorun_platform::web::Web;
 use cryptorun_platform::{Platform, boxed};
 use futures_util::future::{BoxFuture, select_all};
@@ -45,6 +47,7 @@ struct Opener {
     connector: Connector,
     message_budget: MessageBudget,
     random: Arc<dyn Random>,
+    spawn: Arc<dyn Spawn>,
     /// The address and adapter of each kind of connection that a pair needs. The kind that carries trades comes first.
     kinds: Vec<(Option<VenueAddress>, Box<dyn VenueAdapter>)>,
     depth: Option<usize>,
@@ -91,12 +94,27 @@ impl Connections {
         }
         let (random, depth) = (platform.random, settings.depth.map(usize::from));
         let message_budget = MessageBudget::new(capabilities.message_every, share);
-        let opener = Opener { connector, message_budget, random, kinds, depth, events };
+        let opener = Opener {
+            connector,
+            message_budget,
+            random,
+            spawn: platform.spawn,
+            kinds,
+            depth,
+            events,
+        };
         let pairs = watch::Sender::new(Arc::new(settings.followed_pairs(resume)));
         let (merged_report, report) = watch::channel(Arc::default());
         let (updates, region_updates) = mpsc::channel(UPDATES_MAX);
         let connections = Self { opener, pairs: pairs.subscribe(), merged_report, region_updates };
         Ok((connections, Feed { report, updates, pairs }))
+    }
+
+    /// Makes these connections give up their books whenever one that shares `overload` falls behind.
+    #[must_use]
+    pub fn sharing(mut self, overload: Overload) -> Self {
+        self.opener.connector.overload = overload;
+        self
     }
 
     pub fn rest(&self) -> Arc<RestClient> {
@@ -189,7 +207,10 @@ impl Opener {
             VenueSession::new(connector, random, address.clone(), intake, self.events.clone());
         feed.follow(pairs);
         let token = stop.clone();
-        sessions.push(session.run(token.clone()).map(move |()| token.is_cancelled()).boxed());
+        // As tasks of their own, connections take turns and can use several cores.
+        let task = self.spawn.spawn("connection", session.run(token.clone()).boxed());
+        let guard = token.drop_guard();
+        sessions.push(task.join().map(move |_| guard.disarm().is_cancelled()).boxed());
         let carries_trades = adapter.capabilities().channels.contains(&Channel::Trade);
         Connection { kind, carries_trades, feed, stop }
     }

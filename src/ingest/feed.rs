@@ -164,7 +164,7 @@ pub enum SetAsideCause {
     Suspended,
     /// The venue refused or ignored the subscription.
     Refused,
-    /// The book fails verification or is not sent. Trades are unaffected.
+    /// The book fails verification, is not sent, or gives way in an overload. Trades are unaffected.
     Book,
 }
 

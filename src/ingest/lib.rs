@@ -28,6 +28,7 @@ mod lag;
 pub mod liquidity;
 pub mod model;
 mod next_connection;
+pub mod overload;
 pub mod pace;
 pub mod progress;
 pub mod recording;

@@ -240,6 +240,9 @@ impl VenueSession {
                 input = socket.next() => {
                     let input = input?;
                     let is_tick = matches!(input, SocketEvent::Tick);
+                    if is_tick && socket.overload.on_tick() {
+                        self.intake.shed_books(self.connector.now());
+                    }
                     input.dispatch(&mut self.intake, self.connector.now(), &mut actions);
                     if is_tick {
                         self.publish_report();

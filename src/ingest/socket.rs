@@ -1,5 +1,6 @@
 //! A WebSocket connection to a venue, together with its in-flight REST requests.
 
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, SinkExt, StreamExt};
 use hyper::header::{self, HeaderValue};
+use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -17,6 +19,7 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
+use super::overload::{Overload, OverloadWatch};
 use super::pace::Budget;
 use super::rest::{RestClient, RestError, RestResponse, requested_pause};
 use super::settings::VenueSettings;
@@ -66,6 +69,7 @@ pub struct Connector {
     pub dial: Arc<dyn Dial>,
     pub rest: Arc<RestClient>,
     pub connect_budget: Arc<Mutex<Budget>>,
+    pub overload: Overload,
 }
 
 impl Connector {
@@ -85,6 +89,7 @@ impl Connector {
             dial,
             rest: Arc::new(rest),
             connect_budget: Arc::new(connect_budget.into()),
+            overload: Overload::default(),
         })
     }
 
@@ -122,6 +127,7 @@ impl VenueAddress {
 pub struct Socket {
     stream: WebSocketStream<Box<dyn ByteStream>>,
     ticks: Interval,
+    pub(crate) overload: OverloadWatch,
     rest: Arc<RestClient>,
     pending_fetches: FuturesUnordered<BoxFuture<'static, (Fetch, Option<RestResponse>)>>,
 }
@@ -174,17 +180,26 @@ impl Socket {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let pending_fetches = FuturesUnordered::new();
-        Ok(Self { stream, ticks, rest: Arc::clone(&connector.rest), pending_fetches })
+        let overload = OverloadWatch::new(connector.overload.clone());
+        Ok(Self { stream, ticks, overload, rest: Arc::clone(&connector.rest), pending_fetches })
     }
 
     /// Returns the next tick, REST response or message. This is cancel safe. A ping is answered during the next read.
     pub async fn next(&mut self) -> Result<SocketEvent, CloseReason> {
+        let message = poll_fn(|context| {
+            let next = self.stream.poll_next_unpin(context);
+            // A read is also pending if the task has only used up its turn.
+            if next.is_pending() && has_budget_remaining() {
+                self.overload.on_drained();
+            }
+            next
+        });
         // Ticks and REST responses are rare, so they cannot starve the socket, which is polled last.
         tokio::select! {
             biased;
             _ = self.ticks.tick() => Ok(SocketEvent::Tick),
             Some((fetch, body)) = self.pending_fetches.next() => Ok(SocketEvent::Fetched(fetch, body)),
-            message = self.stream.next() => match message {
+            message = message => match message {
                 Some(Ok(Message::Close(_))) | None => Err(CloseReason::Closed),
                 Some(Ok(message)) => Ok(SocketEvent::Message(message)),
                 Some(Err(error)) => Err(Box::new(error).into()),

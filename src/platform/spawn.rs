@@ -1,6 +1,7 @@
 //! Injectable task spawning: Tokio in production, and a deterministic scope in the simulator.
 
 use futures_util::future::BoxFuture;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
 pub trait Spawn: Send + Sync + 'static {
@@ -48,6 +49,43 @@ impl Spawn for TokioSpawn {
     fn spawn(&self, _name: &'static str, task: BoxFuture<'static, ()>) -> Task {
         tokio::spawn(task).into()
     }
+}
+
+/// Spawns tasks on threads of their own, so that they cannot delay the caller's runtime.
+#[derive(Debug)]
+pub struct ThreadPool {
+    handle: Handle,
+    /// `None` only while the pool is dropped.
+    runtime: Option<Runtime>,
+}
+
+impl ThreadPool {
+    pub fn new(name: &str, threads: usize) -> std::io::Result<Self> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(threads)
+            .thread_name(name)
+            .enable_all()
+            .build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+}
+
+impl Spawn for ThreadPool {
+    fn spawn(&self, _name: &'static str, task: BoxFuture<'static, ()>) -> Task {
+        self.handle.spawn(task).into()
+    }
+}
+
+impl Drop for ThreadPool {
+    /// Does not wait for the threads, because a task may drop the pool.
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Returns the number of cores that this process may use.
+pub fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
 #[cfg(test)]

@@ -268,6 +268,7 @@ impl TestWorkers {
             Arc::new(FakeConnections { workers: self.clone(), region, peers: Mutex::default() });
         let located = Arc::clone(&edge);
         let environment = Environment {
+            cores: 1,
             id: "w".to_owned(),
             instance: 0,
             tls: crate::scope::roster::identity::TlsIdentity::without_tls(region),

@@ -57,6 +57,20 @@ impl Requests {
 }
 
 impl Intake {
+    /// Sets all order books aside. They are subscribed again after a wait that grows with each overload.
+    pub fn shed_books(&mut self, now: Now) {
+        let books: usize =
+            self.streams.values_mut().map(|it| usize::from(it.shed_book(now.boot))).sum();
+        if books > 0 {
+            let venue = self.capabilities.venue.as_str();
+            tracing::warn!(
+                venue,
+                books,
+                "frames arrive faster than they are read; order books set aside"
+            );
+        }
+    }
+
     pub(super) fn send_requests(&mut self, now: Now, out: &mut Actions) {
         if now.boot < self.requests.next_batch_at() {
             return;

@@ -119,6 +119,19 @@ impl Stream {
         }
     }
 
+    /// Sets the book aside because of an overload. Returns `false` if there is none, or it is set aside already.
+    pub fn shed_book(&mut self, now: BootTime) -> bool {
+        let (subscribed, is_traded) = (self.may_be_subscribed(Channel::Book), self.is_traded());
+        let is_wanted =
+            |it: &&mut Subscription| is_traded && !matches!(it.state, State::SetAside { .. });
+        let Some(subscription) = self.book_subscription.as_mut().filter(is_wanted) else {
+            return false;
+        };
+        subscription.set_aside(now, crate::overload::OVERLOAD_REASON.to_owned(), subscribed);
+        self.book.discard(now);
+        true
+    }
+
     /// Returns the request that is due for a channel.
     pub fn due_request(&self, now: BootTime, channel: Channel) -> Option<SubscriptionRequest> {
         let subscription = self.subscription(channel).filter(|_| self.is_traded())?;

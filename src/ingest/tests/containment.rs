@@ -290,6 +290,25 @@ fn corrupt_book_is_set_aside_without_affecting_other_data() {
 }
 
 #[test]
+fn shed_books_return_and_cost_no_trade() {
+    let (mut venue, mut harness) = KrakenVenue::open();
+    run(&mut harness, 5, |harness| venue.respond(harness));
+    harness.intake.shed_books(harness.now);
+    let mut id = 0;
+    for cause in [Some(SetAsideCause::Book), None] {
+        run(&mut harness, 10, |harness| {
+            venue.respond(harness);
+            id += 1;
+            KrakenVenue::trade(harness, id);
+        });
+        assert_eq!(set_aside_cause(&harness, "ODD/USD"), cause);
+        assert_eq!(harness.symbol_report("ODD/USD").quote.is_some(), cause.is_none());
+        assert!(harness.report().live && harness.end_reason.is_none());
+    }
+    assert_eq!(trade_ids(&harness, "ODD/USD"), (1..=id).collect());
+}
+
+#[test]
 fn stalled_connection_is_replaced_without_setting_a_book_aside() {
     let (mut venue, mut harness) = KrakenVenue::open();
     run(&mut harness, 5, |harness| venue.respond(harness));

@@ -273,9 +273,10 @@ impl MockVenue {
 
     async fn wait_for_report(
         &mut self,
-        condition: impl FnMut(&Arc<FeedReport>) -> bool,
+        mut condition: impl FnMut(&Arc<FeedReport>) -> bool,
     ) -> Arc<FeedReport> {
-        let found = self.feed.report.wait_for(condition);
+        // The report lists no pair until the connection's task has started.
+        let found = self.feed.report.wait_for(|it| !it.symbols.is_empty() && condition(it));
         let report = tokio::time::timeout(Duration::from_secs(600), found).await;
         report.expect("the report reaches the expected state").expect("the session runs").clone()
     }

@@ -14,6 +14,7 @@ use crate::ingest::model::VenueId;
 use crate::ingest::progress;
 use crate::ingest::session::EVENTS_MAX;
 use crate::ingest::settings::VenueSettings;
+use crate::query::reads::ReadPool;
 use crate::query::worker_state::WorkerState;
 use crate::replication::access::{self, Access};
 use crate::replication::peers::{Regions, SetAddress};
@@ -75,6 +76,8 @@ pub struct Environment {
     pub id: String,
     /// An id that distinguishes this process from one started on a copy of its host or data folder.
     pub instance: u32,
+    /// The number of cores that the worker may use.
+    pub cores: usize,
     pub tls: TlsIdentity,
     pub stores: StoreOptions,
     pub peers: Arc<dyn Peers>,
@@ -110,6 +113,7 @@ impl Worker {
         let Environment {
             id,
             instance,
+            cores,
             tls,
             stores,
             peers,
@@ -232,7 +236,7 @@ impl Worker {
             hot,
             coverage,
             service_levels: Arc::default(),
-            read_pool: Arc::default(),
+            read_pool: Arc::new(ReadPool::new(cores)),
             handles,
             metrics,
             lag_thresholds: (lag.active_active_lag, lag.active_passive_lag),
@@ -316,9 +320,13 @@ impl<'a> Feeds<'a> {
         let mut jobs: Jobs =
             self.opened.into_iter().flat_map(|(of, it)| venue_jobs(of, it, worker)).collect();
         for fanout in settings.fanout.clone() {
+            let syncs = log.sync_promptly();
             let (log, hot, metrics) =
                 (log.consumer(fanout.broker.name())?, hot.clone(), metrics.clone());
-            jobs.push(job("fanout", |stop| fanout.run(log, hot, metrics, stop)));
+            jobs.push(job("fanout", |stop| async move {
+                fanout.run(log, hot, metrics, stop).await;
+                drop(syncs);
+            }));
         }
         Ok(jobs)
     }
@@ -366,6 +374,7 @@ impl Scopes {
         self.coverage_scopes.extend(coverage.map(|coverage| (id.clone(), coverage)));
         if let Some(validator) = validator.clone() {
             let schedule = ValidationSchedule {
+                platform: context.platform.clone(),
                 sink: sink.clone(),
                 validator,
                 results: Arc::clone(&context.results),
@@ -375,12 +384,12 @@ impl Scopes {
             };
             self.jobs.push(job("validation", |stop| schedule.run(stop)));
         }
-        let (peers, clock) = (context.peer_replicas(), Arc::clone(&context.platform.clock));
+        let (peers, platform) = (context.peer_replicas(), context.platform.clone());
         let scrubber = Scrubber {
             sink: sink.clone(),
             peers,
             validator: validator.clone(),
-            clock,
+            platform,
             scrub_every,
         };
         self.jobs.push(job("scrub", |stop| scrubber.run(stop)));

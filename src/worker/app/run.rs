@@ -240,6 +240,7 @@ fn environment(
         ))),
         venues: Arc::new(venues.map_err(|error| WorkerError::Venue(error.to_string()))?),
         instance: instance_id(&settings.data),
+        cores: cryptorun_platform::spawn::cores(),
         tls: TlsIdentity { secret: tls.key_secret(), key: tls.own_key() },
         id: id.id,
         metrics,

@@ -12,7 +12,7 @@ use crate::ingest::model::{IdRange, Source};
 use crate::tiers::cold;
 use crate::tiers::cold::closed::{self, first_unclosed_minute, to_table_candle};
 use crate::tiers::hot::HotTier;
-use crate::tiers::quality::{Timeline, minutes_of};
+use crate::tiers::quality::{Timeline, minutes_of, times_between};
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_archive::breaks::Interruption;
@@ -34,7 +34,7 @@ const MINUTE_US: u64 = 60_000_000;
 pub struct CandleReader {
     pub(super) warm: Option<CandleStoreHandle>,
     /// Whether the candles that this region wrote without a lease replace the stored ones.
-    with_fork: bool,
+    pub(super) with_fork: bool,
     pub(super) history: Option<TableSnapshot>,
     /// The selected sources that the warm tier has.
     pub live_sources: Vec<LiveSource>,
@@ -55,6 +55,7 @@ pub struct CandleReader {
     pub(super) expired_before_us: u64,
 }
 
+#[derive(Clone)]
 pub struct LiveSource {
     pub source: Source,
     first_us: u64,
@@ -150,9 +151,11 @@ impl CandleReader {
 
     /// Returns the selected sources of all tiers: the live ones, then the others.
     pub fn sources<'a>(&'a self, selection: &'a Selection) -> impl Iterator<Item = SourceView<'a>> {
-        let stored = self.table_sources.iter().map(|it| self.view_of(it));
-        let all = self.live_sources.iter().map(LiveSource::view).chain(stored);
-        all.filter(|it| selection.has_source(it.venue, it.symbol))
+        let stored =
+            candidates(&self.table_sources, selection, |it| (&it.venue, it.symbol.as_str()));
+        let stored = stored.iter().filter(|it| selection.has_source(&it.venue, &it.symbol));
+        let live = self.selected_live_sources(selection).map(LiveSource::view);
+        live.chain(stored.map(|it| self.view_of(it)))
     }
 
     /// Returns the source of a candle, unless the candle is all that remains of it.
@@ -440,7 +443,8 @@ impl CandleReader {
         &'a self,
         selection: &'a Selection,
     ) -> impl Iterator<Item = &'a LiveSource> + Clone {
-        self.live_sources.iter().filter(|it| is_source_selected(selection, &it.source))
+        let live = candidates(&self.live_sources, selection, LiveSource::key);
+        live.iter().filter(|it| is_source_selected(selection, &it.source))
     }
 }
 
@@ -460,6 +464,24 @@ impl SourceView<'_> {
 }
 
 impl LiveSource {
+    /// Returns the times at which the same stored rows may be served differently than with `earlier`.
+    pub(super) fn changes_since(&self, earlier: &Self) -> Vec<Range<u64>> {
+        let Self {
+            source: _,
+            first_us,
+            closed_to_us,
+            timeline,
+            ids_skipped_by_venue,
+            interruptions: _,
+        } = self;
+        let mut changes = timeline.changes_since(&earlier.timeline);
+        let moved = [(*first_us, earlier.first_us), (*closed_to_us, earlier.closed_to_us)];
+        changes.extend(moved.into_iter().filter_map(times_between));
+        changes
+            .extend((*ids_skipped_by_venue != earlier.ids_skipped_by_venue).then_some(0..u64::MAX));
+        changes
+    }
+
     fn view(&self) -> SourceView<'_> {
         let (venue, symbol) = (self.source.venue.as_str(), &self.source.symbol);
         SourceView {
@@ -495,6 +517,19 @@ impl LiveSource {
     fn key(&self) -> (&str, &str) {
         (self.source.venue.as_str(), self.source.symbol.as_str())
     }
+}
+
+/// Returns the part of `sorted` from the first selected source to the last, so that a read of one source does not visit all.
+fn candidates<'a, T>(
+    sorted: &'a [T],
+    selection: &Selection,
+    key: fn(&T) -> (&str, &str),
+) -> &'a [T] {
+    let Selection { venues, symbols, .. } = selection;
+    let ends = venues.first().zip(symbols.first()).zip(venues.last().zip(symbols.last()));
+    let Some((first, last)) = ends else { return sorted };
+    let rest = &sorted[sorted.partition_point(|it| key(it) < (first.0, first.1.as_str()))..];
+    &rest[..rest.partition_point(|it| key(it) <= (last.0, last.1.as_str()))]
 }
 
 pub fn is_source_selected(selection: &Selection, source: &Source) -> bool {

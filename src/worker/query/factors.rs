@@ -4,6 +4,7 @@ pub mod breaks;
 mod inputs;
 mod membership;
 pub mod past;
+mod windows;
 
 pub use membership::Memberships;
 
@@ -24,6 +25,7 @@ use inputs::{FactorRequest, PRICE_LOOKBACK_US};
 use membership::Standing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use windows::HourlyWindows;
 
 /// Factors older than this are marked incomplete. The limit is the sum of one minute, the time allowed for late trades,
 /// the longest batch interval and a margin.
@@ -47,10 +49,11 @@ pub struct Factors {
     pub proven_to: WallTime,
 }
 
-/// Computes the latest factors again and again. It keeps the rows of sources that are not recorded, which rarely change
-/// and may each need other files.
+/// Computes the latest factors again and again. It keeps the hourly candles of recorded sources. Of the others it keeps the
+/// rows, which rarely change and may each need other files.
 #[derive(Default)]
 pub struct LatestFactors {
+    windows: HourlyWindows,
     unrecorded: BTreeMap<String, (StoredHistory, Option<FactorRow>)>,
 }
 
@@ -106,6 +109,11 @@ pub fn compute_latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError>
 }
 
 impl LatestFactors {
+    /// Returns how many hours of recorded sources were read so far.
+    pub fn hours_read(&self) -> u64 {
+        self.windows.hours_read
+    }
+
     /// Returns the factors by venue and symbol.
     pub fn compute(
         &mut self,
@@ -131,8 +139,8 @@ impl LatestFactors {
             rows.extend(row.clone().map(|row| (source, row)));
             self.unrecorded.insert(name, (history, row));
         }
-        let computed =
-            compute_due(reader, members, due).inspect_err(|_| self.unrecorded.clear())?;
+        let computed = compute_due(reader, members, due, &mut self.windows)
+            .inspect_err(|_| *self = Self::default())?;
         for (source, row) in computed {
             if let Some((_, kept)) = self.unrecorded.get_mut(&source.name()) {
                 *kept = Some(row.clone());
@@ -195,8 +203,9 @@ fn compute_due<'a>(
     reader: &'a CandleReader,
     members: &Memberships<'_>,
     sources: Vec<SourceView<'a>>,
+    windows: &mut HourlyWindows,
 ) -> Result<Vec<(SourceView<'a>, FactorRow)>, QueryError> {
-    let (mut by_hour, mut rows) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
+    let (mut by_hour, mut rows) = (BTreeMap::<(bool, u64), Vec<_>>::new(), Vec::new());
     for (source, imported_us) in sources.iter().zip(ends_of_imported_trades(reader, &sources)?) {
         let stored_us = source.timeline.external().and_then(ExternalCover::extent).map(|it| it.end);
         let live_us = source.live.map(|it| it.timeline.last_time_with_known_data(it.closed_to_us));
@@ -205,12 +214,19 @@ fn compute_due<'a>(
             continue;
         };
         by_hour
-            .entry(Interval::Hour.floor(as_of_us))
+            .entry((source.timeline.proof.is_some(), Interval::Hour.floor(as_of_us)))
             .or_default()
             .push(FactorRequest { source: *source, as_of_us });
     }
-    for requests in by_hour.into_values() {
-        let computed = inputs::compute(reader, members, &requests)?;
+    windows
+        .update(reader, &Vec::from_iter(by_hour.range((true, 0)..).flat_map(|it| it.1).copied()))?;
+    for ((is_recorded, _), requests) in by_hour {
+        let computed = match is_recorded {
+            true => inputs::compute_from_hours(reader, members, &requests, &|it| {
+                windows.candles(it).into()
+            })?,
+            false => inputs::compute(reader, members, &requests)?,
+        };
         rows.extend(requests.iter().zip(computed).filter_map(|(it, row)| Some((it.source, row?))));
     }
     Ok(rows)

@@ -21,6 +21,7 @@ use cryptorun_archive::{RecordBatch, export, series};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -203,6 +204,14 @@ impl TableSnapshot {
     pub fn trades(&self, selection: Selection) -> Result<TradeBatches, QueryError> {
         let files = self.files(TRADES, &selection)?.into_iter();
         Ok(TradeBatches { history: self.clone(), selection, files, open_file: None })
+    }
+
+    /// Returns the files of all tables of candles that have rows in `times`.
+    pub(super) fn candle_files(&self, times: Range<u64>) -> Result<Vec<DataFile>, QueryError> {
+        let selection = Selection::everything().during(times);
+        let tables =
+            [CANDLES, INTERVALS, EXTERNAL].iter().map(|table| self.files(table, &selection));
+        Ok(tables.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
     fn files(&self, table: &str, selection: &Selection) -> Result<Vec<DataFile>, QueryError> {

@@ -24,8 +24,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The maximum number of blocking threads that read and encode rows at the same time, across all requests.
-const THREADS_MAX: usize = 2;
+/// The limits on the threads that read and encode rows at the same time, across all requests.
+const THREADS_MIN: usize = 2;
+const THREADS_MAX: usize = 8;
 /// Trades per read from the event log.
 const LIVE_PAGE_TRADES: usize = 10_000;
 
@@ -35,6 +36,8 @@ pub type Batches = BoxStream<'static, Result<RecordBatch, QueryError>>;
 /// The threads and the file cache that all reads share.
 pub struct ReadPool {
     threads: Arc<Semaphore>,
+    /// Scans from memory do not wait behind bulk reads.
+    scan_threads: Arc<Semaphore>,
     file_cache: Arc<FileCache>,
 }
 
@@ -42,13 +45,15 @@ pub struct ReadPool {
 impl ReadPool {
     /// Delays all reads until the permit is dropped.
     pub async fn occupy(&self) -> tokio::sync::SemaphorePermit<'_> {
-        self.threads.acquire_many(THREADS_MAX as u32).await.unwrap()
+        self.threads.acquire_many(THREADS_MIN as u32).await.unwrap()
     }
 }
 
-impl Default for ReadPool {
-    fn default() -> Self {
-        Self { threads: Arc::new(Semaphore::new(THREADS_MAX)), file_cache: Arc::default() }
+impl ReadPool {
+    /// Creates a pool that leaves half of the host's `cores` to ingestion.
+    pub fn new(cores: usize) -> Self {
+        let threads = || Arc::new(Semaphore::new((cores / 2).clamp(THREADS_MIN, THREADS_MAX)));
+        Self { threads: threads(), scan_threads: threads(), file_cache: Arc::default() }
     }
 }
 
@@ -93,7 +98,7 @@ impl WorkerState {
             .map(Some)
     }
 
-    pub(crate) async fn candle_reader(
+    pub async fn candle_reader(
         &self,
         scopes: &ReadableScopes,
         selection: &Selection,
@@ -191,12 +196,28 @@ impl WorkerState {
         pages.boxed()
     }
 
-    /// Runs blocking work on a blocking thread, limited to [`THREADS_MAX`] at a time.
+    /// Runs blocking work once the pool has a free thread.
     pub(crate) async fn run_on_read_pool<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
-        let turn = Arc::clone(&self.read_pool.threads).acquire_owned().await;
+        self.run_in_turn(&self.read_pool.threads, work).await
+    }
+
+    /// Runs work on the latest factors, which reads no file.
+    pub(crate) async fn run_scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, QueryError> {
+        self.run_in_turn(&self.read_pool.scan_threads, || Ok(work())).await
+    }
+
+    async fn run_in_turn<T: Send + 'static>(
+        &self,
+        threads: &Arc<Semaphore>,
+        work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<T, QueryError> {
+        let turn = Arc::clone(threads).acquire_owned().await;
         let work = move || {
             let _turn = turn;
             work()

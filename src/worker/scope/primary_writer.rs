@@ -333,6 +333,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
     /// For a planned shutdown, writes the remaining rows and releases the lease. The scope stays reserved for this
     /// worker for `RESERVE_AFTER_RELEASE`.
     async fn release(&mut self) -> Result<EpochEnd, TierError> {
+        self.tier.prepare_release();
         if self.drain_state.is_none() {
             self.drain(None, RESERVE_AFTER_RELEASE).await?;
         }

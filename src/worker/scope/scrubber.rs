@@ -7,13 +7,13 @@ use crate::replication::peers::FetchError;
 use crate::replication::protocol::{self, ROWS, RowsRequest};
 use crate::scope::validation::{PeerRegions, Validator};
 use crate::storage::fenced_log::fence::{Sink, SinkError};
-use crate::storage::fenced_log::store::StoreFault;
+use crate::storage::fenced_log::store::{ExaminedTo, StepResult, StoreFault};
 use crate::storage::findings::StoredPart;
-use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, scrub_sleep_duration};
+use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, ScrubPass};
 use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::Platform;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::boxed;
-use cryptorun_platform::clock::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -28,7 +28,7 @@ pub struct Scrubber {
     pub sink: Sink,
     pub peers: PeerRegions,
     pub validator: Option<Arc<dyn Validator>>,
-    pub clock: Arc<dyn Clock>,
+    pub platform: Platform,
     pub scrub_every: Duration,
 }
 
@@ -54,34 +54,65 @@ impl Scrubber {
             let parts = [StoredPart::Store, StoredPart::BatchLog, StoredPart::Fork];
             parts.into_iter().any(|part| findings.damage(part).is_some())
         };
+        // A store may reject records because of damage that no read has detected.
+        let is_rejecting = || self.sink.store_failure().is_some();
+        let mut pass =
+            ScrubPass::resume(&self.platform, &format!("{}-store", self.sink.scope())).await;
+        let (mut due, mut was_rejecting) = (pass.due(), false);
         loop {
-            let begun = self.clock.boot();
-            let results =
-                [self.sink.scrub_log().await.map_err(Into::into), self.scrub_store().await];
-            for error in results.into_iter().filter_map(Result::err).map(|it| it.to_string()) {
-                tracing::warn!(scope = %self.sink.scope(), error, "the scrub failed");
-            }
-            let rest = scrub_sleep_duration(self.clock.boot() - begun);
-            let due = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY).max(rest);
-            // A store may reject records because of damage that no read has detected.
-            let is_rejecting = || self.sink.store_failure().is_some();
-            if is_damaged() {
-                sleep(exponential_delay(RETRY_INTERVAL, retries, RETRY_INTERVAL_MAX)).await;
-                retries = retries.saturating_add(1);
-                continue;
-            }
-            retries = 0;
-            let was_rejecting = is_rejecting();
-            while Instant::now() < due && !is_damaged() && (was_rejecting || !is_rejecting()) {
+            if is_damaged() || is_rejecting() && !was_rejecting {
+                self.log_failure(self.sink.scrub_log().await.map_err(Into::into));
+                self.log_failure(self.scrub_store().await);
+            } else if Instant::now() >= due {
+                self.scrub_step(&mut pass).await;
+                due = match pass.position() {
+                    Some(_) => pass.due(),
+                    None => {
+                        pass.due().max(Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY))
+                    }
+                };
+            } else {
                 tokio::select! {
                     () = sleep_until(due) => {}
                     () = findings.changed() => {}
                     _ = view.changed() => {}
                 }
+                continue;
             }
+            was_rejecting = is_rejecting();
+            retries = if is_damaged() {
+                sleep(exponential_delay(RETRY_INTERVAL, retries, RETRY_INTERVAL_MAX)).await;
+                retries.saturating_add(1)
+            } else {
+                0
+            };
         }
     }
 
+    /// Checks the next range of the store. A pass begins with the log, whose size is bounded.
+    async fn scrub_step(&self, pass: &mut ScrubPass<ExaminedTo>) {
+        let (begun, from) = (self.platform.clock.boot(), pass.position().cloned());
+        if from.is_none() {
+            self.log_failure(self.sink.scrub_log().await.map_err(Into::into));
+        }
+        let result = self.sink.examine_range(from.unwrap_or_default()).await;
+        let (work, mut next) = (self.platform.clock.boot() - begun, None);
+        match result {
+            Ok(StepResult::Reached(position)) => next = Some(position),
+            Ok(StepResult::Intact) => {}
+            Ok(StepResult::Damaged(_)) => self.log_failure(self.scrub_store().await),
+            Err(error) => self.log_failure(Err(error.into())),
+        }
+        pass.advance(next, work).await;
+    }
+
+    fn log_failure(&self, result: Result<(), FetchError>) {
+        if let Err(error) = result {
+            tracing::warn!(scope = %self.sink.scope(), error = error.to_string(), "the scrub failed");
+        }
+    }
+
+    /// Checks the whole store at once, and repairs it.
     async fn scrub_store(&self) -> Result<(), FetchError> {
         let findings = self.sink.findings();
         let was_reported = findings.damage(StoredPart::Store).is_some();

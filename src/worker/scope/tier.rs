@@ -79,6 +79,9 @@ pub trait TierWriter: Send + 'static {
 
     fn end(&mut self) {}
 
+    /// Makes the next [`TierWriter::drain`] hold nothing back, because the worker is about to stop.
+    fn prepare_release(&mut self) {}
+
     /// Returns the rows that changed since the last call, to be written under `token`. `before` is the previous
     /// watermark.
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError>;

@@ -11,6 +11,7 @@ use crate::replication::server::{CallHandler, DataService};
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::findings::Findings;
+use crate::storage::scrub_pace::ScrubPass;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
@@ -21,6 +22,7 @@ use cryptorun_core::types::feature::{PAST_FAILURES_SINCE, STORAGE_CHECKS_SINCE};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_platform::Platform;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::{Peer, ServiceError};
 use cryptorun_platform::{boxed, lock};
@@ -52,8 +54,8 @@ pub trait Validator: Send + Sync + 'static {
     /// if the data could not yet be compared with a region that is reachable.
     async fn validate(&self) -> bool;
 
-    /// Checks all stored data once, throttled with `scrub_pace::rest_after`.
-    async fn scrub(&self);
+    /// Checks the stored data that `pass` has not reached yet, at its pace.
+    async fn scrub(&self, pass: &mut ScrubPass);
 
     /// Restores damaged rows of the store from the tier's other files; returns whether there were any.
     async fn restore_rows(&self) -> bool {
@@ -226,6 +228,7 @@ fn error_label(check: Check) -> Option<&'static str> {
 
 /// Runs a validator's checks and scrubs until it is stopped.
 pub struct ValidationSchedule {
+    pub platform: Platform,
     pub sink: Sink,
     pub validator: Arc<dyn Validator>,
     pub results: Arc<CheckResults>,
@@ -240,9 +243,12 @@ impl ValidationSchedule {
     pub async fn run(self, stop: CancellationToken) {
         self.results.state().validation_progress = Some(ValidationProgress::default());
         let scrub = async {
+            let mut pass =
+                ScrubPass::resume(&self.platform, &format!("{}-data", self.sink.scope())).await;
             loop {
                 let next = Instant::now() + self.scrub_every;
-                self.validator.scrub().await;
+                self.validator.scrub(&mut pass).await;
+                pass.finish().await;
                 sleep_until(next).await;
             }
         };

@@ -20,6 +20,7 @@
 mod codec;
 mod consumer;
 mod damage;
+mod grouping;
 mod retention;
 mod segments;
 mod status;
@@ -45,11 +46,11 @@ use cryptorun_platform::segments::{
     LogOffset, Owner, Replay, SegmentOpenError, SegmentReadError, SegmentRecord, SegmentStartHook,
     SegmentedLog, Settings, WriterMode, repair_closed_log,
 };
-use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
+use tokio::sync::Notify;
 
 pub use self::codec::EventCodecError;
 pub use self::consumer::Consumer;
+pub use self::grouping::{FeedObserver, PromptSyncs, append_feed};
 use self::segments::SegmentStarts;
 use self::status::Status;
 pub use self::status::{EventLogStatus, FillLevel};
@@ -82,12 +83,6 @@ const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// The maximum number of events per sync.
 const BATCH_EVENTS_MAX: usize = 1_024;
-
-/// The minimum interval between appends when few events arrive. One sync per event, with the wakeups that it causes,
-/// would use ten times as much CPU as the rest of the worker. An event after an idle period is not delayed. The
-/// interval is shorter than the time between two reads of a venue's socket, so the events of one read are stored
-/// immediately.
-const MIN_APPEND_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
 pub struct EventLogSettings {
@@ -157,6 +152,10 @@ struct Inner {
     findings: Findings,
     /// Set if damage to the log may have destroyed trades that `coverage.json` still lists as received.
     has_lost_events: AtomicBool,
+    /// Each [`PromptSyncs`] holds a reference.
+    live_readers: Arc<()>,
+    /// Whether events were synced since the last call of [`EventLog::probe_disk`].
+    has_synced_events: AtomicBool,
 }
 
 /// An event, with the position to acknowledge once it and all earlier events are processed.
@@ -213,6 +212,8 @@ impl EventLog {
             deleting_below: Mutex::default(),
             findings,
             has_lost_events: AtomicBool::new(has_lost_events),
+            live_readers: Arc::default(),
+            has_synced_events: AtomicBool::new(false),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -312,6 +313,7 @@ impl EventLog {
                 match self.append_reporting_full_disk(batch).await {
                     Ok(bytes) => {
                         self.inner.record_sync_success(begun);
+                        self.inner.has_synced_events.store(bytes > 0, Ordering::Relaxed);
                         stored += bytes;
                         break;
                     }
@@ -336,9 +338,9 @@ impl EventLog {
         Ok(stored)
     }
 
-    /// Checks that the disk accepts writes by syncing a small record. Called for each session renewal. On a full disk
-    /// this fails without writing, because the rest of the segment is reserved for consumers' acknowledgements, which
-    /// free space.
+    /// Checks that the disk accepts writes by syncing a small record, unless events were synced since the last call.
+    /// Called for each session renewal. On a full disk this fails without writing, because the rest of the segment is
+    /// reserved for consumers' acknowledgements, which free space.
     #[boxed]
     pub async fn probe_disk(&self) -> Result<(), EventLogError> {
         let log = self.inner.log();
@@ -346,6 +348,11 @@ impl EventLog {
             let error = shortage.to_io();
             self.inner.set_disk_state(DiskState::Full, Some(&error));
             return Err(EventLogError::Failed(error));
+        }
+        if self.inner.has_synced_events.swap(false, Ordering::Relaxed)
+            && self.status().disk == DiskState::Ok
+        {
+            return Ok(());
         }
         let begun = self.inner.record_sync_start();
         let body = begun.0.to_le_bytes();
@@ -478,26 +485,6 @@ pub fn trades_of(events: &[LoggedEvent]) -> impl Iterator<Item = &Trade> {
         FeedEvent::Trade(trade, _) => Some(trade),
         _ => None,
     })
-}
-
-/// Appends a feed's events to the log until the feed ends. Calls `stored` with each batch and its size once it is
-/// durable.
-pub async fn append_feed(
-    event_log: &EventLog,
-    events: &mut mpsc::Receiver<FeedEvent>,
-    stored: impl Fn(&[FeedEvent], u64),
-) -> Result<(), EventLogError> {
-    let mut batch = Vec::with_capacity(BATCH_EVENTS_MAX);
-    while events.recv_many(&mut batch, BATCH_EVENTS_MAX).await > 0 {
-        let next = Instant::now() + MIN_APPEND_INTERVAL;
-        let bytes = event_log.append(&batch).await?;
-        stored(&batch, bytes);
-        if batch.len() < BATCH_EVENTS_MAX {
-            tokio::time::sleep_until(next).await;
-        }
-        batch.clear();
-    }
-    Ok(())
 }
 
 impl Inner {

@@ -5,7 +5,8 @@
 //! trades to be pushed immediately.
 //!
 //! Invariants:
-//! 1. A trade is announced or pushed only after it is on the local disk.
+//! 1. The ledger, from which other regions learn what this one stores, lists a trade only after it is on the local disk.
+//!    An announcement may come earlier: it only saves a push, and is void when its link ends.
 //! 2. A trade is stored once, whatever its origin: trades are deduplicated by id.
 //! 3. Other regions learn nothing about a source whose data may not leave its region.
 //! 4. Replication never waits for the control plane.
@@ -231,9 +232,16 @@ impl HotTier {
         Self::new(config, None, RecentTrades::default(), Ledger::default())
     }
 
-    /// Updates the ledger, the recent trades and the lag after `events` were written to disk.
+    /// Takes events as the event log's writer passes them on.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn on_stored(&self, events: &[FeedEvent]) {
-        let now = self.now();
+        self.on_received(events);
+        self.on_durable(events, 0);
+    }
+
+    /// Updates the ledger after `events` were synced in this many bytes.
+    pub fn on_durable(&self, events: &[FeedEvent], bytes: u64) {
+        lock(&self.traffic).stored_bytes += bytes;
         // An event that reports a restart of the venue's trade numbering precedes the first trade of the new numbering.
         // The ledger relies on that order, so process the events in runs that end at each such report from the venue.
         for run in events.split_inclusive(|event| matches!(event, FeedEvent::Evidence { .. })) {
@@ -242,6 +250,14 @@ impl HotTier {
                 self.record_venue_fact(source, *fact);
             }
         }
+    }
+
+    /// Updates the recent trades and the lag.
+    pub fn on_received(&self, events: &[FeedEvent]) {
+        if events.is_empty() {
+            return;
+        }
+        let now = self.now();
         let watermarks = events.iter().filter_map(|event| match event {
             FeedEvent::Watermark { at_us, .. } => Some(WallTime(at_us / 1000)),
             _ => None,
@@ -254,11 +270,6 @@ impl HotTier {
             recent.end_offset()
         };
         self.end_offset.send_replace(end);
-    }
-
-    /// Counts bytes written to the event log.
-    pub fn count_stored_bytes(&self, bytes: u64) {
-        lock(&self.traffic).stored_bytes += bytes;
     }
 
     fn count_sent_bytes(&self, to: &RegionName, bytes: usize) {

@@ -12,7 +12,7 @@ mod tests;
 mod timeline;
 
 pub use external::{ExternalCover, minutes_of, times_of, whole_intervals};
-pub use timeline::{Bridge, Hole, ImportDoubts, Timeline, overdue_after};
+pub use timeline::{Bridge, Hole, ImportDoubts, Timeline, overdue_after, times_between};
 
 use crate::ingest::feed::Latest;
 use crate::ingest::ids::IdSet;

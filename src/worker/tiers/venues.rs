@@ -5,12 +5,14 @@ mod memory;
 use crate::ingest::connections::Connections;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;
+use crate::ingest::overload::Overload;
 use crate::ingest::sequence::ResumePoints;
 use crate::ingest::session::{Feed, READ_EVERY};
 use crate::ingest::settings::VenueSettings;
 use crate::scope::job::Job;
 use cryptorun_platform::Platform;
 use cryptorun_platform::dial::{Dial, TcpDial, UrlError};
+use cryptorun_platform::spawn::{ThreadPool, cores};
 use cryptorun_platform::web::{Web, WebClient};
 use futures_util::FutureExt;
 use memory::VenueMemory;
@@ -39,8 +41,13 @@ pub struct OpenedVenue {
     pub run: Job,
 }
 
-/// Connects to the real venues by WebSocket and REST.
+/// The most threads that decode frames. One decodes several hundred thousand a second.
+const FEED_THREADS_MAX: usize = 4;
+
+/// Connects to the real venues by WebSocket and REST. The connections have their own threads, so that no flood of
+/// frames can delay a renewal or a reader.
 pub struct NetworkVenues {
+    overload: Overload,
     platform: Platform,
     dial: Arc<dyn Dial>,
     web: Arc<dyn Web>,
@@ -51,7 +58,13 @@ impl NetworkVenues {
     pub fn new(platform: Platform) -> io::Result<Self> {
         let dial = Arc::new(TcpDial::new()?.poll_interval(READ_EVERY));
         let web = Arc::new(WebClient::new()?);
-        Ok(Self { platform, dial, web })
+        let spawn = Arc::new(ThreadPool::new("feeds", (cores() / 2).clamp(1, FEED_THREADS_MAX))?);
+        Ok(Self {
+            overload: Overload::default(),
+            platform: Platform { spawn, ..platform },
+            dial,
+            web,
+        })
     }
 }
 
@@ -71,9 +84,14 @@ impl Venues for NetworkVenues {
             connections.rest(),
             feed.report.clone(),
         );
+        let (connections, spawn) =
+            (connections.sharing(self.overload.clone()), self.platform.spawn.clone());
         let run = |stop: CancellationToken| {
-            async move { _ = tokio::join!(connections.run(stop.clone()), memory.keep(stop)) }
-                .boxed()
+            async move {
+                let feed = spawn.spawn("feed", connections.run(stop.clone()));
+                tokio::join!(feed.join(), memory.keep(stop));
+            }
+            .boxed()
         };
         Ok(OpenedVenue { feed, history, run: Box::new(run) })
     }

@@ -103,9 +103,18 @@ pub(in crate::api) async fn factors(
 
 impl WorkerApi {
     async fn serve_latest_factors(&self, read: FactorsRead) -> ApiResult<Response> {
-        let FactorsRead { scopes, selection, filter, options } = read;
-        let snapshot = self.latest_factors(scopes.clone()).await;
+        let snapshot = self.latest_factors(read.scopes.clone()).await;
         let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
+        let api = self.clone();
+        self.run_scan(move || api.respond_with_latest(read, &snapshot)).await?
+    }
+
+    fn respond_with_latest(
+        &self,
+        read: FactorsRead,
+        snapshot: &latest::FactorSnapshot,
+    ) -> ApiResult<Response> {
+        let FactorsRead { scopes, selection, filter, options } = read;
         if selection != Selection::everything() {
             ensure_stored(
                 &scopes,
@@ -176,11 +185,8 @@ impl WorkerApi {
                 .map(|chunk| chunk.into_iter().flat_map(rows_at).collect::<Vec<_>>()))
         };
         if every.is_none() {
-            return respond_with_rows(
-                options,
-                origin,
-                &self.run_on_read_pool(next).await?.unwrap_or_default(),
-            );
+            let rows = self.run_on_read_pool(next).await?.unwrap_or_default();
+            return self.run_scan(move || respond_with_rows(options, origin, &rows)).await?;
         }
         // The rows are computed after the header is sent, so each has its own quality.
         let origin = match origin.quality {

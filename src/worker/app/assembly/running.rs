@@ -61,7 +61,10 @@ impl Worker {
         fail("the data folder", Box::pin(watch_folders(platform.clone(), folders)));
         let stop = || session_stop.clone();
         if let Some((events, comparisons)) = self.inputs.take() {
-            fail("the queue", Box::pin(store_events(self.shared.clone(), events)));
+            fail(
+                "the queue",
+                Box::pin(store_events(self.shared.clone(), events, work_stop.clone())),
+            );
             let report = Arc::clone(&client).report_comparison(comparisons);
             let report = stop().run_until_cancelled_owned(report);
             spawn.spawn("compared", Box::pin(async { _ = report.await }));
@@ -145,16 +148,23 @@ async fn watch_folders(platform: Platform, folders: Vec<PathBuf>) -> Option<Stri
 async fn store_events(
     worker: WorkerState,
     mut events: mpsc::Receiver<FeedEvent>,
+    stopping: CancellationToken,
 ) -> Option<String> {
-    let stored = |events: &[_], bytes| {
-        if worker.session.has_cluster_version(event_log::PROVENANCE_SINCE) {
-            worker.log.enable_provenance();
-        }
-        worker.hot.on_stored(events);
-        worker.hot.count_stored_bytes(bytes);
-    };
-    let ended = event_log::append_feed(&worker.log, &mut events, stored).await;
+    let ended = event_log::append_feed(&worker.log, &mut events, &worker, &stopping).await;
     ended.err().map(|error| error_chain(&error))
+}
+
+impl event_log::FeedObserver for WorkerState {
+    fn on_received(&self, events: &[FeedEvent]) {
+        if self.session.has_cluster_version(event_log::PROVENANCE_SINCE) {
+            self.log.enable_provenance();
+        }
+        self.hot.on_received(events);
+    }
+
+    fn on_durable(&self, events: &[FeedEvent], bytes: u64) {
+        self.hot.on_durable(events, bytes);
+    }
 }
 
 /// Updates peer addresses from each directive. Runs as its own task, so that a busy scope cannot delay it.

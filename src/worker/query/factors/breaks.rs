@@ -14,23 +14,42 @@ use cryptorun_archive::series::IntervalCandle;
 use cryptorun_core::types::quality::is_large_step;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 const HOUR_US: u64 = 3_600_000_000;
 /// Roughly the most hourly candles that a listing holds in memory.
 const LISTED_HOURS_MAX: u64 = 200_000;
+/// The most sources whose minutes are read together.
+const SOURCES_PER_READ_MAX: usize = 256;
 
 pub struct BreakFinder<'a> {
     reader: &'a CandleReader,
     members: &'a Memberships<'a>,
     /// The minutes around each suspicious hour, by source and by the hour's start.
     minutes: BTreeMap<(String, u64), Vec<IntervalCandle>>,
+    /// The sources that will need the minutes from one time to another, by name.
+    expected: BTreeMap<(u64, u64), BTreeMap<String, SourceView<'a>>>,
 }
 
 impl<'a> BreakFinder<'a> {
     pub fn new(reader: &'a CandleReader, members: &'a Memberships<'a>) -> Self {
-        Self { reader, members, minutes: BTreeMap::new() }
+        Self { reader, members, minutes: BTreeMap::new(), expected: BTreeMap::new() }
+    }
+
+    /// Announces a call of [`Self::last_breaks`]. In a crash, many pairs have the same suspicious hour, whose files are then
+    /// read once for all of them.
+    pub fn announce(
+        &mut self,
+        source: SourceView<'a>,
+        hours: &[IntervalCandle],
+        latest: Option<&IntervalCandle>,
+    ) {
+        let closed = suspicious(hours).map(|(_, previous, it)| (previous, it));
+        let open = latest.filter(|it| may_step_to(hours, it)).map(|it| (hours.last(), it));
+        for (previous, it) in closed.chain(open) {
+            let times = times_around(previous, Interval::Hour.floor(it.candle.open_us));
+            self.expected.entry(times).or_default().insert(source.name(), source);
+        }
     }
 
     /// Returns the last breaks before `as_of_us`. `closed` are the source's candles of an hour or more up to that time,
@@ -45,7 +64,7 @@ impl<'a> BreakFinder<'a> {
         let mut found = self.find(source, closed)?;
         if let Some(latest) =
             latest.filter(|it| it.candle.open_us >= Interval::Hour.floor(as_of_us))
-            && closed.last().is_none_or(|it| may_have_step(it.candle.close, latest.candle.close))
+            && may_step_to(closed, latest)
         {
             let hour_us = Interval::Hour.floor(latest.candle.open_us);
             let in_hour = self.find_in_minutes(source, closed.last(), hour_us)?;
@@ -119,13 +138,7 @@ impl<'a> BreakFinder<'a> {
         candles: &[IntervalCandle],
     ) -> Result<Vec<FoundBreak>, QueryError> {
         let mut found = Vec::new();
-        for (index, it) in candles.iter().enumerate() {
-            let previous = index.checked_sub(1).map(|before| &candles[before]);
-            let has_step =
-                previous.is_some_and(|before| is_large_step(before.candle.close, it.candle.open));
-            if !has_step && !is_large_step(it.candle.low, it.candle.high) {
-                continue;
-            }
+        for (index, previous, it) in suspicious(candles) {
             let times = it.candle.open_us..it.candle.open_us + it.interval.micros();
             let in_minutes = match it.interval {
                 Interval::Hour => self.find_in_minutes(source, previous, times.start)?,
@@ -152,10 +165,20 @@ impl<'a> BreakFinder<'a> {
         hour_us: u64,
     ) -> Result<Vec<FoundBreak>, QueryError> {
         let key = (source.name(), hour_us);
-        if let Entry::Vacant(entry) = self.minutes.entry(key.clone()) {
-            let from_us = previous.map_or(hour_us, |it| it.candle.open_us).saturating_sub(HOUR_US);
-            let selection = selection_of([source], from_us..hour_us + HOUR_US);
-            entry.insert(self.reader.read(Interval::Minute, &selection)?);
+        if !self.minutes.contains_key(&key) {
+            let (from_us, to_us) = times_around(previous, hour_us);
+            let expected = self.expected.entry((from_us, to_us)).or_default();
+            expected.remove(&key.0);
+            let others = std::iter::from_fn(|| expected.pop_first()).map(|it| it.1);
+            let mut batch = vec![source];
+            others.take(SOURCES_PER_READ_MAX - 1).for_each(|it| batch.push(it));
+            let rows = self
+                .reader
+                .read(Interval::Minute, &selection_of(batch.iter().copied(), from_us..to_us))?;
+            for source in batch {
+                let own = || source.rows_in(&rows, |it| &it.candle).to_vec();
+                self.minutes.entry((source.name(), hour_us)).or_insert_with(own);
+            }
         }
         let minutes = &self.minutes[&key];
         let own = minutes.partition_point(|it| it.candle.open_us < hour_us)..minutes.len();
@@ -183,6 +206,27 @@ impl<'a> BreakFinder<'a> {
             },
         })
     }
+}
+
+/// Returns the candles with a large step before or within them, each after its index and the candle before it.
+fn suspicious(
+    candles: &[IntervalCandle],
+) -> impl Iterator<Item = (usize, Option<&IntervalCandle>, &IntervalCandle)> {
+    candles.iter().enumerate().filter_map(|(index, it)| {
+        let previous = candles[..index].last();
+        let has_step =
+            previous.is_some_and(|before| is_large_step(before.candle.close, it.candle.open));
+        (has_step || is_large_step(it.candle.low, it.candle.high)).then_some((index, previous, it))
+    })
+}
+
+fn may_step_to(closed: &[IntervalCandle], latest: &IntervalCandle) -> bool {
+    closed.last().is_none_or(|it| may_have_step(it.candle.close, latest.candle.close))
+}
+
+/// Returns the start and end of the minutes that show a break in an hour.
+fn times_around(previous: Option<&IntervalCandle>, hour_us: u64) -> (u64, u64) {
+    (previous.map_or(hour_us, |it| it.candle.open_us).saturating_sub(HOUR_US), hour_us + HOUR_US)
 }
 
 pub(super) fn decisions_of<'a>(

@@ -9,6 +9,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_core::types::time::WallTime;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -59,13 +60,24 @@ pub fn compute(
         Interval::Hour,
         &selection_of(requests.iter().map(|it| it.source), start..last_end),
     )?;
+    compute_from_hours(reader, members, requests, &|source| {
+        source.rows_in(&hours, |it| &it.candle).into()
+    })
+}
+
+/// Works like [`compute`]. `hours` returns a source's hourly candles from the window of the earliest request on.
+pub fn compute_from_hours<'h>(
+    reader: &CandleReader,
+    members: &Memberships<'_>,
+    requests: &[FactorRequest<'_>],
+    hours: &dyn Fn(SourceView<'_>) -> Cow<'h, [IntervalCandle]>,
+) -> Result<Vec<Option<FactorRow>>, QueryError> {
+    let first_us = requests.iter().map(|it| it.as_of_us).min().unwrap_or(0);
+    let start = Interval::Hour.floor(first_us).saturating_sub(WINDOW_US);
     let lacks_price = |it: &&FactorRequest<'_>| {
         let oldest_us =
             Interval::Hour.floor(factors::reference_times(it.as_of_us).min().unwrap_or(0));
-        it.source
-            .rows_in(&hours, |it| &it.candle)
-            .first()
-            .is_none_or(|it| it.candle.open_us >= oldest_us)
+        hours(it.source).first().is_none_or(|it| it.candle.open_us >= oldest_us)
     };
     let lacking = requests.iter().filter(lacks_price).map(|it| it.source);
     let before = selection_of(lacking, start.saturating_sub(PRICE_LOOKBACK_US)..start);
@@ -74,13 +86,6 @@ pub fn compute(
     } else {
         reader.read(Interval::Hour, &before)?
     };
-    let hours_of = |FactorRequest { source, as_of_us }: FactorRequest<'_>| {
-        let (own, end) = (source.rows_in(&hours, |it| &it.candle), Interval::Hour.floor(as_of_us));
-        let until = |at_us| own.partition_point(|it| it.candle.open_us < at_us);
-        let (before, window) = own[..until(end)].split_at(until(end.saturating_sub(WINDOW_US)));
-        let last = before.last().or(source.rows_in(&earlier, |it| &it.candle).last());
-        (window, last.filter(|it| it.candle.open_us + WINDOW_US + PRICE_LOOKBACK_US >= end))
-    };
 
     let (mut fine, mut lookups) = (FineCandles::default(), Vec::with_capacity(requests.len()));
     for request in requests {
@@ -88,7 +93,8 @@ pub fn compute(
         let references = references
             .map(|at_us| fine.request(reader, request.source, Interval::Hour.floor(at_us)..at_us));
         let references = references.collect::<Result<Vec<_>, _>>()?;
-        let (window, earlier) = hours_of(*request);
+        let own = hours(request.source);
+        let (window, earlier) = window_of(*request, &own, &earlier);
         let last_hour = window.last().or(earlier).map(|it| it.candle.open_us);
         let last_hour =
             last_hour.filter(|_| !matches!(&references[0], Lookup::Warm(it) if it.is_some()));
@@ -98,18 +104,29 @@ pub fn compute(
         lookups.push((references, last_hour));
     }
     fine.read(reader)?;
+    let mut finder = BreakFinder::new(reader, members);
+    for (request, (references, _)) in requests.iter().zip(&lookups) {
+        let (own, nearby) =
+            (hours(request.source), fine.get(request.source, &references[0]).candles);
+        let in_hour = Interval::Hour.floor(request.as_of_us)..request.as_of_us;
+        let latest = nearby[..nearby.partition_point(|it| it.candle.open_us < in_hour.end)].last();
+        let latest = latest.filter(|it| in_hour.contains(&it.candle.open_us));
+        // With an earlier candle, the first hour needs other minutes.
+        if let (window, None) = window_of(*request, &own, &earlier) {
+            finder.announce(request.source, window, latest);
+        }
+    }
 
     // A complete candle does not vouch for earlier ones that have expired or cannot be read.
     let tables = reader.history.as_ref().filter(|it| !it.is_hidden);
     let linked_from_us =
         tables.and_then(|it| Some(it.first_us?.max(it.kept_from_us()))).unwrap_or(u64::MAX);
-    let mut finder = BreakFinder::new(reader, members);
     let mut row = |(request, (references, last_hour)): (
         &FactorRequest<'_>,
         &(Vec<Lookup>, Option<Lookup>),
     )| {
-        let (FactorRequest { source, as_of_us }, (hours, earlier_candle)) =
-            (*request, hours_of(*request));
+        let (FactorRequest { source, as_of_us }, own) = (*request, hours(request.source));
+        let (hours, earlier_candle) = window_of(*request, &own, &earlier);
         let nearby: [NearbyCandles<'_>; 6] =
             std::array::from_fn(|n| fine.get(source, &references[n]));
         let NearbyCandles { interval, candles } = nearby[0];
@@ -142,6 +159,20 @@ pub fn compute(
         Ok(Some(row))
     };
     requests.iter().zip(&lookups).map(&mut row).collect()
+}
+
+/// Returns the part of a source's hourly candles `own` that is a request's window, and the last candle before it. `earlier`
+/// has candles of any source from before `own`.
+fn window_of<'a>(
+    FactorRequest { source, as_of_us }: FactorRequest<'_>,
+    own: &'a [IntervalCandle],
+    earlier: &'a [IntervalCandle],
+) -> (&'a [IntervalCandle], Option<&'a IntervalCandle>) {
+    let end = Interval::Hour.floor(as_of_us);
+    let until = |at_us| own.partition_point(|it| it.candle.open_us < at_us);
+    let (before, window) = own[..until(end)].split_at(until(end.saturating_sub(WINDOW_US)));
+    let last = before.last().or(source.rows_in(earlier, |it| &it.candle).last());
+    (window, last.filter(|it| it.candle.open_us + WINDOW_US + PRICE_LOOKBACK_US >= end))
 }
 
 /// Returns the shortest interval whose candles show the source's price before `at_us`.

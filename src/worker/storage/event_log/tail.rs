@@ -1,6 +1,6 @@
 //! A reader of the event log's trades that does not prevent their deletion.
 
-use super::{EventLog, EventLogError, decode_event, lock};
+use super::{EventLog, EventLogError, PromptSyncs, decode_event, lock};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::Trade;
 use cryptorun_platform::boxed;
@@ -11,6 +11,7 @@ const READ_BYTES: usize = 256 << 10;
 pub struct TradeTail {
     log: EventLog,
     at: LogOffset,
+    _syncs: PromptSyncs,
 }
 
 pub struct LoggedTrade {
@@ -21,7 +22,11 @@ pub struct LoggedTrade {
 impl EventLog {
     /// Returns a reader of the trades that arrive from now on.
     pub fn tail(&self) -> TradeTail {
-        TradeTail { log: self.clone(), at: self.inner.log().end() }
+        self.tail_at(self.inner.log().end())
+    }
+
+    fn tail_at(&self, at: LogOffset) -> TradeTail {
+        TradeTail { log: self.clone(), at, _syncs: self.sync_promptly() }
     }
 
     /// Returns a reader that continues after the trade at `at`, if the record there is a trade with time `at_us`.
@@ -30,7 +35,7 @@ impl EventLog {
         let record =
             self.inner.log().read(at, 1).ok()?.into_iter().next().filter(|it| it.at == at)?;
         let is_same = matches!(decode_event(&record), Ok(Some(FeedEvent::Trade(trade, _))) if trade.at_us == at_us);
-        is_same.then(|| TradeTail { log: self.clone(), at: record.next })
+        is_same.then(|| self.tail_at(record.next))
     }
 
     /// Returns a reader that begins before every trade from `at_us` on, and whether the log reaches back that far.
@@ -39,7 +44,7 @@ impl EventLog {
             (self.first_segment(), lock(&self.inner.segment_starts).start_segment_for_time(at_us));
         let at = LogOffset { segment: wanted.unwrap_or(0).max(first), offset: 0 };
         let reaches_back = first == 0 || wanted.is_some_and(|segment| segment >= first);
-        (TradeTail { log: self.clone(), at }, reaches_back)
+        (self.tail_at(at), reaches_back)
     }
 }
 

@@ -1,3 +1,5 @@
+mod grouping;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cryptorun_core::types::time::WallTime;
@@ -5,6 +7,7 @@ use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{CrashSurvival, DiskFault, SimDisk};
 use cryptorun_platform::spawn::TokioSpawn;
 use proptest::prelude::*;
+use tokio::time::Instant;
 
 use super::*;
 use crate::ingest::feed::{BookGap, FeedGap, Via};
@@ -329,21 +332,6 @@ async fn disk_probes_count_as_syncs_and_are_hidden_from_consumers() {
     assert_eq!(event_log.status().syncs, 5);
     assert_eq!(poll(&mut consumer), []);
     assert!(matches!(event_log.consumer(""), Err(EventLogError::InvalidConsumerName)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn feed_is_appended_until_it_ends() {
-    let disk = SimDisk::new();
-    let event_log = open(&disk, settings());
-    let (sender, mut events) = mpsc::channel(4);
-    let log = event_log.clone();
-    let filling = tokio::spawn(async move { append_feed(&log, &mut events, |_, _| {}).await });
-    for event in trades(0..50) {
-        sender.send(event).await.expect("the event is sent");
-    }
-    drop(sender);
-    filling.await.expect("a task").expect("stored");
-    assert_eq!(unacknowledged_ids(&event_log, "warm/global"), (0..50).collect::<Vec<_>>());
 }
 
 /// Environment variable with the folder that the child process appends to until it is killed.

@@ -10,13 +10,14 @@
 //! Store calls block. Async code uses [`SharedStore`].
 
 mod checksums;
+mod examination;
 mod recovery;
 
 pub use checksums::Checksummed;
 
 use crate::storage::fenced_log::record::{BatchHeader, RecordError, decode_header, position_after};
 use crate::storage::fenced_log::store::{
-    ApplyResult, Recovery, RowPage, RowSnapshot, Store, StoreError,
+    ApplyResult, Recovery, RowPage, RowSnapshot, StepResult, Store, StoreError,
 };
 use crate::storage::findings::{Findings, StoredPart};
 use bytes::Bytes;
@@ -105,9 +106,14 @@ pub trait TierTables: Send + 'static {
     /// Returns about `bytes_max` bytes of rows after a cursor.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<RowPage>;
 
-    /// Checks for damage that no checksum reveals and that [`TierTables::reindex`] repairs.
-    fn examine(_: &Connection) -> rusqlite::Result<Option<String>> {
-        Ok(None)
+    /// Checks about `bytes_max` bytes of rows after a cursor for damage that no checksum reveals and that
+    /// [`TierTables::reindex`] repairs.
+    fn examine(
+        _: &Connection,
+        _after: Option<&str>,
+        _bytes_max: usize,
+    ) -> rusqlite::Result<StepResult> {
+        Ok(StepResult::Intact)
     }
 
     /// Recomputes the derived tables from the rows, or fails with [`corrupt`] if the rows do not allow it. `damaged`
@@ -139,6 +145,11 @@ pub trait RowObserver<Row>: Clone + Default + Send + Sync + 'static {
 
     /// Called when any row may have changed.
     fn on_replaced(&self);
+
+    /// Called when a record has removed old rows.
+    fn on_expired(&self) {
+        self.on_replaced();
+    }
 }
 
 /// The no-op observer.
@@ -277,7 +288,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
             Ok(has_expired)
         })?;
         if has_expired {
-            self.observer.on_replaced();
+            self.observer.on_expired();
         }
         self.position = end;
         self.observer.on_applied(&rows, end, header.token);

@@ -74,7 +74,27 @@ impl StoreFault {
 }
 
 /// A check of a whole store that runs without the store's lock. Blocks.
-pub type Examination = Box<dyn FnOnce() -> Result<Option<StoreFault>, StoreError> + Send>;
+pub type Examination = Box<dyn FnOnce() -> Result<StepResult, StoreError> + Send>;
+
+/// How far a check of a store has come. It reads the records from the newest on, then the rows by key, and last what
+/// cannot be divided: SQLite's own structures and the checksums of whole tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum ExaminedTo {
+    #[default]
+    Start,
+    /// The sequence number of the last record that was read.
+    Record(i64),
+    /// The tier's cursor of the last row that was read.
+    Row(String),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum StepResult {
+    Reached(ExaminedTo),
+    /// The check has ended.
+    Intact,
+    Damaged(StoreFault),
+}
 
 /// Detects and repairs damage to a store.
 pub trait Recovery {
@@ -87,7 +107,8 @@ pub trait Recovery {
     /// Fails if [`Recovery::withhold`] has blocked reads and the store has not been replaced since.
     fn ensure_readable(&self) -> Result<(), StoreError>;
 
-    fn examination(&self) -> Examination;
+    /// Prepares the check of the range after `from`, or without that of the whole store.
+    fn examination(&self, from: Option<ExaminedTo>) -> Examination;
 
     /// Repairs damage using only the store's own rows. If that is impossible, changes nothing and returns an error for
     /// which [`StoreError::is_damage`] is true.

@@ -5,6 +5,7 @@ mod contradictions;
 mod factors;
 mod fetches;
 mod imports;
+mod kept_hours;
 mod liquidity;
 mod origins;
 mod quality;

@@ -70,7 +70,6 @@ pub(crate) fn assemble(
         replica: Arc::clone(&replica),
         peers: context.peer_replicas(),
         results: Arc::clone(&context.results),
-        clock,
     };
     let (store, interval) = (Arc::new(versions.clone()), settings.commit_every);
     let scope = AssembledScope {

@@ -277,7 +277,7 @@ impl TableReplica {
                 self.verify_chain(&table, retention, &mut now).await?;
                 let depth =
                     if verify_contents { LogScrubDepth::All } else { LogScrubDepth::Newest };
-                self.scrub_log(&table, depth).await?;
+                self.scrub_log(&table, depth, None).await?;
             }
             let ends = options.from.as_ref().map(|_| begun + PARTIAL_SCAN_DURATION);
             self.scan_files(&table, retention, files, &options, (day, ends), &mut now).await?;

@@ -15,9 +15,10 @@ use cryptorun_archive::tables::liquidity::{self, Liquidity, TableLiquidity};
 use cryptorun_archive::tables::quotes::{self, TableQuote};
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::clock::Clock;
+use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The maximum number of one pair's samples per version. The rest goes into later versions.
 const SAMPLES_PER_VERSION_MAX: usize = 600;
@@ -41,6 +42,39 @@ pub trait TableSample: Sample + 'static {
 pub struct SampleCursors {
     pub quotes: SampleCursor<Quote>,
     pub liquidity: SampleCursor<Liquidity>,
+    pub schedule: SampleSchedule,
+}
+
+/// Lets samples be written with every third commit, so that their tables get fewer and larger files. Readers of the API
+/// get the newest samples from memory.
+#[derive(Default)]
+pub struct SampleSchedule {
+    interval: Duration,
+    due: BootTime,
+}
+
+impl SampleSchedule {
+    fn new(commit_every: Duration) -> Self {
+        // The commit that follows the interval must still fit all quotes into one version.
+        let version_span = Duration::from_millis(SAMPLES_PER_VERSION_MAX as u64 * Quote::PERIOD_MS);
+        Self {
+            interval: (commit_every * 5 / 2).min(version_span.saturating_sub(commit_every)),
+            due: BootTime::default(),
+        }
+    }
+
+    pub fn make_due(&mut self) {
+        self.due = BootTime::default();
+    }
+
+    /// Returns whether this commit writes samples.
+    pub fn take_turn(&mut self, now: BootTime) -> bool {
+        let is_due = now >= self.due;
+        if is_due {
+            self.due = now + self.interval;
+        }
+        is_due
+    }
 }
 
 impl SampleCursors {
@@ -52,6 +86,7 @@ impl SampleCursors {
         let (hot, sources) = (Arc::clone(context.hot), context.sources.clone());
         let recent = Arc::<RecentSamples<Quote>>::default();
         let cursors = Self {
+            schedule: SampleSchedule::new(context.settings.commit_every),
             quotes: SampleCursor::new(Arc::clone(&recent), sources.clone()),
             liquidity: SampleCursor::new(Arc::clone(&hot.liquidity), sources.clone()),
         };
@@ -262,5 +297,16 @@ mod tests {
         let found: Vec<_> =
             rows.iter().map(|it| (&*it.venue, it.sample.at_us / 60_000_000)).collect();
         assert_eq!(found, [("binance", 1), ("binance", 2), ("kraken", 1), ("kraken", 2)]);
+    }
+
+    #[test]
+    fn samples_are_written_with_every_third_commit_unless_that_exceeds_a_version() {
+        for (minutes, expected) in [(3, vec![0, 3, 6]), (5, vec![0, 1, 2, 3, 4, 5, 6])] {
+            let every = Duration::from_secs(60 * minutes);
+            let mut schedule = SampleSchedule::new(every);
+            let turns =
+                (0..7).filter(|commit| schedule.take_turn(BootTime::default() + every * *commit));
+            assert_eq!(Vec::from_iter(turns), expected);
+        }
     }
 }

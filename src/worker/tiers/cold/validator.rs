@@ -1,11 +1,12 @@
 //! Validation checks and file scrubbing for this region's copy of a cold scope.
 
+use super::versions::TableFile;
 use crate::scope::validation::{CheckResults, ComparisonResponse, PeerRegions, Validator};
 use crate::storage::codec::encode;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::storage::findings::StoredPart;
-use crate::storage::scrub_pace::rest_after;
+use crate::storage::scrub_pace::{ScrubKey, ScrubPass};
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::replica::{LogScrubDepth, ReplicaError, TableReplica};
 use crate::tiers::cold::versions::{
@@ -21,9 +22,7 @@ use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::{Hash, Position};
-use cryptorun_platform::clock::Clock;
 use cryptorun_platform::net::ServiceError;
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,12 +44,11 @@ pub struct TableValidator {
     pub replica: Arc<TableReplica>,
     pub peers: PeerRegions,
     pub results: Arc<CheckResults>,
-    pub clock: Arc<dyn Clock>,
 }
 
 impl TableValidator {
     /// Returns each table's published files, newest first.
-    async fn published_files(&self) -> Result<Vec<(String, Vec<DataFile>)>, StoreError> {
+    async fn published_files(&self) -> Result<Vec<(String, Vec<TableFile>)>, StoreError> {
         let mut tables = Vec::new();
         for (table, published) in self.replica.inventory() {
             let files = self.replica.copier.query_table(&table, |store, table| {
@@ -58,8 +56,8 @@ impl TableValidator {
             });
             let mut files = files.await?;
             files.retain(|kept| kept.since <= published.at);
-            files.sort_by_key(|kept| Reverse(kept.since));
-            tables.push((table, files.into_iter().map(|kept| kept.file).collect()));
+            files.sort_by_cached_key(|kept| scrub_key(&table, kept));
+            tables.push((table, files));
         }
         Ok(tables)
     }
@@ -81,8 +79,9 @@ impl TableValidator {
         self.replica.copier.ensure_allowed()?;
         let mut schema = CheckResult::Inconclusive("no small file of trades is here".to_owned());
         let mut lacking = None;
-        for (table, mut files) in self.published_files().await? {
-            files.truncate(RECENT_FILES_MAX);
+        for (table, files) in self.published_files().await? {
+            let mut files =
+                Vec::from_iter(files.into_iter().take(RECENT_FILES_MAX).map(|it| it.file));
             files.retain(|file| file.bytes <= RECENT_FILE_BYTES_MAX);
             let newest = files.first().cloned().filter(|_| table == TRADES);
             if !self.verify(&table, files).await? {
@@ -177,20 +176,20 @@ impl Validator for TableValidator {
         !is_catching_up
     }
 
-    async fn scrub(&self) {
+    async fn scrub(&self, pass: &mut ScrubPass) {
         // The inventory is empty until the first scan has finished.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        if let Err(error) = self.replica.scrub_logs(LogScrubDepth::AllWithPauses).await {
+        if let Err(error) = self.replica.scrub_logs(LogScrubDepth::All, Some(pass)).await {
             tracing::warn!(scope = %self.peers.scope, %error, "cannot scrub the tables' logs");
         }
         for (table, files) in self.published_files().await.unwrap_or_default() {
-            for file in files {
-                let begun = self.clock.boot();
-                if let Err(error) = self.verify(&table, vec![file]).await {
+            for kept in files {
+                let (key, verify) =
+                    (scrub_key(&table, &kept), self.verify(&table, vec![kept.file]));
+                if let Some(Err(error)) = pass.step(key, verify).await {
                     tracing::warn!(scope = %self.peers.scope, table, %error, "the scrub cannot read a file");
                     break;
                 }
-                rest_after(self.clock.boot() - begun).await;
             }
         }
     }
@@ -251,6 +250,12 @@ impl Validator for TableValidator {
 fn count_new_trades(record: &[u8]) -> u64 {
     decode_record_entries(record)
         .map_or(0, |(_, entries)| entries.iter().map(VersionEntry::new_trades).sum())
+}
+
+/// Orders a table's files from the newest to the oldest, after the parts of [`TableReplica::scrub_logs`].
+fn scrub_key(table: &str, kept: &TableFile) -> ScrubKey {
+    let hash = kept.file.hash.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+    ScrubKey::new(format!("parquet {table}"), kept.since.0, hash)
 }
 
 fn table_heads(store: &VersionStore) -> Result<(Position, TableHeads), StoreError> {

@@ -460,6 +460,10 @@ impl TierWriter for TableWriter {
         self.consumer.rewind();
     }
 
+    fn prepare_release(&mut self) {
+        self.samples.iter_mut().for_each(|it| it.schedule.make_due());
+    }
+
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError> {
         if let Some(entry) = self.build_merged_import_version(token).await? {
             return Ok(encode_pending_write(&[entry]));

@@ -5,7 +5,7 @@ use crate::ingest::ids::{IdSet, SourceIds};
 use crate::run_blocking;
 use crate::storage::event_log::{EventLog, EventLogError};
 use crate::storage::findings::StoredPart;
-use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, rest_after};
+use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, ScrubKey, ScrubPass};
 use crate::tiers::ledger::Ledger;
 use cryptorun_platform::segments::LogOffset;
 use cryptorun_platform::{Platform, boxed};
@@ -31,16 +31,19 @@ impl EventLogScrubber {
     }
 
     async fn scrub_loop(&self) {
+        let mut pass = ScrubPass::resume(&self.platform, "events").await;
         loop {
             let next = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY);
             for number in self.log.segment_numbers().rev() {
-                let begun = self.platform.clock.boot();
-                if let Err(error) = self.run_blocking(move |log| log.scrub_segment(number)).await {
+                let scrub = self.run_blocking(move |log| log.scrub_segment(number));
+                if let Some(Err(error)) =
+                    pass.step(ScrubKey::new("segment", number, 0), scrub).await
+                {
                     let error = &error as &dyn std::error::Error;
                     tracing::warn!(error, "cannot scrub the event log");
                 }
-                rest_after(self.platform.clock.boot() - begun).await;
             }
+            pass.finish().await;
             sleep_until(next).await;
         }
     }

@@ -9,6 +9,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::quality::{DataEvidence, DataVerdict, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -70,6 +71,11 @@ pub struct Timeline {
 /// overdue. `pairs` is the number of pairs followed at its venue.
 pub fn overdue_after(pairs: usize) -> Millis {
     Millis(OVERDUE_AFTER.0 + OVERDUE_PER_PAIR_MS * pairs as u64)
+}
+
+/// Returns the times that a boundary has passed between two values, including the moments on both sides.
+pub fn times_between((a, b): (u64, u64)) -> Option<Range<u64>> {
+    (a != b).then(|| a.min(b).saturating_sub(1)..a.max(b).saturating_add(1))
 }
 
 impl Timeline {
@@ -338,6 +344,44 @@ impl Timeline {
         self.overlapping_unproven_ranges(times)
             .filter(|it| it.1 == UnprovenReason::Withheld)
             .map(|it| it.0.start)
+    }
+
+    /// Returns the times whose candles may have another verdict or origin than with `earlier`.
+    pub fn changes_since(&self, earlier: &Self) -> Vec<Range<u64>> {
+        // No field is left out, so that a new one must be considered here.
+        let Self {
+            proof: _,
+            live_from_us,
+            unproven_ranges,
+            imported_ranges,
+            minutes_awaiting_rebuild,
+            expired_before_us,
+            import_doubts,
+            bridge,
+            are_tables_hidden,
+            external,
+        } = self;
+        let is_history_same = *imported_ranges == earlier.imported_ranges
+            && *minutes_awaiting_rebuild == earlier.minutes_awaiting_rebuild
+            && *import_doubts == earlier.import_doubts
+            && *are_tables_hidden == earlier.are_tables_hidden
+            && *external == earlier.external;
+        let [now, before] = [unproven_ranges, &earlier.unproven_ranges].map(|all| {
+            BTreeSet::from_iter(all.iter().map(|(times, reason)| (times.start, times.end, *reason)))
+        });
+        let ranges = now.symmetric_difference(&before).map(|it| it.0..it.1);
+        let bridges =
+            bridge.iter().chain(&earlier.bridge).map(|it| it.newest_us..it.newest_us + MINUTE_US);
+        let moved = [
+            (*live_from_us, earlier.live_from_us),
+            (*expired_before_us, earlier.expired_before_us),
+        ];
+        let moved = moved.into_iter().filter_map(times_between);
+        ranges
+            .chain(bridges)
+            .chain(moved)
+            .chain((!is_history_same).then_some(0..u64::MAX))
+            .collect()
     }
 
     fn awaits_rebuild(&self, times: &Range<u64>) -> bool {

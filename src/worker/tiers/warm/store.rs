@@ -3,6 +3,7 @@
 //! An undo log keeps replaced rows, so that the store can roll back when records are moved into a fork. Each row has a
 //! checksum, and reads omit rows that fail it.
 
+pub mod changes;
 mod expiry;
 mod ids;
 pub mod late_changes;
@@ -17,7 +18,7 @@ use crate::storage::fenced_log::record::RecordError;
 use crate::storage::fenced_log::sqlite::{
     self, Checksummed, RowObserver, Snapshot, SqliteStore, TierTables,
 };
-use crate::storage::fenced_log::store::{RowPage, StoreError};
+use crate::storage::fenced_log::store::{RowPage, StepResult, StoreError};
 use crate::tiers::warm::batch::{self, CandleBatch};
 use crate::tiers::warm::cache::CandleCache;
 use crate::tiers::warm::candle::Candle;
@@ -29,6 +30,8 @@ use ids::ids_table;
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Creates a candle table: either the served one, or the staged copy that may replace it.
 macro_rules! table {
@@ -274,6 +277,8 @@ fn checksum(bytes: &[u8]) -> i64 {
 pub struct Observers {
     pub cache: CandleCache,
     pub damage: DamagedCandles,
+    /// Counts the changes that the undo log does not list.
+    replacements: Arc<AtomicU64>,
 }
 
 impl RowObserver<Candle> for Observers {
@@ -283,6 +288,11 @@ impl RowObserver<Candle> for Observers {
     }
 
     fn on_replaced(&self) {
+        self.replacements.fetch_add(1, Ordering::Relaxed);
+        self.cache.on_replaced();
+    }
+
+    fn on_expired(&self) {
         self.cache.on_replaced();
     }
 }
@@ -323,8 +333,12 @@ impl TierTables for CandleTable {
         tx.commit()
     }
 
-    fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
-        recovery::describe_key_damage(db)
+    fn examine(
+        db: &Connection,
+        after: Option<&str>,
+        bytes_max: usize,
+    ) -> rusqlite::Result<StepResult> {
+        recovery::examine_keys(db, after, bytes_max)
     }
 
     fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
@@ -400,12 +414,8 @@ impl TierTables for CandleTable {
     /// Returns a page of rows after the cursor `after`. A cursor is the last row's key, such as `1 BTC/USD
     /// 1735689600000000`.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<RowPage> {
-        let mut key = after.unwrap_or_default().splitn(3, ' ');
-        let venue: i64 = key.next().and_then(|venue| venue.parse().ok()).unwrap_or(-1);
-        let symbol = key.next().unwrap_or_default();
-        let open_us: i64 = key.next().and_then(|open| open.parse().ok()).unwrap_or(-1);
         let mut query = db.prepare_cached(SELECT_PAGE)?;
-        let mut found = query.query(params![venue, symbol, open_us])?;
+        let mut found = query.query(parse_cursor(after))?;
         let (mut rows, mut size, mut last) = (Vec::<Vec<u8>>::new(), 0, None);
         while let Some(row) = found.next()? {
             if size >= bytes_max {
@@ -418,11 +428,22 @@ impl TierTables for CandleTable {
                 size += bytes.len();
                 rows.push(bytes);
             }
-            let key: (i64, String, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
-            last = Some(format!("{} {} {}", key.0, key.1, key.2));
+            last = Some(cursor_of(row)?);
         }
         Ok(RowPage { rows, next: None })
     }
+}
+
+/// Returns the key in a cursor, or without one a key before all rows.
+fn parse_cursor(cursor: Option<&str>) -> (i64, &str, i64) {
+    let mut key = cursor.unwrap_or_default().splitn(3, ' ');
+    let number = |text: Option<&str>| text.and_then(|it| it.parse().ok()).unwrap_or(i64::MIN);
+    (number(key.next()), key.next().unwrap_or_default(), number(key.next()))
+}
+
+fn cursor_of(row: &rusqlite::Row<'_>) -> rusqlite::Result<String> {
+    let (venue, symbol, open_us): (i64, String, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
+    Ok(format!("{venue} {symbol} {open_us}"))
 }
 
 /// Replaces a minute's candle with a row of record `seq`, or deletes it, and updates the id table.

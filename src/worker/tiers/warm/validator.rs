@@ -8,7 +8,7 @@ mod samples;
 use crate::scope::validation::{CheckResults, PeerRegions, Validator};
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::store::StoreError;
-use crate::storage::scrub_pace::rest_after;
+use crate::storage::scrub_pace::{ScrubKey, ScrubPass};
 use crate::tiers::context::TierContext;
 use crate::tiers::hot::HotTier;
 use crate::tiers::warm::candles::CandleStoreHandle;
@@ -131,17 +131,21 @@ impl Validator for CandleValidator {
         })
     }
 
-    async fn scrub(&self) {
+    async fn scrub(&self, pass: &mut ScrubPass) {
         // Ignore read errors here: the next validation reports them.
         let Ok(Some((oldest, newest))) = self.candles.query(|store| store.time_span()).await else {
             return;
         };
         for from in (oldest / BUCKET_US..(newest / BUCKET_US).saturating_sub(1)).rev() {
+            let key = ScrubKey::new("hour", from, 0);
+            if !pass.reach(&key).await {
+                continue;
+            }
             let Ok(result) = self.check(from * BUCKET_US).await else { return };
             if result.has_findings {
                 self.validate().await;
             }
-            rest_after(result.read_time).await;
+            pass.advance(Some(key), result.read_time).await;
         }
     }
 

@@ -4,7 +4,7 @@
 use super::catch_up::catch_up;
 use super::{Inner, Sink, SinkError, stored_proofs};
 use crate::storage::fenced_log::start::LogStart;
-use crate::storage::fenced_log::store::{Store, StoreError, StoreFault};
+use crate::storage::fenced_log::store::{ExaminedTo, StepResult, Store, StoreError, StoreFault};
 use crate::storage::findings::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::types::position::Position;
@@ -49,7 +49,20 @@ impl Sink {
     /// Checks the whole store for damage, without blocking writes.
     #[boxed]
     pub async fn examine_store(&self) -> Result<Option<StoreFault>, SinkError> {
-        let examination = self.0.with_store(|store| store.examination()).await?;
+        Ok(match self.examine(None).await? {
+            StepResult::Damaged(fault) => Some(fault),
+            StepResult::Intact | StepResult::Reached(_) => None,
+        })
+    }
+
+    /// Checks a few megabytes of the store after `from`.
+    #[boxed]
+    pub async fn examine_range(&self, from: ExaminedTo) -> Result<StepResult, SinkError> {
+        self.examine(Some(from)).await
+    }
+
+    async fn examine(&self, from: Option<ExaminedTo>) -> Result<StepResult, SinkError> {
+        let examination = self.0.with_store(|store| store.examination(from)).await?;
         Ok(self.0.run_blocking(examination).await??)
     }
 

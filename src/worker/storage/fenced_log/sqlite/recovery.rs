@@ -1,16 +1,16 @@
-//! Checks a store's file for damage, repairs it from its own rows where possible, and swaps in a rebuilt file.
+//! Repairs a damaged store from its own rows where possible, and swaps in a rebuilt file.
 
-use super::{
-    Snapshot, SqliteStore, TierTables, at, connect, corrupt, is_environmental, position,
-    verified_record,
-};
+use super::examination::examine;
+use super::{Snapshot, SqliteStore, TierTables, at, connect, corrupt, is_environmental, position};
 use crate::storage::fenced_log::sqlite::RowObserver;
-use crate::storage::fenced_log::store::{Examination, Recovery, Store, StoreError, StoreFault};
+use crate::storage::fenced_log::store::{
+    Examination, ExaminedTo, Recovery, StepResult, Store, StoreError, StoreFault,
+};
 use crate::storage::findings::{Findings, StoredPart};
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::lock;
-use rusqlite::{Connection, Transaction};
+use rusqlite::Transaction;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
@@ -36,21 +36,23 @@ impl<T: TierTables> Recovery for SqliteStore<T> {
         }
     }
 
-    fn examination(&self) -> Examination {
+    fn examination(&self, from: Option<ExaminedTo>) -> Examination {
         let path = self.path.clone();
-        let judge = move |found: rusqlite::Result<Option<StoreFault>>| match found {
+        let judge = move |found: rusqlite::Result<StepResult>| match found {
             Err(error) if is_environmental(&error) => Err(at(&path, error)),
-            Err(error) => Ok(Some(StoreFault::File(format!("{}: {error}", path.display())))),
-            found => Ok(found.ok().flatten()),
+            Err(error) => {
+                Ok(StepResult::Damaged(StoreFault::File(format!("{}: {error}", path.display()))))
+            }
+            Ok(found) => Ok(found),
         };
         let path = self.path.clone();
         if self.file().is_none() {
-            let found = examine::<T>(&self.db, &path);
+            let found = examine::<T>(&self.db, &path, from);
             return Box::new(move || judge(found));
         }
         Box::new(move || match path.try_exists() {
             Ok(false) => judge(Err(corrupt("the file is missing".to_owned()))),
-            _ => judge(Snapshot::of(&path).and_then(|it| examine::<T>(&it.db, &path))),
+            _ => judge(Snapshot::of(&path).and_then(|it| examine::<T>(&it.db, &path, from))),
         })
     }
 
@@ -172,38 +174,6 @@ pub(super) fn reset_checksums<T: TierTables>(tx: &Transaction<'_>) -> rusqlite::
         .iter()
         .try_for_each(|table| table.reset(tx).and_then(|()| table.install_triggers(tx)))?;
     super::checksums::set_position(tx, position(tx)?)
-}
-
-/// Verifies every page, record and row.
-fn examine<T: TierTables>(db: &Connection, path: &Path) -> rusqlite::Result<Option<StoreFault>> {
-    let verdict: String = db.query_row("PRAGMA main.integrity_check(1)", [], |row| row.get(0))?;
-    if verdict != "ok" {
-        return Err(corrupt(verdict));
-    }
-    let path = path.display();
-    if let Some(to) = last_damaged_record(db)? {
-        let cause = format!("{path}: record {to} does not match the hash chain");
-        return Ok(Some(StoreFault::Records { to, cause }));
-    }
-    let mut cause = T::examine(db)?;
-    for table in T::CHECKSUMMED {
-        cause = cause.or((!table.is_intact(db, None)?).then(|| table.mismatch_message()));
-    }
-    Ok(cause.map(|cause| StoreFault::Tables(format!("{path}: {cause}"))))
-}
-
-/// Walks the hash chain back from the store's position, and returns the newest record that does not match.
-fn last_damaged_record(db: &Connection) -> rusqlite::Result<Option<i64>> {
-    let mut expected = position(db)?;
-    let mut query = db.prepare("SELECT seq, hash, bytes FROM batch ORDER BY seq DESC")?;
-    let mut rows = query.query([])?;
-    while let Some(row) = rows.next()? {
-        match verified_record(row)? {
-            Some((header, at)) if at == expected => expected = header.prev,
-            _ => return row.get(0).map(Some),
-        }
-    }
-    Ok(None)
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

@@ -202,3 +202,42 @@ async fn no_space_for_a_store_or_a_table_is_reported_as_a_full_disk() {
     assert_recovered(&lab).await;
     assert_eq!([disk(EAST).await, disk(WEST).await], [DiskState::Ok; 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn ranges_of_a_large_store_cover_every_row() {
+    use cryptorun_worker::storage::fenced_log::store::{ExaminedTo, Recovery, StepResult, Store};
+    use cryptorun_worker::tiers::warm::candle::Candle;
+    use cryptorun_worker::tiers::warm::store::CandleStore;
+    const MINUTE_US: u64 = 60_000_000;
+    let lab = start_file_backed_workers(&[EAST], "2s");
+    lab.run(130, &[BTC]).await;
+    let (like, store) =
+        (lab.read_candles(EAST, BTC).await.0.remove(0), CandleStore::in_memory().unwrap());
+    let candle = |n: u64| {
+        ((source(BTC), n * MINUTE_US), Some(Candle { open_us: n * MINUTE_US, ..like.clone() }))
+    };
+    store.repair(store.position(), &(0..70_000).map(candle).collect(), None).unwrap();
+    let pass = || {
+        let mut positions = vec![ExaminedTo::Start];
+        loop {
+            match store.examination(positions.last().cloned())().unwrap() {
+                StepResult::Reached(next) => positions.push(next),
+                end => return (positions, end),
+            }
+        }
+    };
+    let (positions, end) = pass();
+    let (ExaminedTo::Row(cursor), StepResult::Intact) = (&positions[1], &end) else {
+        panic!("{positions:?} {end:?}")
+    };
+    let boundary = cursor.rsplit(' ').next().unwrap().parse::<u64>().unwrap() / MINUTE_US;
+    for minute in [0, boundary, boundary + 1, 69_999] {
+        let flip = format!(
+            "UPDATE candle SET revision = ~revision WHERE open_us = {}",
+            minute * MINUTE_US
+        );
+        store.connection().execute_batch(&flip).unwrap();
+        assert!(matches!(pass().1, StepResult::Damaged(_)), "minute {minute}");
+        store.connection().execute_batch(&flip).unwrap();
+    }
+}

@@ -5,7 +5,7 @@
 
 use super::{ReplicaError, TableReplica};
 use crate::storage::findings::StoredPart;
-use crate::storage::scrub_pace::rest_after;
+use crate::storage::scrub_pace::{ScrubKey, ScrubPass};
 use crate::tiers::cold::checkpoints::{self, LogListing};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{VersionEntry, VersionStore};
@@ -29,8 +29,6 @@ pub enum LogScrubDepth {
     /// The last checkpoint and the entries after it, which readers of the newest version open.
     Newest,
     All,
-    /// The whole log, with pauses that limit CPU use.
-    AllWithPauses,
 }
 
 impl TableReplica {
@@ -49,7 +47,10 @@ impl TableReplica {
                 continue; // Skip tables in a bucket, because the periodic file scan already verifies their Delta logs.
             }
             match self
-                .scrub_logs(if is_damaged { LogScrubDepth::All } else { LogScrubDepth::Newest })
+                .scrub_logs(
+                    if is_damaged { LogScrubDepth::All } else { LogScrubDepth::Newest },
+                    None,
+                )
                 .await
             {
                 Ok(()) if is_damaged => {
@@ -63,11 +64,15 @@ impl TableReplica {
         }
     }
 
-    /// Verifies and repairs the logs of all tables.
-    pub async fn scrub_logs(&self, depth: LogScrubDepth) -> Result<(), ReplicaError> {
+    /// Verifies and repairs the logs of all tables: as steps of `pass`, or without one at once.
+    pub async fn scrub_logs(
+        &self,
+        depth: LogScrubDepth,
+        mut pass: Option<&mut ScrubPass>,
+    ) -> Result<(), ReplicaError> {
         let tables: Vec<String> = lock(&self.inventories).keys().cloned().collect();
         for table in tables {
-            self.scrub_log(&table, depth).await?;
+            self.scrub_log(&table, depth, pass.as_deref_mut()).await?;
         }
         Ok(())
     }
@@ -76,6 +81,7 @@ impl TableReplica {
         &self,
         table: &str,
         depth: LogScrubDepth,
+        mut pass: Option<&mut ScrubPass>,
     ) -> Result<(), ReplicaError> {
         let (listing, shown) = {
             let _one = self.publish_lock.lock().await;
@@ -98,7 +104,7 @@ impl TableReplica {
             .await?;
         let compared_from = match depth {
             LogScrubDepth::Newest => checkpoints::latest_checkpoint_version(shown).unwrap_or(0),
-            LogScrubDepth::All | LogScrubDepth::AllWithPauses => first,
+            LogScrubDepth::All => first,
         };
         let is_suspect = |(number, len): &(u64, u64)| {
             *number >= compared_from || listing.entries.get(number) != Some(len)
@@ -106,7 +112,13 @@ impl TableReplica {
         let suspects: Vec<u64> = lengths.into_iter().filter(is_suspect).map(|it| it.0).collect();
         // Restore the newest entries first, in small batches so that publishing is not blocked for long.
         for numbers in suspects.rchunks(checkpoints::CHECKPOINT_INTERVAL as usize) {
-            self.run_scrub_step(depth, self.restore_entries(table, numbers, shown)).await?;
+            let key = ScrubKey::new(format!("log {table} 1"), numbers[0], 0);
+            self.run_scrub_step(
+                pass.as_deref_mut(),
+                key,
+                self.restore_entries(table, numbers, shown),
+            )
+            .await?;
         }
         lock(&self.entries_skipped_below).remove(table);
 
@@ -121,22 +133,34 @@ impl TableReplica {
             lock(&self.checkpoints).retain(|key, _| is_kept(key));
         }
         for number in numbers.into_iter().rev() {
-            self.run_scrub_step(depth, self.restore_checkpoint(table, number, shown)).await?;
+            let key = ScrubKey::new(format!("log {table} 2"), number, 0);
+            self.run_scrub_step(
+                pass.as_deref_mut(),
+                key,
+                self.restore_checkpoint(table, number, shown),
+            )
+            .await?;
         }
         Ok(())
     }
 
     async fn run_scrub_step(
         &self,
-        depth: LogScrubDepth,
+        pass: Option<&mut ScrubPass>,
+        key: ScrubKey,
         step: impl Future<Output = Result<(), ReplicaError>>,
     ) -> Result<(), ReplicaError> {
+        if let Some(pass) = &pass
+            && !pass.reach(&key).await
+        {
+            return Ok(());
+        }
         let one = self.publish_lock.lock().await;
         let begun = self.clock.boot();
         step.await?;
         drop(one);
-        if depth == LogScrubDepth::AllWithPauses {
-            rest_after(self.clock.boot() - begun).await;
+        if let Some(pass) = pass {
+            pass.advance(Some(key), self.clock.boot() - begun).await;
         }
         Ok(())
     }

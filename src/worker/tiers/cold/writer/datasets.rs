@@ -26,7 +26,8 @@ impl TableWriter {
     /// Resumes the candle and sample readers from the tables' current contents.
     pub(super) async fn begin_datasets(&mut self) -> Result<(), WriterError> {
         self.begin_candles().await?;
-        if let Some(SampleCursors { quotes, liquidity }) = &mut self.samples {
+        if let Some(SampleCursors { quotes, liquidity, schedule }) = &mut self.samples {
+            schedule.make_due();
             quotes.resume(&self.copier.versions.run_query(|store| store.ids(QUOTES)).await?);
             liquidity.resume(&self.copier.versions.run_query(|store| store.ids(LIQUIDITY)).await?);
         }
@@ -99,6 +100,9 @@ impl TableWriter {
         token: Token,
     ) -> Result<Vec<VersionEntry>, WriterError> {
         let (now, mut built) = (self.clock.wall(), Vec::new());
+        if !self.samples.as_mut().is_some_and(|it| it.schedule.take_turn(self.clock.boot())) {
+            return Ok(built);
+        }
         if let Some(new) = self.samples.as_mut().and_then(|it| it.quotes.take(now)) {
             built.push(self.build_sample_version::<Quote>(token, new).await?);
         }

@@ -1,7 +1,10 @@
 //! Verifies and rebuilds the store's derived data, and salvages candles from a damaged file.
 
-use super::{DELETE, PUT, checksum, ids, insert, select, source_of, verify_row};
-use crate::storage::fenced_log::sqlite::Checksummed;
+use super::{
+    DELETE, PUT, checksum, cursor_of, ids, insert, parse_cursor, select, source_of, verify_row,
+};
+use crate::storage::fenced_log::sqlite::{Checksummed, corrupt};
+use crate::storage::fenced_log::store::{ExaminedTo, StepResult, StoreFault};
 use crate::tiers::warm::batch;
 use crate::tiers::warm::candle::Candle;
 use cryptorun_client::session::state::ClockState;
@@ -15,9 +18,23 @@ pub(super) const CHECKSUMMED_TABLES: &[Checksummed] = &[IDS_TABLE, UNDO_TABLE];
 /// A row with a damaged key or index column, which the validator cannot repair: its key, and its candle if intact.
 type RowWithDamagedKey = (Vec<Value>, Option<Candle>);
 
-pub(super) fn describe_key_damage(db: &Connection) -> rusqlite::Result<Option<String>> {
-    let count = find_rows_with_damaged_keys(db)?.len();
-    Ok((count > 0).then(|| format!("the key or the index columns of {count} candles are damaged")))
+pub(super) fn examine_keys(
+    db: &Connection,
+    after: Option<&str>,
+    bytes_max: usize,
+) -> rusqlite::Result<StepResult> {
+    let (damaged, next) = find_rows_with_damaged_keys(db, after, bytes_max)?;
+    match (damaged.len(), next) {
+        (0, None) => Ok(StepResult::Intact),
+        (0, Some(next)) if parse_cursor(Some(&next)) > parse_cursor(after) => {
+            Ok(StepResult::Reached(ExaminedTo::Row(next)))
+        }
+        (0, Some(_)) => Err(corrupt("the candles are out of order".to_owned())),
+        (count, _) => {
+            let cause = format!("the key or the index columns of {count} candles are damaged");
+            Ok(StepResult::Damaged(StoreFault::Tables(cause)))
+        }
+    }
 }
 
 pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
@@ -26,7 +43,7 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
         // if a fork requires a rollback.
         tx.execute_batch("DELETE FROM undo; DELETE FROM batch;")?;
     }
-    for (key, candle) in find_rows_with_damaged_keys(tx)? {
+    for (key, candle) in find_rows_with_damaged_keys(tx, None, usize::MAX)?.0 {
         tx.execute(DELETE, params_from_iter(key))?;
         candle.map_or(Ok(()), |candle| insert(tx, PUT, 0, &candle))?;
     }
@@ -55,11 +72,17 @@ pub(super) fn salvage(
     Ok(())
 }
 
-fn find_rows_with_damaged_keys(db: &Connection) -> rusqlite::Result<Vec<RowWithDamagedKey>> {
+/// Reads about `bytes_max` bytes of rows after a cursor. Also returns the next cursor, unless the table has ended.
+fn find_rows_with_damaged_keys(
+    db: &Connection,
+    after: Option<&str>,
+    bytes_max: usize,
+) -> rusqlite::Result<(Vec<RowWithDamagedKey>, Option<String>)> {
     let mut query = db.prepare(
-        "SELECT venue, symbol, open_us, row, sum, revision, state, quarantined FROM candle",
+        "SELECT venue, symbol, open_us, row, sum, revision, state, quarantined FROM candle
+         WHERE (venue, symbol, open_us) > (?1, ?2, ?3) ORDER BY venue, symbol, open_us",
     )?;
-    let (mut rows, mut found) = (query.query([])?, Vec::new());
+    let (mut rows, mut found, mut size) = (query.query(parse_cursor(after))?, Vec::new(), 0);
     while let Some(row) = rows.next()? {
         let number = |at| row.get_ref_unwrap(at).as_i64().ok();
         let symbol = row.get_ref(1)?.as_str().unwrap_or_default();
@@ -81,6 +104,10 @@ fn find_rows_with_damaged_keys(db: &Connection) -> rusqlite::Result<Vec<RowWithD
         if is_misfiled {
             found.push(((0..3).map(|at| row.get(at)).collect::<Result<_, _>>()?, candle));
         }
+        size += bytes.len();
+        if size >= bytes_max && !is_misfiled {
+            return Ok((found, Some(cursor_of(row)?)));
+        }
     }
-    Ok(found)
+    Ok((found, None))
 }

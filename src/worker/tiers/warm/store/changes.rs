@@ -1,0 +1,46 @@
+//! Lists the candles that have changed since an earlier state of the store, for results that are derived from them.
+
+use super::{CandleStore, source_of};
+use crate::ingest::ids::SourceIds;
+use crate::storage::fenced_log::store::{Store, StoreError};
+use cryptorun_archive::interval::Interval;
+use std::sync::atomic::Ordering;
+
+/// Listing more records would cost as much as reading everything again. The undo log holds many more.
+const LISTED_RECORDS_MAX: u64 = 1_000;
+
+/// Identifies the content of a store within one process.
+#[derive(Clone, Copy)]
+pub struct StoreRevision {
+    seq: u64,
+    replacements: u64,
+}
+
+impl CandleStore {
+    pub fn revision(&self) -> StoreRevision {
+        let replacements = self.observer().replacements.load(Ordering::Relaxed);
+        StoreRevision { seq: self.position().seq, replacements }
+    }
+
+    /// Returns the minutes whose candles were written or removed after `since`, or `None` if any may have been.
+    pub fn changed_minutes(&self, since: StoreRevision) -> Result<Option<SourceIds>, StoreError> {
+        let now = self.revision();
+        if now.replacements != since.replacements || now.seq > since.seq + LISTED_RECORDS_MAX {
+            return Ok(None);
+        }
+        self.run_sql(|db| {
+            let mut query =
+                db.prepare_cached("SELECT venue, symbol, open_us FROM undo WHERE seq > ?1")?;
+            let (mut rows, mut changed) =
+                (query.query([since.seq.cast_signed()])?, SourceIds::new());
+            while let Some(row) = rows.next()? {
+                let Some(source) = source_of(row.get(0)?, row.get_ref(1)?.as_str()?) else {
+                    return Ok(None);
+                };
+                let minute = row.get::<_, i64>(2)?.cast_unsigned() / Interval::Minute.micros();
+                changed.entry(source).or_default().insert(minute);
+            }
+            Ok(Some(changed))
+        })
+    }
+}
