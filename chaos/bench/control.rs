@@ -66,7 +66,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
         peer: etcd::installed_version().map(|version| format!("etcd {version}")),
         rounds: options.rounds,
         seconds: options.secs,
-        cores: host::cores(),
+        cores: cryptorun_platform::spawn::cores(),
         load: [host::load_average(); 2],
         sync_us: sync.as_secs_f64() * 1e6,
         rows: Vec::new(),

@@ -124,7 +124,7 @@ async fn measure_region_loss(options: &Options) -> Result<PerfThreshold, BenchEr
     let took =
         print_median("region lost to new authority, profile near, auto, detection 5 s", &took);
     // The wait before an election is random. A second election would exceed the limit.
-    Ok(PerfThreshold::at_most("region lost ≤ 7 000 ms", 7_000.0, took).failing_beyond(7_900.0))
+    Ok(PerfThreshold::at_most("region lost ≤ 6 300 ms", 6_300.0, took).failing_beyond(7_500.0))
 }
 
 /// Measures the time from a failover's lease grant until fresh candles are served. Runs of the current and the older

@@ -23,11 +23,6 @@ pub fn load_average() -> f64 {
     text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(f64::NAN)
 }
 
-/// Returns the number of processors that this process may use.
-pub fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
-}
-
 /// Returns the total CPU time that the processes have used, in microseconds.
 pub fn cpu_us(pids: &[i32]) -> u64 {
     pids.iter().filter_map(|pid| cpu_of(*pid)).sum()
@@ -67,4 +62,10 @@ pub fn resident_mib(pid: i32) -> Option<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(line.split_whitespace().next()?.parse::<f64>().ok()? / 1024.0)
+}
+
+/// Returns the bytes that a process has caused to be written to disks.
+pub fn written_bytes(pid: i32) -> Option<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    text.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
 }

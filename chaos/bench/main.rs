@@ -5,6 +5,7 @@
 mod cluster;
 mod control;
 mod copying;
+mod costs;
 mod etcd;
 mod events;
 mod failover;
@@ -53,6 +54,8 @@ enum Verb {
     Copying(copying::Options),
     /// Measure how much validation adds to a switchover and to a worker's CPU time.
     Validation(validation::Options),
+    /// Measure the CPU time, memory, disk writes and traffic of a region in a calm market.
+    Costs(costs::Options),
     /// Measure the delay accuracy of the lab's simulated links.
     Links,
 }
@@ -110,6 +113,7 @@ async fn main() -> ExitCode {
         Verb::Feed(options) => feed::run(options).await,
         Verb::Copying(options) => copying::run(options).await,
         Verb::Validation(options) => validation::run(options).await,
+        Verb::Costs(options) => costs::run(options).await,
         Verb::Links => links::run().await,
     };
     match measured {

@@ -23,10 +23,7 @@ use tokio::time::{sleep, timeout};
 
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The workers have finished their startup work once each uses less than [`SETTLED_CORES`] for this long.
-const SETTLE_WINDOW: Duration = Duration::from_secs(20);
-const SETTLED_CORES: f64 = 0.1;
-const SETTLE_WINDOWS_MAX: usize = 20;
+const FIRST_MINUTE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
@@ -50,7 +47,7 @@ struct ValidationMetrics {
     write_pause_ms: f64,
     /// Time from the last approval to the end of the promotion, including both validation rounds.
     total_ms: f64,
-    /// CPU time of a worker's start, at which it scrubs the whole store and computes the factors.
+    /// CPU time of a worker until a minute after the cluster is ready.
     startup_cpu_secs: f64,
     /// Average number of CPU cores that a worker uses after that.
     cpu_cores_used: f64,
@@ -69,7 +66,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     );
     println!("| the whole switchover, ms | {:.0} | {:.0} |", empty.total_ms, full.total_ms);
     println!(
-        "| CPU of a worker's start, s | {:.1} | {:.1} |",
+        "| CPU of a worker's first minute, s | {:.1} | {:.1} |",
         empty.startup_cpu_secs, full.startup_cpu_secs
     );
     let percent = [empty.cpu_cores_used * 100.0, full.cpu_cores_used * 100.0];
@@ -80,6 +77,8 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
             100.0,
             full.write_pause_ms - empty.write_pause_ms,
         ),
+        PerfThreshold::at_most("first minute ≤ 5 s of CPU", 5.0, full.startup_cpu_secs)
+            .failing_beyond(30.0),
         PerfThreshold::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0]),
     ];
     Ok(check_thresholds(before, &targets))
@@ -141,20 +140,10 @@ async fn measure_running_lab(
 ) -> Result<ValidationMetrics, BenchError> {
     let workers = cluster::pids_of(lab, "worker");
     let cpu_secs = || cpu_us(&workers) as f64 / 1e6 / workers.len() as f64;
-    let cores_during = async |span: Duration| {
-        let used = cpu_secs();
-        sleep(span).await;
-        (cpu_secs() - used) / span.as_secs_f64()
-    };
-    // Workers that never settle are measured too, and miss the target.
-    for _ in 0..SETTLE_WINDOWS_MAX {
-        if cores_during(SETTLE_WINDOW).await < SETTLED_CORES {
-            break;
-        }
-    }
+    sleep(FIRST_MINUTE).await;
     let startup_cpu_secs = cpu_secs();
-    let cpu_cores_used = cores_during(Duration::from_secs(options.secs)).await;
-
+    sleep(Duration::from_secs(options.secs)).await;
+    let cpu_cores_used = (cpu_secs() - startup_cpu_secs) / options.secs as f64;
     let (ana, ben) = (Operator::new(lab, "ana")?, Operator::new(lab, "ben")?);
     let (mut pauses, mut totals) = (Vec::new(), Vec::new());
     for to in [REGIONS[1], REGIONS[0]].into_iter().cycle().take(options.rounds) {

@@ -16,8 +16,8 @@ import duckdb
 import polars
 
 from data_api import Worker
-from read_bench import command, figure, import_history, worker_peaks
-from world import REGIONS, Demo, check, demo
+from read_bench import command, import_history, worker_peaks
+from world import REGIONS, Demo, check, demo, figure
 
 ROWS = 3_000_000
 # Binance's layout, with 10 ms between trades.

@@ -1,4 +1,7 @@
-"""`lease run` beside `etcdctl lock`, with three members each and leases of two seconds."""
+"""`lease run` beside `etcdctl lock`, with three members each and leases of two seconds.
+
+Both connect directly over loopback.
+"""
 
 import signal
 import statistics
@@ -8,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, demo, free_ports, signal_all, wait_for
+from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, demo, figure, free_ports, signal_all, wait_for
 
 TTL_SECONDS = 2
 WATCHED_SECONDS = 10
@@ -33,6 +36,8 @@ class Beats:
         self.clear()
         wait_for(f"beat of {old}", lambda: self.of(old))
         move()
+        # Polling would compete with the hand-over for the cores.
+        time.sleep(0.5)
         return (wait_for(f"beat of {new}", lambda: self.of(new))[0] - self.of(old)[-1]) * 1000
 
     def overrun(self, holder: str, cut: Callable[[], object]) -> float:
@@ -74,7 +79,7 @@ def stop_program(lock: Started) -> None:
 
 
 def run(program: Path, rounds: int) -> None:
-    with demo(program, "--fast", "--rtt=1/1/1", *FOR_LEASES) as world:
+    with demo(program, "--fast", "--rtt=0/0/0", *FOR_LEASES) as world:
         beats, etcd, east_west = Beats(world.folder), Etcd(world), REGIONS[:2]
         for region in east_west:
             world.lease(region, "run", SCOPE, "--", *HEARTBEAT, region)
@@ -85,12 +90,14 @@ def run(program: Path, rounds: int) -> None:
             old, new = east_west[n % 2], east_west[1 - n % 2]
             time.sleep(1)
             successor = etcd.lock(0, f"etcd-{n + 1}")
-            ours.append(beats.gap(old, new, partial(world.switchover, new)))
+            ours.append(beats.gap(old, new, partial(world.begin_switchover, new)))
             time.sleep(1)
             theirs.append(beats.gap(f"etcd-{n}", f"etcd-{n + 1}", partial(stop_program, lock)))
             lock = successor
         holder = east_west[rounds % 2]
-        our_overrun = beats.overrun(holder, lambda: world.run("lab", "cut", holder))
+        nodes = [it["pid"] for it in world.processes() if it["role"] == "node"]
+        our_overrun = beats.overrun(holder, lambda: signal_all(nodes, signal.SIGSTOP))
+        signal_all(nodes, signal.SIGCONT)
         their_overrun = beats.overrun(f"etcd-{rounds}", lambda: etcd.members[0].send_signal(signal.SIGSTOP))
     version = subprocess.check_output(["etcdctl", "version"], text=True).splitlines()[0]
     print(f"{'milliseconds':50}{'lease run':>12}{'etcdctl lock':>14}    ({version})")
@@ -100,3 +107,4 @@ def run(program: Path, rounds: int) -> None:
         (f"running after the lease ended, watched for {WATCHED_SECONDS} s", our_overrun, their_overrun),
     ]:
         print(f"{label:50}{left:12.0f}{right:14.0f}")
+    figure("the gap as a multiple of etcdctl's", statistics.median(ours) / statistics.median(theirs), aim=2)

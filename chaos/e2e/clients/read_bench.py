@@ -14,7 +14,7 @@ from pathlib import Path
 import duckdb
 
 from data_api import Worker
-from world import REGIONS, Demo, Failure, check, demo, wait_for
+from world import REGIONS, Demo, Failure, check, demo, figure, wait_for
 
 # Nine days with a trade every 20 minutes, for each of a list of sources.
 HISTORY = """COPY (SELECT source[1] AS venue, source[2] AS symbol, epoch_ms(now()) - n * 1200000 AS time,
@@ -39,12 +39,6 @@ def seconds(work: Callable[[], object]) -> float:
     begun = time.perf_counter()
     work()
     return time.perf_counter() - begun
-
-
-def figure(name: str, value: float, aim: float | None = None) -> None:
-    """Prints a figure for chaos/bench/beside_release.py, which compares it with the last release's."""
-    verdict = "measured" if aim is None else "holds" if value <= aim else "missed"
-    print(f"{verdict}: {name}{'' if aim is None else f' ≤ {aim}'}: {value:.3f}", flush=True)
 
 
 def command(world: Demo, *arguments: str) -> None:
@@ -77,17 +71,21 @@ def first_request_after_a_start(world: Demo, region: str) -> float:
     raise Failure(f"the worker of {region} did not start")
 
 
-def factors(program: Path) -> None:
-    with demo(program, "--no-history", "--pairs=252") as world:
+def recorded_sources(world: Demo) -> set[tuple[str, str]]:
+    time.sleep(1)
+    rows = json.loads(world.run("data", "coverage", "-o", "json", codes=(0, 1)))
+    return {(it["venue"].replace("binance", "binance.us"), it["symbol"]) for it in rows if it["scope"] == "warm/global"}
+
+
+def factors(program: Path, sources: int) -> None:
+    with demo(program, "--no-history", f"--pairs={sources // 4 + 2}") as world:
         worker = Worker(world, REGIONS[0])
-        rows = json.loads(world.run("data", "coverage", "-o", "json", codes=(0, 1)))
-        live = {
-            (it["venue"].replace("binance", "binance.us"), it["symbol"]) for it in rows if it["scope"] == "warm/global"
-        }
+        wait_for("trade of every pair", lambda: len(recorded_sources(world)) >= sources, 600)
+        live = recorded_sources(world)
         import_history(world, [list(it) for it in sorted(live)])
         wait_for("factors", lambda: sum(it["rsi"] is not None for it in worker.rows("factors")) > len(live) / 2, 300)
-        count = len(worker.rows("factors"))
         time.sleep(SETTLE_S)
+        count = len(worker.rows("factors"))
         times = []
         # The requests span more than a minute, and so include the closing of every pair's candle.
         for _ in range(3_000):
@@ -96,10 +94,10 @@ def factors(program: Path) -> None:
         p50, p99 = statistics.median(times), statistics.quantiles(times, n=100)[98]
         first = first_request_after_a_start(world, REGIONS[1])
         print(f"factors of {count} sources: p50 {p50:.1f} ms, p99 {p99:.1f} ms; the first request {first:.2f} s")
-        check("the scan has 1,000 sources", count >= 1_000, count)
+        check(f"the scan has {sources:,} sources", count >= sources, count)
         figure("a scan's p50 in ms", p50)
-        figure("a scan's p99 in ms", p99, aim=10)
-        figure("the first request after a start, in s", first, aim=0.5)
+        figure("a scan's p99 in ms", p99, aim=10 * sources // 1_000)
+        figure("the first request after a start, in s", first, aim=0.5 * sources / 1_000)
 
 
 def sparse_archive(folder: Path, pairs: int, columns: str, has_header: bool) -> Path:

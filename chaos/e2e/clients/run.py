@@ -4,7 +4,7 @@
 parts about data and the console need the packages that `.ci/full` installs. `oracle` needs deltalake and pyarrow, and
 for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager. `scan-oracle` and
 `research` always need libfaketime. `backups`, `backup-bench` and `recovery` need MinIO, boto3, blake3 and a program with
-the feature `s3`.
+the feature `s3`. `failover-bench` needs etcd, PostgreSQL and Patroni.
 """
 
 import argparse
@@ -29,7 +29,9 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "trino": ("trino", "run", []),
     "recovery": ("backups", "run_runbooks", []),
     "backup-bench": ("backups", "bench", []),
-    "factor-bench": ("read_bench", "factors", []),
+    "factor-bench": ("read_bench", "factors", [1_000]),
+    "crash-bench": ("crash_bench", "run", [3_000]),
+    "failover-bench": ("failover_bench", "run", [3]),
     "bulk-bench": ("bulk_bench", "run", [30_000_000]),
     "sparse-bench": ("read_bench", "sparse", [200]),
     "console": ("console", "run", []),

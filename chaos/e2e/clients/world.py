@@ -45,6 +45,12 @@ def check(name: str, holds: object, evidence: object = "") -> None:
     print(f"pass  {name}", flush=True)
 
 
+def figure(name: str, value: float, aim: float | None = None) -> None:
+    """Prints a figure for chaos/bench/beside_release.py, which compares it with the last release's."""
+    verdict = "measured" if aim is None else "holds" if value <= aim else "missed"
+    print(f"{verdict}: {name}{'' if aim is None else f' ≤ {aim}'}: {value:.3f}", flush=True)
+
+
 def wait_for(what: str, probe: Callable[[], T | None], seconds: float = 30) -> T:
     deadline = time.monotonic() + seconds
     while not (found := probe()):
@@ -169,10 +175,13 @@ class Demo:
         return str(scope["holder"]) if scope["phase"] == "active" and scope["holder"] else None
 
     def switchover(self, to: str, scope: str = SCOPE) -> None:
+        self.begin_switchover(to, scope)
+        wait_for(f"holder in {to}", lambda: self.scope(scope)["holder"] == to)
+
+    def begin_switchover(self, to: str, scope: str = SCOPE) -> None:
         move = ["replication", "switchover", "--tier", scope, "--to", to]
         wait_for(f"plan for {to}", lambda: self.attempt(*move).returncode == 0, 90)
         self.approve("P", self.run(*move, "--execute", "--reason", "scenario", codes=(0, 6)))
-        wait_for(f"holder in {to}", lambda: self.scope(scope)["holder"] == to)
 
     def approve(self, kind: str, requested: str) -> None:
         request = re.findall(rf"\b{kind}-\d+", requested)[0]
