@@ -23,14 +23,17 @@ pub struct Options {
     /// How long to measure, in seconds; a short run misses snapshots, checkpoints and new segments
     #[arg(long, default_value_t = 1800)]
     secs: u64,
+    /// With more than 8 pairs, also store the optional table of quotes; fewer pairs always have it
+    #[arg(long)]
+    quotes: bool,
     #[command(flatten)]
     lab_args: BenchLabArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a limit is exceeded.
-pub async fn run(Options { pairs, secs, lab_args }: Options) -> Result<bool, BenchError> {
+pub async fn run(Options { pairs, secs, quotes, lab_args }: Options) -> Result<bool, BenchError> {
     let before = load_average();
-    let lab = cluster::start_full_lab(DemoOptions {
+    let lab = Lab::prepare(&DemoOptions {
         fast: false,
         shipped_timers: true,
         rtt: None,
@@ -42,6 +45,13 @@ pub async fn run(Options { pairs, secs, lab_args }: Options) -> Result<bool, Ben
         ..lab_args.lab_options("costs")
     })
     .await?;
+    if pairs > FEW_PAIRS && !quotes {
+        cluster::edit_cluster_config(&lab, |text| text.replace("quotes: true", "quotes: false"))?;
+    }
+    if let Err(error) = cluster::start_prepared_lab(&lab).await {
+        lab.stop().await;
+        return Err(error);
+    }
     let processes = lab.supervisor.status().into_iter().filter(|it| it.name.ends_with(REGIONS[0]));
     let pids: Vec<i32> = processes.filter_map(|it| it.pid).collect();
     let sample =
