@@ -45,6 +45,11 @@ def test_a_stream_reads_the_trades_that_its_worker_did_not_send(market, is_reset
     assert len(set(ids)) == 20
 
 
+def test_a_stream_starts_before_the_trades_that_wait_for_their_sync(market):
+    with market.stream("BTC/USD", venues="kraken", events="trades") as stream:
+        assert stream._started_at < datetime.now(UTC) - timedelta(seconds=1)
+
+
 def test_a_lease_is_held_in_one_region_and_ends_with_its_program(world, act_as):
     act_as("scanner-us-east-1")
     with pytest.raises(cryptorun.ConfigurationError, match="app/other"), cryptorun.lease("app/other"):

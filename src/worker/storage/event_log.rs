@@ -50,7 +50,7 @@ use tokio::sync::Notify;
 
 pub use self::codec::EventCodecError;
 pub use self::consumer::Consumer;
-pub use self::grouping::{FeedObserver, PromptSyncs, append_feed};
+pub use self::grouping::{FeedObserver, GROUP_INTERVAL, PromptSyncs, append_feed};
 use self::segments::SegmentStarts;
 use self::status::Status;
 pub use self::status::{EventLogStatus, FillLevel};

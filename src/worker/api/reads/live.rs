@@ -8,11 +8,13 @@ mod cursor;
 mod trades;
 
 use super::{ApiCall, ApiResult, Params, parameters, problem};
+use crate::storage::event_log::GROUP_INTERVAL;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use candles::CandleWatch;
 use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::Millis;
 use cursor::{CursorAdvance, RecordCursor, StreamCursor, TradeStreamCursor};
 use futures_util::stream::{self, StreamExt};
 use serde::Deserialize;
@@ -53,7 +55,9 @@ pub(in crate::api) async fn stream(
     let after = after
         .transpose()
         .map_err(|()| problem(400, "malformed_query", "the event id is not one of this route"))?;
-    let trade = TradeStreamCursor::at_time(api.session.reader_time());
+    // The stream begins with the trades that wait for their sync, and clients repair no hole before its first id.
+    let trade =
+        TradeStreamCursor::at_time(api.session.reader_time() - Millis::from(GROUP_INTERVAL * 2));
     let mut cursor = after.unwrap_or(StreamCursor { record: None, trade });
     let mut parts = Vec::new();
     if wanted.contains("candles") {

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The interval between syncs of events that can wait. It is just below the shortest production interval between
 /// renewals, so that they need no sync of their own to check the disk.
-pub(super) const GROUP_INTERVAL: Duration = Duration::from_millis(950);
+pub const GROUP_INTERVAL: Duration = Duration::from_millis(950);
 /// A group of this size is synced at once.
 pub(super) const GROUP_EVENTS_MAX: usize = 8_192;
 /// The minimum interval between two reads of the channel when few events arrive. It is shorter than the time between two
