@@ -272,10 +272,16 @@ fn page_about_a_region_ends_only_when_its_candles_are_newer_than_the_page() {
     world.advance(Millis::secs(100));
     world.worker_report_overrides.insert(WEST.into(), old_data);
     assert_eq!(run_as_leader(&mut world, 40).1.len(), 1);
+    let is_page_held = |world: &World| {
+        !recovering_incidents(&world.machine, &diagnose(&world.machine), &local_view(world))
+            .is_empty()
+    };
+    assert!(!is_page_held(&world));
     world.worker_report_overrides.insert(WEST.into(), |report| {
         report.scopes.values_mut().for_each(|it| it.watermark = it.watermark - Millis::secs(45));
     });
     assert_eq!(run_as_leader(&mut world, 20).1, []);
+    assert!(is_page_held(&world), "an incident without an effect wakes no one");
     assert!(matches!(&run_as_leader(&mut world, 40).1[..], [notice] if notice.resolves));
 }
 

@@ -363,8 +363,8 @@ impl World {
         let stamp = Stamp { log: self.now, wall: self.wall() };
         let entry = Entry { stamp, actor, via: None, request: None, command };
         // Most entries are routine, and copying the whole state is the slowest part of these tests.
-        let routine =
-            matches!(entry.command, Command::Tick | Command::Renew(_) | Command::Report(_));
+        let routine = matches!(entry.command, Command::Tick | Command::Report(_))
+            || entry.command.renewal().is_some();
         let copies = (!routine || self.index.is_multiple_of(COPY_CHECK_INTERVAL)).then(|| {
             // Models a node that installed a snapshot: its index is rebuilt from the records.
             let mut twin = Machine::default();
@@ -551,7 +551,11 @@ impl World {
         let seq = leases.begin_attempt(boot_ns);
         let session = leases.session().clone();
         let actor = Actor::Worker(session.worker.to_string());
-        let command = Command::Renew(Renew { session: session.clone(), seq, report });
+        let renew = Renew { session: session.clone(), seq, report };
+        let command = self.machine.renewal_command(renew.clone());
+        if let Command::RenewChanges(changes) = &command {
+            assert_eq!(changes.expand(self.machine.sessions.get(&session)), Some(renew));
+        }
         match self.propose(actor, command).answer {
             Ok(Outcome::Renewed(renewed)) => {
                 leases.apply_response(&renewed);
