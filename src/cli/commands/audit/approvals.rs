@@ -302,7 +302,8 @@ impl ApprovalCheck {
     }
 
     fn precedes_range(&self, request: ProposalId) -> bool {
-        matches!(self.unsigned(request, ""), Doubt::OutOfRange)
+        self.first > 1
+            && self.first_requests[kind_index(request)].is_none_or(|first| request < first)
     }
 
     /// Returns whether a rule change is the roster's next entry. A recovery may have no `signed` entry at all.
@@ -402,8 +403,7 @@ impl ApprovalCheck {
 
     /// Returns the doubt about a request that lacks signatures.
     fn unsigned(&self, request: ProposalId, why: impl ToString) -> Doubt {
-        let is_older = self.first_requests[kind_index(request)].is_none_or(|first| request < first);
-        if self.first > 1 && is_older { Doubt::OutOfRange } else { failed(why) }
+        if self.precedes_range(request) { Doubt::OutOfRange } else { failed(why) }
     }
 
     fn roster(&self) -> Option<&Roster> {
