@@ -185,20 +185,20 @@ impl SimulatorSession {
         let end = loop {
             let delayed_until = self.delayed_requests.front().map(|(due, _)| *due);
             let step = tokio::select! {
-                            biased;
-                            () = stop.cancelled() => Err(SessionCloseReason::Shutdown),
-                            message = self.socket.next() => self.receive(message).await,
-                            () = sleep_until_or_forever(delayed_until) => match self.delayed_requests.pop_front() {
-                                Some((_, text)) => self.handle_request(&text).await,
-                                None => Ok(()),
-                            },
-                            event = self.events.recv() => match self.publish(event).await {
-             Ok(()) => self.publish_pending(EVENTS_PER_WRITE_MAX).await,
-             failed => failed,
-            },
-                            () = sleep_until_or_forever(self.ends_at) => Err(SessionCloseReason::Shutdown),
-                            () = tokio::time::sleep_until(self.heartbeat_at) => self.tick().await,
-                        };
+                biased;
+                () = stop.cancelled() => Err(SessionCloseReason::Shutdown),
+                message = self.socket.next() => self.receive(message).await,
+                () = sleep_until_or_forever(delayed_until) => match self.delayed_requests.pop_front() {
+                    Some((_, text)) => self.handle_request(&text).await,
+                    None => Ok(()),
+                },
+                event = self.events.recv() => match self.publish(event).await {
+                    Ok(()) => self.publish_pending(EVENTS_PER_WRITE_MAX).await,
+                    failed => failed,
+                },
+                () = sleep_until_or_forever(self.ends_at) => Err(SessionCloseReason::Shutdown),
+                () = tokio::time::sleep_until(self.heartbeat_at) => self.tick().await,
+            };
             if let Err(end) = step.and(self.flush().await) {
                 break end;
             }
