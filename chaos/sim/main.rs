@@ -250,12 +250,7 @@ enum Verb {
     },
     /// Write to a directory until its disk fails; used by `power-cut`
     #[command(hide = true)]
-    PowerChild {
-        dir: PathBuf,
-        /// Use direct I/O, bypassing the page cache
-        #[arg(long)]
-        direct: bool,
-    },
+    PowerChild { dir: PathBuf },
     /// Run each mutant until it is caught, and report the check that caught it and the number of seeds needed
     Mutants {
         /// Run only this many mutants, evenly spread over the list
@@ -330,9 +325,7 @@ fn main() -> ExitCode {
         Verb::CorruptInput { runs, seed } => exit_code(run_fuzzer(runs, seed)),
         Verb::PowerCut { cuts, seed } => run_power_cuts(cuts, seed),
         // The child process is expected to end with an I/O error when the power is cut.
-        Verb::PowerChild { dir, direct } => {
-            exit_code(power::run_child_writer(&dir, direct).is_ok())
-        }
+        Verb::PowerChild { dir } => exit_code(power::run_child_writer(&dir).is_ok()),
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
             let select_mutants = select_mutants(sample, only.as_deref());
             if select_mutants.is_empty() {

@@ -7,7 +7,7 @@
 use crate::stories::Story;
 use crate::world::Theme;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, SimDisk, SyncMode};
+use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, SimDisk};
 use cryptorun_raft::state_store::{StateStoreError, WriteBatch};
 use cryptorun_raft::{MemoryStore, StateStore};
 use std::cell::Cell;
@@ -309,9 +309,6 @@ impl DiskFile for LyingFile {
     }
     fn len(&self) -> io::Result<u64> {
         self.file.len()
-    }
-    fn mode(&self) -> SyncMode {
-        self.file.mode()
     }
 }
 

@@ -25,18 +25,7 @@ pub use sim::{CrashSurvival, DiskFault, SimDisk};
 pub use space_watch::SpaceWatch;
 pub use stream::FileStream;
 
-/// How writes are made durable.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SyncMode {
-    /// Write through the page cache, then call `fdatasync`.
-    #[default]
-    FdataSync,
-    /// Bypass the page cache (`O_DIRECT | O_DSYNC`), so that each write is durable when it returns. Offsets and lengths
-    /// must be multiples of [`BLOCK_BYTES`].
-    Direct,
-}
-
-/// Alignment and padding unit of direct writes, in bytes. No common device has larger sectors.
+/// The unit in which file systems write, in bytes. No common device has larger sectors.
 pub const BLOCK_BYTES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +36,6 @@ pub enum OpenMode {
     Write,
     /// Creates a file for reading and writing, accessible only to its owner. Fails if the file exists.
     Create,
-    /// Like `Write`, but uses direct I/O if the file system supports it. [`DiskFile::mode`] returns the mode in effect.
-    Direct,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +92,6 @@ pub trait DiskFile: Send {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    fn mode(&self) -> SyncMode;
 }
 
 /// Replaces a file atomically, so that a crash leaves either the old or the new contents. Writes and syncs a temporary

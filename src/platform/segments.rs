@@ -61,7 +61,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::disk::{Disk, SyncMode};
+use crate::disk::Disk;
 use crate::spawn::Spawn;
 use driver::SharedLogState;
 pub use error::{NoSpace, SegmentLogFailure, SegmentOpenError, SegmentReadError};
@@ -105,6 +105,14 @@ pub enum Replay {
     Newest,
 }
 
+/// Where the writer places batches. Readers accept both layouts, also within one segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchLayout {
+    Dense,
+    /// Each batch fills whole blocks, as in the Raft logs of releases up to 0.4. Tests write such logs.
+    Padded,
+}
+
 /// Returns the duration of each simulated sync.
 pub type SyncDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
 
@@ -119,7 +127,7 @@ pub struct Settings {
     pub owner: Owner,
     /// Size of a segment file, rounded up to 4 KiB. An oversized batch gets a larger file.
     pub segment_bytes: u64,
-    pub sync: SyncMode,
+    pub layout: BatchLayout,
     /// Version of the caller's record encoding, stored with each record.
     pub record_version: u8,
     /// Called by the writer at the start of every segment except the log's first, so that the caller can write its
@@ -137,7 +145,7 @@ impl Settings {
             // A segment of this size holds half a day of control-plane decisions, or minutes at full load, and takes
             // 0.1 s to fill with zeros.
             segment_bytes: 64 << 20,
-            sync: SyncMode::default(),
+            layout: BatchLayout::Dense,
             record_version: 1,
             at_segment_start: None,
             replay: Replay::All,

@@ -61,7 +61,7 @@ fn crash_states(disk: &SimDisk, step: usize) -> Vec<CrashSurvival> {
     }
     keeps.extend((0..SECTOR_SEEDS).map(|seed| CrashSurvival::Sectors { seed }));
     if let Some((_, bytes)) = disk.last_unsynced_write() {
-        // A direct I/O write is padded with zeros, so find where its content ends.
+        // Some writes end in zeros, which look the same wherever they are torn.
         let content = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         keeps.extend((0..=content).step_by(step.max(1)).map(|bytes| CrashSurvival::Torn { bytes }));
         let zeros = (content..bytes.len()).step_by(PADDING_TEAR_STEP).skip(1);

@@ -1,14 +1,14 @@
 //! Power-cut test on a real file system: ext4 on a loop device is shut down without flushing its journal, which
 //! discards all unsynced data, and is then remounted.
 //!
-//! A child process appends to a log (with real threads, in either sync mode), replaces a file, and prints each
+//! A child process appends to a log (with real threads), replaces a file, and prints each
 //! acknowledgement. The cut is not synchronized with the child's writes.
 //!
 //! The test needs root, loop devices, mkfs.ext4, and python3 for the ioctl (this workspace has no unsafe code). If one
 //! is missing, the test reports it and is skipped.
 
 use crate::invariants::Violation;
-use cryptorun_platform::disk::{self, Disk, RealDisk, SyncMode};
+use cryptorun_platform::disk::{self, Disk, RealDisk};
 use cryptorun_platform::random::{Random, SeededRandom};
 use cryptorun_platform::segments::{Owner, SegmentRecord, SegmentedLog, Settings, WriterMode};
 use std::io::{self, BufRead, BufReader, Write};
@@ -42,15 +42,14 @@ pub fn run(cuts: u64, seed: u64, program: &Path, scratch: &Path) -> io::Result<O
     let random = SeededRandom::new(seed);
     let (mut all, mut wrong) = (0, Vec::new());
     for cut in 0..cuts {
-        let mode = if cut % 2 == 0 { SyncMode::Direct } else { SyncMode::FdataSync };
         let disk = LoopMount::create(scratch, &format!("cut-{cut}"))?;
-        let acked = write_until_power_cut(&disk, mode, program, 1 + random.below(ACKED_MAX))?;
-        let found = disk.remount(|dir| read_back(dir, mode))?;
+        let acked = write_until_power_cut(&disk, program, 1 + random.below(ACKED_MAX))?;
+        let found = disk.remount(read_back)?;
         all += acked.records;
         match found {
-            Err(reason) => wrong.push(format!("cut {cut}, {mode:?}: {reason}")),
+            Err(reason) => wrong.push(format!("cut {cut}: {reason}")),
             Ok(found) if found.records < acked.records || found.file_round < acked.file_round => {
-                wrong.push(format!("cut {cut}, {mode:?}: {found:?} found, {acked:?} acknowledged"));
+                wrong.push(format!("cut {cut}: {found:?} found, {acked:?} acknowledged"));
             }
             Ok(_) => {}
         }
@@ -68,16 +67,11 @@ struct WriteProgress {
 
 fn write_until_power_cut(
     disk: &LoopMount,
-    mode: SyncMode,
     program: &Path,
     until: u64,
 ) -> io::Result<WriteProgress> {
-    let mut child = Command::new(program)
-        .arg("power-child")
-        .arg(&disk.dir)
-        .args((mode == SyncMode::Direct).then_some("--direct"))
-        .stdout(Stdio::piped())
-        .spawn()?;
+    let mut child =
+        Command::new(program).arg("power-child").arg(&disk.dir).stdout(Stdio::piped()).spawn()?;
     let mut acked = WriteProgress::default();
     let output = child.stdout.take().ok_or_else(|| io::Error::other("the child has no output"))?;
     let mut cut = false;
@@ -100,11 +94,10 @@ fn write_until_power_cut(
 }
 
 /// Runs the child process: writes and prints acknowledgements until the disk fails.
-pub fn run_child_writer(dir: &Path, direct: bool) -> io::Result<()> {
-    let mode = if direct { SyncMode::Direct } else { SyncMode::FdataSync };
+pub fn run_child_writer(dir: &Path) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (log, records) = open(dir, mode)?;
+        let (log, records) = open(dir)?;
         let mut sent = records.len() as u64;
         let mut output_stream = io::stdout();
         for round in 1.. {
@@ -132,15 +125,14 @@ fn encode_record(body: &mut Vec<u8>, number: u64) {
     body.extend(std::iter::repeat_n(number as u8 | 1, (number % 900) as usize));
 }
 
-fn open(dir: &Path, sync: SyncMode) -> io::Result<(SegmentedLog, Vec<SegmentRecord>)> {
-    let settings =
-        Settings { sync, segment_bytes: SEGMENT_BYTES, ..Settings::new(Owner::new(1, 1)) };
+fn open(dir: &Path) -> io::Result<(SegmentedLog, Vec<SegmentRecord>)> {
+    let settings = Settings { segment_bytes: SEGMENT_BYTES, ..Settings::new(Owner::new(1, 1)) };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(dir));
     SegmentedLog::open(disk, "log", settings, WriterMode::Thread).map_err(io::Error::other)
 }
 
-fn read_back(dir: &Path, mode: SyncMode) -> Result<WriteProgress, Violation> {
-    let (log, records) = open(dir, mode).map_err(|error| format!("start refused: {error}"))?;
+fn read_back(dir: &Path) -> Result<WriteProgress, Violation> {
+    let (log, records) = open(dir).map_err(|error| format!("start refused: {error}"))?;
     let wrong = (0..).zip(&records).find(|(number, record)| {
         let mut body = Vec::new();
         encode_record(&mut body, *number);

@@ -48,15 +48,6 @@ fn check_contract(disk: &dyn Disk) -> io::Result<()> {
     drop(lock);
     disk.lock(Path::new("x/y/LOCK"))?;
 
-    let mut direct = disk.open(b, OpenMode::Direct)?;
-    if direct.mode() == SyncMode::Direct {
-        assert!(direct.write_at(b"short", 0).is_err());
-        assert!(direct.write_at(&[1; 4096], 512).is_err());
-    }
-    direct.write_at(&[1; 4096], 4096)?;
-    direct.write_at(&[2; 8192], 0)?;
-    direct.sync_data()?;
-    assert_eq!(disk.read(b)?, [2; 8192]);
     disk.remove(b)?;
     assert!(!disk.exists(b)?);
     Ok(())

@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use cryptorun_core::types::time::WallTime;
-use rustix::fs::OFlags;
 
-use super::{BLOCK_BYTES, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode, private};
+use super::{BLOCK_BYTES, Disk, DiskFile, DiskLock, FileInfo, OpenMode, private};
 
 /// Accesses files under a root directory, which need not exist yet.
 #[derive(Clone, Debug)]
@@ -92,11 +91,7 @@ impl Disk for RealDisk {
         let path = self.resolve(path);
         let mut options = OpenOptions::new();
         options.read(true).write(open != OpenMode::Read).create_new(open == OpenMode::Create);
-        let (file, mode) = match open {
-            OpenMode::Direct => open_direct(&path)?,
-            _ => (options.mode(0o600).open(&path)?, SyncMode::FdataSync),
-        };
-        Ok(Box::new(RealFile { file, mode, aligned_buffer: Vec::new() }))
+        Ok(Box::new(RealFile(options.mode(0o600).open(&path)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -133,37 +128,15 @@ impl Disk for RealDisk {
     }
 }
 
-/// Opens a file for direct I/O, falling back to buffered I/O if the file system rejects that with `EINVAL`.
-fn open_direct(path: &Path) -> io::Result<(File, SyncMode)> {
-    let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
-    match OpenOptions::new().read(true).write(true).custom_flags(flags).open(path) {
-        Ok(file) => Ok((file, SyncMode::Direct)),
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-            let file = OpenOptions::new().read(true).write(true).open(path)?;
-            Ok((file, SyncMode::FdataSync))
-        }
-        Err(error) => Err(error),
-    }
-}
-
 impl DiskLock for File {}
 
-struct RealFile {
-    file: File,
-    mode: SyncMode,
-    /// Staging buffer for direct writes, which the kernel requires to be aligned in memory too.
-    aligned_buffer: Vec<u8>,
-}
-
-/// Largest staging buffer that is kept between direct writes. A larger one is freed after the write.
-const ALIGNED_BUFFER_BYTES_MAX: usize = 8 << 20;
+struct RealFile(File);
 
 impl DiskFile for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        debug_assert_eq!(self.mode, SyncMode::FdataSync, "read through another handle");
         let mut done = 0;
         while done < buf.len() {
-            match self.file.read_at(&mut buf[done..], offset + done as u64) {
+            match self.0.read_at(&mut buf[done..], offset + done as u64) {
                 Ok(0) => break,
                 Ok(n) => done += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -174,24 +147,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if self.mode == SyncMode::FdataSync {
-            return self.file.write_all_at(bytes, offset);
-        }
-        let block = BLOCK_BYTES as usize;
-        if !bytes.len().is_multiple_of(block) || !offset.is_multiple_of(BLOCK_BYTES) {
-            return Err(io::ErrorKind::InvalidInput.into());
-        }
-        if self.aligned_buffer.len() < bytes.len() + block {
-            self.aligned_buffer = vec![0; bytes.len() + block];
-        }
-        let start = self.aligned_buffer.as_ptr().align_offset(block);
-        let aligned = &mut self.aligned_buffer[start..start + bytes.len()];
-        aligned.copy_from_slice(bytes);
-        let result = self.file.write_all_at(aligned, offset);
-        if self.aligned_buffer.len() > ALIGNED_BUFFER_BYTES_MAX {
-            self.aligned_buffer = Vec::new();
-        }
-        result
+        self.0.write_all_at(bytes, offset)
     }
 
     /// Linux caches a large write in large pages, and counts each later change of one as a write of all of it.
@@ -201,17 +157,10 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&mut self) -> io::Result<()> {
-        match self.mode {
-            SyncMode::FdataSync => self.file.sync_data(),
-            SyncMode::Direct => Ok(()), // Direct writes are already durable.
-        }
+        self.0.sync_data()
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn mode(&self) -> SyncMode {
-        self.mode
+        Ok(self.0.metadata()?.len())
     }
 }

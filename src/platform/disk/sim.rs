@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use cryptorun_core::types::time::WallTime;
 use rustix::io::Errno;
 
-use super::{BLOCK_BYTES, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode};
+use super::{Disk, DiskFile, DiskLock, FileInfo, OpenMode};
 use crate::clock::Clock;
 use crate::lock;
 use crate::random::{Random, SeededRandom};
@@ -533,17 +533,13 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let misaligned = !(bytes.len() as u64).is_multiple_of(BLOCK_BYTES)
-            || !offset.is_multiple_of(BLOCK_BYTES);
-        if self.open == OpenMode::Read || self.open == OpenMode::Direct && misaligned {
+        if self.open == OpenMode::Read {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
         self.disk.begin_change()?.write(self.inode, offset, bytes)
     }
 
-    /// Writes stay pending until this call even in direct mode, where the real sync is a no-op. A crash can therefore
-    /// tear a write in either mode.
     fn sync_data(&mut self) -> io::Result<()> {
         let changing = self.disk.begin_change();
         let result = changing.map(|mut state| state.resolve_pending_writes(self.inode, true));
@@ -559,9 +555,5 @@ impl DiskFile for SimFile {
     fn len(&self) -> io::Result<u64> {
         let state = self.disk.live_state()?;
         Ok(state.files.get(&self.inode).map_or(0, |file| file.visible.len() as u64))
-    }
-
-    fn mode(&self) -> SyncMode {
-        if self.open == OpenMode::Direct { SyncMode::Direct } else { SyncMode::FdataSync }
     }
 }

@@ -1,6 +1,6 @@
 //! Disk wrapper that records when any component last hit a "no space" error.
 
-use super::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode, is_full};
+use super::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, is_full};
 use crate::clock::{BootTime, Clock};
 use crate::lock;
 use cryptorun_core::types::time::WallTime;
@@ -124,9 +124,5 @@ impl DiskFile for Watched<Box<dyn DiskFile>> {
 
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
-    }
-
-    fn mode(&self) -> SyncMode {
-        self.inner.mode()
     }
 }

@@ -78,7 +78,7 @@ impl Layout {
         Self {
             owner: settings.owner,
             segment_bytes: settings.segment_bytes.max(1).next_multiple_of(BLOCK_BYTES),
-            first_batch_offset: first_batch_offset(settings.sync),
+            first_batch_offset: first_batch_offset(settings.layout),
             record_version: settings.record_version,
         }
     }

@@ -17,10 +17,10 @@ use crate::spawn::TokioSpawn;
 const STATE_KIND: u8 = 200;
 const DIR: &str = "log";
 
-fn settings(sync: SyncMode, segment_bytes: u64) -> Settings {
+fn settings(layout: BatchLayout, segment_bytes: u64) -> Settings {
     let restate: SegmentStartHook = Arc::new(|batch| batch.push(STATE_KIND, b"state"));
     let at_segment_start = Some(restate);
-    Settings { sync, segment_bytes, at_segment_start, ..Settings::new(Owner::new(7, 1)) }
+    Settings { layout, segment_bytes, at_segment_start, ..Settings::new(Owner::new(7, 1)) }
 }
 
 fn task_writer_mode() -> WriterMode {
@@ -82,7 +82,7 @@ fn ids(records: &[SegmentRecord]) -> Vec<u32> {
 #[tokio::test(start_paused = true)]
 async fn partial_replay_verifies_older_segments_on_first_read() {
     let disk = SimDisk::new();
-    let all = settings(SyncMode::default(), 16 << 10);
+    let all = settings(BatchLayout::Dense, 16 << 10);
     let (log, _) = open(&disk, &all).unwrap();
     for id in 0..200 {
         log.append_durable(1, &body(id, 600)).await.unwrap();
@@ -112,12 +112,12 @@ async fn partial_replay_verifies_older_segments_on_first_read() {
     assert!(matches!(error, SegmentReadError::Corrupt { segment: 2, .. }), "{error}");
 }
 
-const MODES: [SyncMode; 2] = [SyncMode::FdataSync, SyncMode::Direct];
+const LAYOUTS: [BatchLayout; 2] = [BatchLayout::Dense, BatchLayout::Padded];
 
 async fn check_records_round_trip(disk: Arc<dyn Disk>, driver: fn() -> WriterMode) {
-    for (i, sync) in MODES.into_iter().enumerate() {
+    for (i, layout) in LAYOUTS.into_iter().enumerate() {
         let dir = format!("log-{i}");
-        let settings = settings(sync, 16 << 10);
+        let settings = settings(layout, 16 << 10);
         let open = || SegmentedLog::open(disk.clone(), &dir, settings.clone(), driver());
         let (log, records) = open().unwrap();
         assert_eq!(records, []);
@@ -172,11 +172,11 @@ async fn records_round_trip_with_the_threaded_writer() {
 }
 
 #[tokio::test]
-async fn log_can_be_reopened_in_another_sync_mode() {
+async fn log_can_be_reopened_with_another_layout() {
     let mut disk = SimDisk::new();
     let mut sent = 0;
     for round in 0..40 {
-        let settings = settings(MODES[round % 2], 12 << 10);
+        let settings = settings(LAYOUTS[round % 2], 12 << 10);
         let (log, records) = open(&disk, &settings).unwrap();
         assert_eq!(ids(&records), Vec::from_iter(0..sent));
         for len in [30, 900] {
@@ -195,7 +195,7 @@ async fn log_can_be_reopened_in_another_sync_mode() {
 #[tokio::test]
 async fn appends_share_one_sync_and_complete_in_order() {
     let disk = SimDisk::new();
-    let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
+    let (log, _) = open(&disk, &settings(BatchLayout::Dense, 1 << 20)).unwrap();
     log.flush().await.unwrap();
     tokio::task::yield_now().await; // Let the writer preallocate the next segment.
     let before = disk.change_count();
@@ -216,7 +216,7 @@ async fn appends_share_one_sync_and_complete_in_order() {
 #[tokio::test]
 async fn lazy_record_is_written_with_the_next_sync() {
     let disk = SimDisk::new();
-    let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
+    let (log, _) = open(&disk, &settings(BatchLayout::Dense, 1 << 20)).unwrap();
     log.flush().await.unwrap();
     tokio::task::yield_now().await; // Let the writer preallocate the next segment.
     let before = disk.change_count();
@@ -236,7 +236,7 @@ async fn lazy_record_is_written_with_the_next_sync() {
 #[tokio::test]
 async fn dropping_the_last_handle_flushes_queued_records() {
     let disk = SimDisk::new();
-    let settings = settings(SyncMode::FdataSync, 1 << 20);
+    let settings = settings(BatchLayout::Dense, 1 << 20);
     let (log, _) = open(&disk, &settings).unwrap();
     log.append(1, |buf| buf.extend(body(0, 9)), None);
     let shared = log.shared().clone();
@@ -248,10 +248,10 @@ async fn dropping_the_last_handle_flushes_queued_records() {
 #[tokio::test]
 async fn a_record_larger_than_a_segment_gets_a_larger_file() {
     let disk = SimDisk::new();
-    for sync in MODES {
-        let dir = format!("{sync:?}");
+    for layout in LAYOUTS {
+        let dir = format!("{layout:?}");
         let open = || {
-            let (disk, settings) = (Arc::new(disk.clone()), settings(sync, 4096));
+            let (disk, settings) = (Arc::new(disk.clone()), settings(layout, 4096));
             SegmentedLog::open(disk, &dir, settings, task_writer_mode()).unwrap()
         };
         let (log, _) = open();
@@ -263,7 +263,7 @@ async fn a_record_larger_than_a_segment_gets_a_larger_file() {
         log.close().await.unwrap();
         assert_eq!(ids(&open().1), [0, 1, 2, 3]);
     }
-    let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 4096)).unwrap();
+    let (log, _) = open(&disk, &settings(BatchLayout::Dense, 4096)).unwrap();
     let error = log.append_durable(1, &vec![1; MAX_RECORD_BYTES + 1]).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     log.append_durable(1, b"goes on").await.unwrap();
@@ -272,7 +272,7 @@ async fn a_record_larger_than_a_segment_gets_a_larger_file() {
 #[tokio::test]
 async fn two_processes_do_not_share_a_log() {
     let disk = SimDisk::new();
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     let (log, _) = open(&disk, &settings).unwrap();
     let error = open(&disk, &settings).err().unwrap();
     assert!(matches!(error, SegmentOpenError::InUse { path } if path == Path::new("log/LOCK")));

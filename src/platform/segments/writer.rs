@@ -10,8 +10,8 @@ use super::format::{
 };
 use super::recover::{ActiveSegment, Recovered, Segment};
 use super::spare::Spares;
-use super::{LogOffset, MAX_RECORD_BYTES, Settings};
-use crate::disk::{BLOCK_BYTES, Disk, DiskLock, OpenMode, SyncMode};
+use super::{BatchLayout, LogOffset, MAX_RECORD_BYTES, Settings};
+use crate::disk::{BLOCK_BYTES, Disk, DiskLock};
 
 /// Maximum bytes of records per batch, unless a single record is larger. Bounds the latency of the appends queued
 /// behind it.
@@ -82,7 +82,7 @@ impl SegmentWriter {
         };
         let (size, end) = (active.header.size, active.next_offset);
         let first = Segment { size, end, is_verified: true, has_records: false };
-        let mut writer = Self {
+        let writer = Self {
             disk,
             dir,
             spares,
@@ -95,9 +95,6 @@ impl SegmentWriter {
             pending_retry: None,
             _lock: lock,
         };
-        if !is_new && writer.settings.sync == SyncMode::Direct {
-            writer.enable_direct_io()?;
-        }
         Ok((writer, is_new.then_some(first)))
     }
 
@@ -107,7 +104,7 @@ impl SegmentWriter {
 
     /// Returns the maximum bytes of records to pass to one `write` call.
     pub fn batch_bytes(&self) -> usize {
-        let overhead = first_batch_offset(self.settings.sync) as usize + BATCH_OVERHEAD;
+        let overhead = first_batch_offset(self.settings.layout) as usize + BATCH_OVERHEAD;
         let segment = usize::try_from(self.settings.segment_bytes).unwrap_or(usize::MAX);
         MAX_BATCH_BYTES.min(segment.saturating_sub(overhead)).max(1)
     }
@@ -152,8 +149,7 @@ impl SegmentWriter {
             self.active =
                 create_segment(&mut self.spares, &self.settings, segment, self.next_batch, size)?;
         }
-        let padded = self.active.file.mode() == SyncMode::Direct;
-        self.encode_batch(&owner_state.bytes, padded);
+        self.encode_batch(&owner_state.bytes);
         self.active.sealed = false;
         let first = self.active.next_offset + (BEGIN_SIZE + owner_state.bytes.len()) as u64;
         let segment = self.active.header.segment;
@@ -197,54 +193,23 @@ impl SegmentWriter {
             return Ok(());
         }
         self.records.bytes.clear();
-        self.encode_batch(&[], self.active.file.mode() == SyncMode::Direct);
+        self.encode_batch(&[]);
         let written = self.write_buffer(BATCH_OVERHEAD, Vec::new())?;
         self.active.sealed = true;
         self.sync(&written)
     }
 
-    /// Switches a recovered segment to direct I/O. Direct writes must start on a block boundary, so an empty padded
-    /// batch is written first if needed.
-    fn enable_direct_io(&mut self) -> Result<(), FileFailure> {
-        let path = self.path();
-        let disk = &*self.disk;
-        let direct = disk.open(&path, OpenMode::Direct).file_context(disk, "open", &path)?;
-        if direct.mode() == SyncMode::FdataSync {
-            return Ok(());
-        }
-        if !self.active.next_offset.is_multiple_of(BLOCK_BYTES) {
-            let end =
-                (self.active.next_offset + BATCH_OVERHEAD as u64).next_multiple_of(BLOCK_BYTES);
-            if end > self.active.header.size {
-                self.active.next_offset = self.active.header.size; // Force the next batch into a new segment.
-                return Ok(());
-            }
-            self.records.bytes.clear();
-            self.encode_batch(&[], true);
-            self.buf.truncate(BATCH_OVERHEAD); // The file already contains the zero padding.
-            let mut written = self.write_buffer(BATCH_OVERHEAD, Vec::new())?;
-            written.next_offset = end;
-            self.sync(&written)?;
-        }
-        self.active.file = direct;
-        Ok(())
-    }
-
     fn fits(&self, batch: usize) -> bool {
-        let end = self.active.next_offset + batch as u64;
-        let end = match self.active.file.mode() {
-            SyncMode::Direct => end.next_multiple_of(BLOCK_BYTES),
-            SyncMode::FdataSync => end,
-        };
-        end <= self.active.header.size
+        self.active.next_offset + batch as u64 <= self.active.header.size
     }
 
     /// Encodes the next batch into `buf`, with checksums for its offset in the segment.
-    fn encode_batch(&mut self, owner_state: &[u8], padded: bool) {
+    fn encode_batch(&mut self, owner_state: &[u8]) {
         let bytes = BATCH_OVERHEAD + owner_state.len() + self.records.bytes.len();
         // The size fits in a `u32`: it is bounded by the largest record plus the state written at the start of a
         // segment.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let padded = self.settings.layout == BatchLayout::Padded;
         let begin = BatchBegin { number: self.next_batch, bytes, padded };
         let buf = &mut self.buf;
         buf.clear();
@@ -260,7 +225,9 @@ impl SegmentWriter {
             at = end;
         }
         if padded {
-            buf.resize(buf.len().next_multiple_of(BLOCK_BYTES as usize), 0);
+            let start = self.active.next_offset;
+            let end = (start + buf.len() as u64).next_multiple_of(BLOCK_BYTES);
+            buf.resize((end - start) as usize, 0);
         }
     }
 
@@ -299,10 +266,10 @@ fn create_segment(
     first_batch: u64,
     batch: usize,
 ) -> Result<ActiveSegment, FileFailure> {
-    let (space, sync) = (spares.space.clone(), settings.sync);
+    let space = spares.space.clone();
     let (disk, dir) = (&*space.disk, &space.dir);
     let path = dir.join(file_name(segment));
-    let start = first_batch_offset(sync);
+    let start = first_batch_offset(settings.layout);
     let mut spare = spares.take((u64::from(start) + batch as u64).next_multiple_of(BLOCK_BYTES))?;
     let (owner, size) = (settings.owner, spare.size);
     let header = SegmentHeader { format: FORMAT, start, owner, segment, size, first_batch };
@@ -316,13 +283,9 @@ fn create_segment(
         return Err(failed);
     }
     disk.sync_dir(dir).file_context(disk, SYNC_ACTION, dir)?;
-    let file = match sync {
-        SyncMode::Direct => disk.open(&path, OpenMode::Direct).file_context(disk, "open", &path)?,
-        SyncMode::FdataSync => spare.file,
-    };
     Ok(ActiveSegment {
         header,
-        file,
+        file: spare.file,
         next_offset: u64::from(start),
         has_records: false,
         sealed: true,
@@ -330,10 +293,10 @@ fn create_segment(
 }
 
 /// Returns the offset of a segment's first batch.
-pub fn first_batch_offset(sync: SyncMode) -> u32 {
-    match sync {
-        SyncMode::Direct => BLOCK_BYTES as u32,
-        SyncMode::FdataSync => HEADER_BYTES as u32,
+pub fn first_batch_offset(layout: BatchLayout) -> u32 {
+    match layout {
+        BatchLayout::Padded => BLOCK_BYTES as u32,
+        BatchLayout::Dense => HEADER_BYTES as u32,
     }
 }
 

@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use cryptorun_core::model::report::DiskState;
 use cryptorun_platform::clock::Clock;
-use cryptorun_platform::disk::{Disk, SyncMode, is_full};
+use cryptorun_platform::disk::{Disk, is_full};
 use cryptorun_platform::segments::{
     LogOffset, Owner, Replay, SegmentOpenError, SegmentReadError, SegmentRecord, SegmentStartHook,
     SegmentedLog, Settings, WriterMode, repair_closed_log,
@@ -91,7 +91,6 @@ pub struct EventLogSettings {
     pub bytes_max: u64,
     pub segment_bytes: u64,
     pub retention: Duration,
-    pub sync: SyncMode,
 }
 
 impl EventLogSettings {
@@ -102,7 +101,6 @@ impl EventLogSettings {
             bytes_max: BYTES_MAX,
             segment_bytes: SEGMENT_BYTES,
             retention: DEFAULT_RETENTION,
-            sync: SyncMode::default(),
         }
     }
 }
@@ -517,7 +515,6 @@ fn open_log(
     });
     let log_settings = Settings {
         segment_bytes: settings.segment_bytes,
-        sync: settings.sync,
         record_version: codec::VERSION,
         at_segment_start: Some(write_summary),
         // Each segment starts with a summary of the state before it, so only the newest part of the log needs to be

@@ -118,20 +118,20 @@ fn check_every_crash_point(settings: &Settings) -> usize {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_any_crash() {
-    let points = check_every_crash_point(&settings(SyncMode::FdataSync, 4096));
+    let points = check_every_crash_point(&settings(BatchLayout::Dense, 4096));
     assert!(points > 10_000, "{points}");
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_by_any_crash_of_direct_writes() {
-    let points = check_every_crash_point(&settings(SyncMode::Direct, 16 << 10));
+fn nothing_acknowledged_is_lost_by_any_crash_of_padded_batches() {
+    let points = check_every_crash_point(&settings(BatchLayout::Padded, 16 << 10));
     assert!(points > 2_000, "{points}");
 }
 
 #[test]
 fn a_crash_inside_recovery_changes_nothing() {
-    for sync in MODES {
-        let settings = settings(sync, 16 << 10);
+    for layout in LAYOUTS {
+        let settings = settings(layout, 16 << 10);
         let mut tried = 0;
         for seed in 0..8 {
             // Crash during the write of a large, unacknowledged batch.
@@ -165,7 +165,7 @@ fn a_crash_inside_recovery_changes_nothing() {
 #[test]
 fn recovered_records_survive_a_later_power_failure() {
     let disk = SimDisk::new();
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         append_unsynced(&log, &disk, body(0, 50)).await;
@@ -180,7 +180,7 @@ fn recovered_records_survive_a_later_power_failure() {
 #[test]
 fn recovery_rewrites_data_cached_after_a_failed_sync() {
     let disk = SimDisk::new();
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         disk.fail_after(1, DiskFault::LossySync);
@@ -203,7 +203,7 @@ fn an_error_is_reported_once_and_stops_the_log() {
     // failing, so a full disk is injected only at the sync.
     for (fault, after) in [(DiskFault::Full, 1), (DiskFault::Io, 0), (DiskFault::Io, 1)] {
         let disk = SimDisk::new();
-        let settings = settings(SyncMode::FdataSync, 4096);
+        let settings = settings(BatchLayout::Dense, 4096);
         block_on(async {
             let (log, _) = open(&disk, &settings).unwrap();
             log.append_durable(1, &body(0, 20)).await.unwrap();
@@ -228,7 +228,7 @@ fn an_error_is_reported_once_and_stops_the_log() {
 #[test]
 fn appends_fail_after_the_writer_task_is_dropped() {
     let disk = SimDisk::new();
-    let log = block_on(async { open(&disk, &settings(SyncMode::FdataSync, 4096)).unwrap().0 });
+    let log = block_on(async { open(&disk, &settings(BatchLayout::Dense, 4096)).unwrap().0 });
     let error = block_on(log.append_durable(1, b"never written")).unwrap_err();
     assert!(error.to_string().contains("log stopped"), "{error}");
 }

@@ -63,8 +63,8 @@ fn corrupt_each_byte(
 
 #[test]
 fn bit_flip_in_any_record_is_reported_with_its_offset() {
-    for (sync, segment) in [(SyncMode::FdataSync, 4096), (SyncMode::Direct, 16 << 10)] {
-        let settings = settings(sync, segment);
+    for (layout, segment) in [(BatchLayout::Dense, 4096), (BatchLayout::Padded, 16 << 10)] {
+        let settings = settings(layout, segment);
         let flip_bit = |byte: u8, at: usize| byte ^ (1 << (at % 8));
         corrupt_each_byte(&settings, flip_bit, |here, _, records, opened| {
             let used = records.last().map(|last| last.next.offset + 11);
@@ -88,7 +88,7 @@ fn bit_flip_in_any_record_is_reported_with_its_offset() {
 
 #[test]
 fn zeroed_byte_before_the_last_batch_is_corruption() {
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     let mut cut = 0;
     let zero = |_, _| 0;
     corrupt_each_byte(&settings, zero, |here, last, records, opened| match opened {
@@ -107,7 +107,7 @@ fn zeroed_byte_before_the_last_batch_is_corruption() {
 
 #[test]
 fn zeroed_sector_in_a_closed_log_is_corruption() {
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     let (disk, records, _) = write_log_and_crash(&settings, true);
     let last = records.last().unwrap().at;
     let path = Path::new(DIR).join(file_name(last.segment));
@@ -121,7 +121,7 @@ fn zeroed_sector_in_a_closed_log_is_corruption() {
 #[test]
 fn torn_batch_does_not_reappear_after_later_appends() {
     // Write two batches with the same number and offset: the first is torn, and the second is shorter.
-    let settings = settings(SyncMode::FdataSync, 16 << 10);
+    let settings = settings(BatchLayout::Dense, 16 << 10);
     let disk = SimDisk::new();
     block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
@@ -154,7 +154,7 @@ fn change_header(change: fn(&mut SegmentHeader)) -> impl Fn(&mut Vec<u8>) {
 
 #[test]
 fn each_open_failure_has_its_own_error_variant() {
-    let mine = settings(SyncMode::FdataSync, 4096);
+    let mine = settings(BatchLayout::Dense, 4096);
     let (good, _, last) = write_log_and_crash(&mine, false);
     let path = |segment| Path::new(DIR).join(file_name(segment));
 
@@ -201,7 +201,7 @@ fn each_open_failure_has_its_own_error_variant() {
 #[tokio::test]
 async fn reads_detect_corruption_in_an_open_log() {
     let disk = SimDisk::new();
-    let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 16 << 10)).unwrap();
+    let (log, _) = open(&disk, &settings(BatchLayout::Dense, 16 << 10)).unwrap();
     let mut places = Vec::new();
     for id in 0..5 {
         places.push(log.append_durable(1, &body(id, 1000)).await.unwrap());
@@ -223,7 +223,7 @@ async fn reads_detect_corruption_in_an_open_log() {
 /// Structurally invalid segments are rejected with a specific reason, even if their checksums are valid.
 #[test]
 fn invalid_segments_are_rejected_with_a_reason() {
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     let whole = SimDisk::new();
     block_on(async {
         let (log, _) = open(&whole, &settings).unwrap();

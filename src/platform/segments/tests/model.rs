@@ -16,17 +16,17 @@ enum Step {
     },
     Remove,
     Close {
-        direct: bool,
+        padded: bool,
     },
     Crash {
         crash_survival_strategy: CrashSurvival,
-        direct: bool,
+        padded: bool,
     },
     /// Crashes after a batch is written but before it is synced.
     CrashInFlight {
         len: usize,
         crash_survival_strategy: CrashSurvival,
-        direct: bool,
+        padded: bool,
     },
 }
 
@@ -44,10 +44,10 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (0..900_usize, any::<bool>()).prop_map(|(len, durable)| Step::Append { len, durable }),
         2 => (1..8_u8, 0..2000_usize).prop_map(|(count, len)| Step::Burst { count, len }),
         1 => Just(Step::Remove),
-        1 => any::<bool>().prop_map(|direct| Step::Close { direct }),
-        1 => (crash_survival_strategy(), any::<bool>()).prop_map(|(keep, direct)| Step::Crash { crash_survival_strategy: keep, direct }),
+        1 => any::<bool>().prop_map(|padded| Step::Close { padded }),
+        1 => (crash_survival_strategy(), any::<bool>()).prop_map(|(keep, padded)| Step::Crash { crash_survival_strategy: keep, padded }),
         2 => (0..6000_usize, crash_survival_strategy(), any::<bool>())
-            .prop_map(|(len, keep, direct)| Step::CrashInFlight { len, crash_survival_strategy: keep, direct }),
+            .prop_map(|(len, keep, padded)| Step::CrashInFlight { len, crash_survival_strategy: keep, padded }),
     ]
 }
 
@@ -75,18 +75,18 @@ impl Model {
                 self.first_kept_id = ids(&current).first().copied().unwrap_or(self.acked);
                 self.log.remove_segments_below(at.segment).unwrap();
             }
-            Step::Close { direct } => {
+            Step::Close { padded } => {
                 self.log.close().await.unwrap();
                 self.acked = self.sent;
-                self.reopen(direct, segment_bytes);
+                self.reopen(padded, segment_bytes);
             }
-            Step::Crash { crash_survival_strategy, direct } => {
-                self.crash(crash_survival_strategy, direct, segment_bytes)
+            Step::Crash { crash_survival_strategy, padded } => {
+                self.crash(crash_survival_strategy, padded, segment_bytes)
             }
-            Step::CrashInFlight { len, crash_survival_strategy, direct } => {
+            Step::CrashInFlight { len, crash_survival_strategy, padded } => {
                 append_unsynced(&self.log, &self.disk, body(self.sent, len)).await;
                 self.sent += 1;
-                self.crash(crash_survival_strategy, direct, segment_bytes);
+                self.crash(crash_survival_strategy, padded, segment_bytes);
             }
         }
         let read = ids(&self.log.read(LogOffset::default(), usize::MAX).unwrap());
@@ -106,14 +106,14 @@ impl Model {
         self.acked = self.sent;
     }
 
-    fn crash(&mut self, keep: CrashSurvival, direct: bool, segment_bytes: u64) {
+    fn crash(&mut self, keep: CrashSurvival, padded: bool, segment_bytes: u64) {
         self.disk.crash(keep);
         self.disk = self.disk.restarted();
-        self.reopen(direct, segment_bytes);
+        self.reopen(padded, segment_bytes);
     }
 
-    fn reopen(&mut self, direct: bool, segment_bytes: u64) {
-        let settings = settings(MODES[usize::from(direct)], segment_bytes);
+    fn reopen(&mut self, padded: bool, segment_bytes: u64) {
+        let settings = settings(LAYOUTS[usize::from(padded)], segment_bytes);
         let (log, records) = open(&self.disk, &settings).unwrap();
         let found = ids(&records);
         let from = found.first().copied().unwrap_or(self.first_kept_id);
@@ -142,7 +142,7 @@ proptest! {
         block_on(async {
             let disk = SimDisk::new();
             let segment_bytes = blocks * 4096;
-            let settings = settings(SyncMode::FdataSync, segment_bytes);
+            let settings = settings(BatchLayout::Dense, segment_bytes);
             let log = open(&disk, &settings).unwrap().0;
             let mut model = Model { disk, log, sent: 0, acked: 0, first_kept_id: 0 };
             for step in steps {

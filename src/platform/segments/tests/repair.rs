@@ -71,7 +71,7 @@ async fn assert_repaired(
 
 #[test]
 fn repairing_a_closed_log_loses_only_corrupt_batches() {
-    let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
+    let settings = Settings { at_segment_start: None, ..settings(BatchLayout::Dense, 4096) };
     for (segment, corruption) in Corruption::in_each_segment() {
         block_on(async {
             let disk = SimDisk::new();
@@ -94,7 +94,7 @@ fn repairing_a_closed_log_loses_only_corrupt_batches() {
 
 #[test]
 fn open_log_is_repaired_without_closing() {
-    let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
+    let settings = Settings { at_segment_start: None, ..settings(BatchLayout::Dense, 4096) };
     for (segment, corruption) in Corruption::in_each_segment() {
         block_on(async {
             let disk = SimDisk::new();

@@ -6,7 +6,7 @@ use crate::disk::DiskFault;
 
 #[test]
 fn full_disk_is_reported_early_and_appends_wait_for_space() {
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     let disk = SimDisk::new();
     disk.set_capacity(Some(2 * 4096));
     block_on(async {
@@ -44,7 +44,7 @@ fn full_disk_is_reported_early_and_appends_wait_for_space() {
 
 #[test]
 fn a_log_that_waits_for_space_can_be_closed() {
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     let disk = SimDisk::new();
     disk.set_capacity(Some(4096));
     block_on(async {
@@ -67,8 +67,8 @@ fn a_log_that_waits_for_space_can_be_closed() {
 /// A full disk stops the log only when it fails a sync of written data. Other operations are retried.
 #[test]
 fn full_disk_at_any_operation_loses_no_acknowledged_record() {
-    for sync in MODES {
-        let settings = settings(sync, 16 << 10);
+    for layout in LAYOUTS {
+        let settings = settings(layout, 16 << 10);
         let whole = SimDisk::new();
         run_workload(&whole, &settings);
         let (mut waited, mut stopped) = (0, 0);
@@ -96,7 +96,7 @@ fn full_disk_at_any_operation_loses_no_acknowledged_record() {
 
 #[test]
 fn full_disk_prevents_creating_but_not_opening_a_log() {
-    let settings = settings(SyncMode::FdataSync, 4096);
+    let settings = settings(BatchLayout::Dense, 4096);
     let disk = SimDisk::new();
     disk.set_capacity(Some(1000));
     let error = recover_records(&disk, &settings).unwrap_err();
@@ -117,7 +117,7 @@ fn full_disk_prevents_creating_but_not_opening_a_log() {
 
 #[tokio::test]
 async fn threaded_writer_waits_for_space() {
-    let settings = settings(SyncMode::Direct, 16 << 10);
+    let settings = settings(BatchLayout::Padded, 16 << 10);
     let disk = SimDisk::new();
     disk.set_capacity(Some(16 << 10));
     let (log, _) =
