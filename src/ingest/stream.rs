@@ -273,7 +273,7 @@ impl Stream {
             SequenceVerdict::Next => self.tally.add(trade, fills),
             SequenceVerdict::AfterGap { missing, since_us } => {
                 self.tally = Tally::default();
-                self.open_gap(now, missing, since_us, out);
+                self.open_gap(now, missing, since_us..trade.at_us, out);
             }
             SequenceVerdict::FillsGap | SequenceVerdict::Duplicate => {}
         }

@@ -10,6 +10,7 @@ use crate::sequence::{ABSENT_TRADES_REPAIRED_MAX, SHORT_GAP_MAX_US, SeriesAssign
 use crate::venue::{TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
+use std::ops::Range;
 use std::time::Duration;
 
 /// How long a short trade gap holds back the watermark. After that it is still reported and repaired, but no longer
@@ -89,13 +90,14 @@ impl Stream {
         &mut self,
         now: BootTime,
         ids: IdRange,
-        since_us: u64,
+        Range { start: since_us, end: until_us }: Range<u64>,
         out: &mut Actions,
     ) {
         let absence_us = self.sequence.followed_since_us.saturating_sub(since_us);
-        if absence_us > ABSENCE_REPAIRED_US
-            || absence_us > 0 && ids.count() > ABSENT_TRADES_REPAIRED_MAX
-        {
+        // An outage may follow before the pair's next trade, so only the absence's share of the gap counts.
+        let gap_us = until_us.saturating_sub(since_us).max(absence_us).max(1);
+        let absent_trades = u128::from(ids.count()) * u128::from(absence_us) / u128::from(gap_us);
+        if absence_us > ABSENCE_REPAIRED_US || absent_trades > ABSENT_TRADES_REPAIRED_MAX.into() {
             self.sequence.remove_from_missing(ids);
             self.emit_evidence(Fact::NotRecorded(ids), out);
             // Evidence is not stored in the event log, and a restart must not begin to fetch these trades.

@@ -240,7 +240,12 @@ fn absence_is_repaired_only_if_it_is_short_and_small() {
     let skipped =
         |n| (FeedEvent::Evidence { source: source(), fact: Fact::NotRecorded(ids(n)) }, 0, 0);
     assert_eq!(first_event(Some(7 * DAY_US), 10_000), repaired(10_000));
-    assert_eq!(first_event(Some(DAY_US), 10_001), skipped(10_001));
+    assert_eq!(first_event(Some(DAY_US), 300_030), skipped(300_030));
+    assert_eq!(
+        first_event(Some(DAY_US), 300_000),
+        repaired(300_000),
+        "29 of 30 days are an outage"
+    );
     assert_eq!(first_event(Some(8 * DAY_US), 3), skipped(3));
     assert_eq!(first_event(None, 1_000_000), repaired(1_000_000), "an outage is always repaired");
 }

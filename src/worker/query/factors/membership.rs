@@ -66,6 +66,12 @@ impl<'a> Memberships<'a> {
             _ if spans.iter().any(|it| it.contains(time)) => Some(true),
             TRADING | HALTED if is_early => (!is_named && is_recorded).then_some(false),
             TRADING | HALTED => Some(!has_left),
+            // A span that is not recorded ends only with the first trade after the pair's return.
+            UNFOLLOWED
+                if is_named && data_us != u64::MAX && added.is_some_and(|it| *it <= time) =>
+            {
+                Some(true)
+            }
             IMPORTED if data_us != u64::MAX && (is_named || !is_recorded) => None,
             _ => Some(false),
         };
