@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::ready;
 use std::time::Duration;
 
 use cryptorun_platform::clock::Clock;
@@ -11,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, SinkExt, StreamExt};
 use hyper::header::{self, HeaderValue};
-use tokio::task::coop::has_budget_remaining;
+use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -187,9 +188,14 @@ impl Socket {
     /// Returns the next tick, REST response or message. This is cancel safe. A ping is answered during the next read.
     pub async fn next(&mut self) -> Result<SocketEvent, CloseReason> {
         let message = poll_fn(|context| {
+            // A turn is limited in messages, and not only in reads. Otherwise many busy connections would delay each
+            // other's ticks by seconds, and with them the detection of the overload.
+            let turn = ready!(poll_proceed(context));
             let next = self.stream.poll_next_unpin(context);
-            // A read is also pending if the task has only used up its turn.
-            if next.is_pending() && has_budget_remaining() {
+            if next.is_ready() {
+                turn.made_progress();
+            } else if has_budget_remaining() {
+                // A read is also pending if the task has only used up its turn.
                 self.overload.on_drained();
             }
             next

@@ -30,6 +30,8 @@ SURGE_FACTOR, SURGE_SECONDS, RECOVERY_SECONDS = 20, 60, 30
 CALM_SECONDS, STARVED_SECONDS, START_SECONDS_MAX = 20, 40, 900
 # A starved worker runs for a part of each period. The pauses are far shorter than any timer.
 STARVED_PERIOD_SECONDS = 0.1
+# Unsubscribing at the venues' pace, and reading the frames that were sent meanwhile, takes a while.
+STARVED_AGE_SECONDS_MAX = 30
 MEMORY_AIM_MB = 600
 
 
@@ -113,8 +115,8 @@ def read_until(market: Market, done: Event) -> list[tuple[float, float]]:
     return samples
 
 
-def measure(market: Market, label: str, work: Callable[[], object]) -> float:
-    """Prints the load and what a reader sees during `work`. Returns the worker's share of a core."""
+def measure(market: Market, label: str, work: Callable[[], object]) -> tuple[float, float]:
+    """Prints the load and what a reader sees during `work`. Returns the share of a core, and the highest age in ms."""
     before, done = market.counters(), Event()
     with ThreadPoolExecutor() as pool:
         reader = pool.submit(read_until, market, done)
@@ -132,7 +134,7 @@ def measure(market: Market, label: str, work: Callable[[], object]) -> float:
         f"age of a pair's newest trade: median {statistics.median(ages):.0f} ms, at most {max(ages):.0f}",
         flush=True,
     )
-    return cpu / took
+    return cpu / took, max(ages)
 
 
 def starve(worker: int, share: float) -> None:
@@ -168,7 +170,7 @@ def run(program: Path, sources: int) -> None:
         market = Market(host, sources // len(STREAM_PATHS))
         wait_for("book of every pair", lambda: market.books() == len(market.sources), START_SECONDS_MAX)
         since, tokens = floor(time.time()) + MINUTE, market.tokens()
-        usual = measure(market, "calm", lambda: time.sleep(max(CALM_SECONDS, since - time.time())))
+        usual, _ = measure(market, "calm", lambda: time.sleep(max(CALM_SECONDS, since - time.time())))
 
         call(market.control, "/fault", {"fault": "surge", "factor": SURGE_FACTOR, "ms": SURGE_SECONDS * 1000})
         measure(market, "crash", lambda: time.sleep(SURGE_SECONDS))
@@ -177,7 +179,8 @@ def run(program: Path, sources: int) -> None:
         check(f"the service levels hold {RECOVERY_SECONDS} s after the crash", levels.wait(60) == 0, levels.output())
 
         # A quarter of the time on two cores is half of what the worker needs.
-        measure(market, "starved", lambda: starve(market.worker, usual / 4))
+        _, age_ms = measure(market, "starved", lambda: starve(market.worker, usual / 4))
+        check("trades still arrive", age_ms < STARVED_AGE_SECONDS_MAX * 1000, age_ms)
         reasons = {it["why"] for it in market.rows("/v1/hot/liquidity") if it["spread_bps"] is None}
         check("books give way, and the reader is told", any("give way" in it for it in reasons), reasons)
         until = floor(time.time()) + MINUTE

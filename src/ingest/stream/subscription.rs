@@ -119,14 +119,16 @@ impl Stream {
         }
     }
 
-    /// Sets the book aside because of an overload. Returns `false` if there is none, or it is set aside already.
+    /// Sets the book aside because of an overload, or postpones its return. Returns whether it was followed until now.
     pub fn shed_book(&mut self, now: BootTime) -> bool {
         let (subscribed, is_traded) = (self.may_be_subscribed(Channel::Book), self.is_traded());
-        let is_wanted =
-            |it: &&mut Subscription| is_traded && !matches!(it.state, State::SetAside { .. });
-        let Some(subscription) = self.book_subscription.as_mut().filter(is_wanted) else {
+        let Some(subscription) = self.book_subscription.as_mut().filter(|_| is_traded) else {
             return false;
         };
+        if let State::SetAside { until, .. } = &mut subscription.state {
+            *until = (now + RETRY_FIRST).max(*until);
+            return false;
+        }
         subscription.set_aside(now, crate::overload::OVERLOAD_REASON.to_owned(), subscribed);
         self.book.discard(now);
         true

@@ -293,9 +293,13 @@ fn corrupt_book_is_set_aside_without_affecting_other_data() {
 fn shed_books_return_and_cost_no_trade() {
     let (mut venue, mut harness) = KrakenVenue::open();
     run(&mut harness, 5, |harness| venue.respond(harness));
-    harness.intake.shed_books(harness.now);
     let mut id = 0;
-    for cause in [Some(SetAsideCause::Book), None] {
+    // The second overload postpones the return.
+    let aside = Some(SetAsideCause::Book);
+    for cause in [aside, aside, None] {
+        if cause.is_some() {
+            harness.intake.shed_books(harness.now);
+        }
         run(&mut harness, 10, |harness| {
             venue.respond(harness);
             id += 1;
