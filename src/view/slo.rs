@@ -183,9 +183,14 @@ impl SloStatus {
     }
 }
 
-/// Returns the largest lag of a hot stream.
+/// Returns the largest hot lag as the workers measure it for their recovery timers. A stream's own `lag` is the peak of a
+/// whole minute, twice the recovery limit, so it stands in only for a worker of the first release, which has no samples.
 fn worst_hot_lag(observed: &Observations) -> WorstValue {
-    observed.streams.iter().map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region))).max()
+    let samples = || observed.samples.iter().filter(|it| it.objective == Objective::HotLag);
+    let sampled =
+        samples().filter_map(|it| Some((it.value?, format!("{} in {}", it.subject, it.region))));
+    let others = observed.streams.iter().filter(|of| samples().all(|it| it.region != of.region));
+    sampled.chain(others.map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region)))).max()
 }
 
 /// Returns the largest share of missing trades in a hot stream.
@@ -299,6 +304,7 @@ mod tests {
     use crate::fixtures;
     use cryptorun_core::model::fresh_pairs::FreshPairs;
     use cryptorun_core::model::scope::ScopeId;
+    use cryptorun_core::types::time::WallTime;
 
     fn observations() -> Observations {
         let (regions, streams, tables, caches, samples, unavailable) = Default::default();
@@ -318,6 +324,30 @@ mod tests {
         let region = region.clone();
         let slo = evaluate(Objective::WarmLag, &observed);
         assert_eq!((slo.level, slo.unmeasured), (None, vec![region]));
+    }
+
+    #[test]
+    fn hot_lag_is_ok_as_soon_as_the_worker_has_recovered() {
+        let mut observed = observations();
+        let stream = serde_json::json!({
+            "region": "us-west-2", "venue": "okx", "symbol": "BTC/USD", "watermark": WallTime(0),
+            "staleness": Millis(0), "lag": Millis(1_400), "trades": 1, "missing": [], "rows": [],
+        });
+        observed.streams.push(serde_json::from_value(stream).unwrap());
+        let level = |observed: &Observations| evaluate(Objective::HotLag, observed).level;
+        assert_eq!(level(&observed), Some(Level::Warn), "a worker without samples");
+
+        for (value, expected) in [(1_400, Level::Warn), (90, Level::Ok)] {
+            observed.samples = vec![SloSample {
+                region: fixtures::region("us-west-2"),
+                objective: Objective::HotLag,
+                value: Some(value),
+                subject: "okx".to_owned(),
+                breached_for: None,
+                last_recovery: None,
+            }];
+            assert_eq!(level(&observed), Some(expected));
+        }
     }
 
     #[test]
