@@ -403,6 +403,18 @@ async fn evicted_trades_are_read_from_the_event_log() {
     assert_eq!(pushed_ids, (101..=600).collect::<Vec<_>>());
 }
 
+#[tokio::test]
+async fn restarted_worker_searches_its_log_only_for_trades_that_a_peer_expects() {
+    let east = site(&new_clock(), "us-east-1", None, Some(&log_of(600).await));
+    let searched_from = |first, last| {
+        let sources = vec![SourceState { source: source(), ids: vec![IdRange { first, last }] }];
+        let state = LinkState { after_ms: 200, first: true, sources };
+        super::peer::PeerProgress::default().reset(state, &east.hot.recent())
+    };
+    assert_eq!(searched_from(50, 600), []);
+    assert_eq!(searched_from(50, 100), [(source(), 101)]);
+}
+
 #[test]
 fn messages_round_trip_and_malformed_ones_are_rejected() {
     use super::message::LinkMessage;
