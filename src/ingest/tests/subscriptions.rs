@@ -223,17 +223,18 @@ fn new_listing_is_subscribed_within_seconds_although_the_first_list_lacks_it() {
 fn absence_is_repaired_only_if_it_is_short_and_small() {
     const DAY_US: u64 = 86_400_000_000;
     let last = trade(100).id_and_time();
-    let first_event = |absent_for_us: Option<u64>, missed: u64| {
+    let first_event_after = |gap_us: u64, absent_for_us: Option<u64>, missed: u64| {
         let mut stream =
             Stream::of_trades(source(), Some(&ResumePoint { last, missing: Vec::new() }));
         stream.set_followed_since(absent_for_us.map_or(0, |us| last.at_us + us));
         let (next, mut out) =
-            (Trade { at_us: last.at_us + 30 * DAY_US, ..trade(101 + missed) }, Vec::new());
+            (Trade { at_us: last.at_us + gap_us, ..trade(101 + missed) }, Vec::new());
         stream.on_trade(BootTime::default(), next, &mut out);
         let report = stream.report(BootTime::default());
         let IntakeAction::Emit(event) = out.remove(0) else { panic!("no event") };
         (event, report.ids_missing, report.ids_lost)
     };
+    let first_event = |absent_for_us, missed| first_event_after(30 * DAY_US, absent_for_us, missed);
     let ids = |missed: u64| IdRange { first: 101, last: 100 + missed };
     let repaired =
         |n| (FeedEvent::GapOpened { source: source(), gap: FeedGap::Trades(ids(n)) }, n, 0);
@@ -247,5 +248,7 @@ fn absence_is_repaired_only_if_it_is_short_and_small() {
         "29 of 30 days are an outage"
     );
     assert_eq!(first_event(Some(8 * DAY_US), 3), skipped(3));
+    assert_eq!(first_event_after(DAY_US, Some(DAY_US), 10_000), repaired(10_000));
+    assert_eq!(first_event_after(DAY_US, Some(DAY_US), 10_001), skipped(10_001));
     assert_eq!(first_event(None, 1_000_000), repaired(1_000_000), "an outage is always repaired");
 }

@@ -198,16 +198,20 @@ async fn short_absence_is_repaired() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn long_absence_is_served_as_not_recorded_in_every_region_and_is_not_fetched() {
-    // One region's feed declares the absence. The stream's own tests cover when it does.
-    let lab = remove_and_add_back(|lab| {
+/// One region's feed declares the absence. The stream's own tests cover when it does.
+pub async fn add_back_after_a_long_absence() -> TestWorkers {
+    remove_and_add_back(|lab| {
         let last_logged = lab.site(EU).shared.hot.ledger().received(&source(SOL)).last().unwrap();
         let ids = IdRange { first: last_logged + 1, last: issued(lab, 0..201).last().unwrap() };
         let event = FeedEvent::Evidence { source: source(SOL), fact: Fact::NotRecorded(ids) };
         lab.state().send(EU, event);
     })
-    .await;
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_absence_is_served_as_not_recorded_in_every_region_and_is_not_fetched() {
+    let lab = add_back_after_a_long_absence().await;
     for region in REGIONS {
         for ids in stored(&lab, region).await {
             assert!(ids.within(&issued(&lab, 95..200)).is_empty(), "{region}: {ids:?}");

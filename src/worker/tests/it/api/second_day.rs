@@ -3,7 +3,7 @@
 use super::origins::{BTC, HOUR_US, LIVE_US, MINUTE_US, Market};
 use super::quality::{collect_events, factors, get, start_workers};
 use super::*;
-use crate::assignment::assign_all;
+use crate::assignment::{add_back_after_a_long_absence, assign_all};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandles, DataFactors, DataTrades};
 use cryptorun_archive::tables::candles::CandleOrigin;
@@ -93,6 +93,20 @@ async fn pair_is_not_in_the_universe_before_its_addition() {
     let path = format!("/v1/data/factors?since={}&every=1m", START_MS + 120_000);
     let rows = get::<DataFactors>(&lab, WEST, &path).await.rows;
     assert_eq!([rows[0].in_universe, rows[1].in_universe], [None, Some(true)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn returned_pair_is_in_the_universe_before_its_first_trade() {
+    let lab = add_back_after_a_long_absence().await;
+    let shared = lab.site(WEST).shared;
+    let sources = &shared.handles.get(&warm()).unwrap().sources;
+    let mut set = (*sources.snapshot()).clone();
+    set.changes.added.insert(source(SOL), WallTime(START_MS + 150_000));
+    sources.set(set);
+    let path = format!("/v1/data/factors?symbols={SOL}&since={}&every=1m", START_MS + 120_000);
+    let rows = get::<DataFactors>(&lab, WEST, &path).await.rows;
+    let found = [0, 1].map(|n| (&*rows[n].status, rows[n].in_universe));
+    assert_eq!(found, [("unfollowed", Some(false)), ("unfollowed", Some(true))]);
 }
 
 #[tokio::test(start_paused = true)]
