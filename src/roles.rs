@@ -44,8 +44,7 @@ where
 {
     let format = if json { LogFormat::Json } else { LogFormat::Text };
     telemetry::start(format, log).map_err(|error| fail(&error, EXIT_USAGE))?;
-    // Transparent huge pages increase memory use by half without any speedup. Failing to disable them is harmless.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    cryptorun_platform::os::tune_process();
     runtime().map_err(|error| fail(&error, EXIT_CANNOT_START))?.block_on(async {
         let shutdown = Shutdown::on_signals().map_err(|error| fail(&error, EXIT_CANNOT_START))?;
         role(shutdown).await.map_err(|error| fail(&error, code(&error)))

@@ -62,8 +62,7 @@ pub fn run(args: &ConsoleArgs) -> Exit {
 async fn start(args: &ConsoleArgs) -> Result<(), Failure> {
     let (endpoints, tls) = credentials(&args.client)?;
     let key = KeyFile::locate(&args.client)?;
-    // Huge pages would multiply the memory of this small process.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    cryptorun_platform::os::tune_process();
     let store = Arc::clone(&tls);
     let monitor = Monitor::new(endpoints, move |endpoints| CliClient::over_tls(endpoints, &store));
     if args.page.public {

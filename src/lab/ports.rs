@@ -1,6 +1,6 @@
 //! A block of loopback ports for one lab, checked before anything is started.
 
-use std::fs;
+use cryptorun_platform::os::describe_port_owner;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
@@ -19,7 +19,7 @@ pub struct PortBlock {
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
     #[error("port {port} is taken by {holder}; stop it, or choose another base port")]
-    Taken { port: u16, holder: PortOwner },
+    Taken { port: u16, holder: String },
     #[error("port {port} cannot be listened on")]
     Refused { port: u16, source: io::Error },
     #[error("{count} ports from {base} on are more than there are")]
@@ -28,21 +28,6 @@ pub enum PortError {
     Exhausted { count: u16 },
     #[error("no block of {count} ports is free")]
     NoFreeBlock { count: u16 },
-}
-
-/// The process that uses a port, if it is visible to this user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PortOwner {
-    pub process: Option<(u32, String)>,
-}
-
-impl std::fmt::Display for PortOwner {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.process {
-            Some((pid, command)) => write!(f, "pid {pid} ({command})"),
-            None => f.write_str("a process of another user"),
-        }
-    }
 }
 
 impl PortBlock {
@@ -56,7 +41,8 @@ impl PortBlock {
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 Ok(_free) => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                    return Err(PortError::Taken { port, holder: find_port_owner(port) });
+                    let holder = describe_port_owner(port).unwrap_or("another process".into());
+                    return Err(PortError::Taken { port, holder });
                 }
                 Err(source) => return Err(PortError::Refused { port, source }),
             }
@@ -90,50 +76,6 @@ pub fn reserve_free_block(count: u16) -> Result<(u16, TcpListener), PortError> {
     free.ok_or(PortError::NoFreeBlock { count })
 }
 
-/// Finds the process that uses `port`, by matching the socket inodes in `/proc/net` against each process's file
-/// descriptors.
-fn find_port_owner(port: u16) -> PortOwner {
-    let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .iter()
-        .flat_map(|table| socket_inodes(table, port))
-        .collect();
-    let process = fs::read_dir("/proc").ok().and_then(|entries| {
-        entries.flatten().find_map(|entry| {
-            let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
-            let open = fs::read_dir(entry.path().join("fd")).ok()?.flatten().any(|fd| {
-                fs::read_link(fd.path())
-                    .is_ok_and(|link| inodes.iter().any(|inode| link.as_os_str() == inode.as_str()))
-            });
-            open.then(|| (pid, command_of(pid)))
-        })
-    });
-    PortOwner { process }
-}
-
-/// Returns the `/proc/<pid>/fd` link targets of the sockets that are bound to `port`.
-fn socket_inodes(table: &str, port: u16) -> Vec<String> {
-    let wanted = format!(":{port:04X}");
-    let lines = fs::read_to_string(table).unwrap_or_default();
-    let inode = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let local = fields.get(1)?;
-        (local.ends_with(&wanted) && fields.get(9) != Some(&"0"))
-            .then(|| fields.get(9).map(|inode| format!("socket:[{inode}]")))?
-    };
-    lines.lines().skip(1).filter_map(inode).collect()
-}
-
-fn command_of(pid: u32) -> String {
-    const SHOWN_MAX: usize = 80;
-    let raw = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let words: Vec<_> = raw
-        .split(|byte| *byte == 0)
-        .filter(|word| !word.is_empty())
-        .map(String::from_utf8_lossy)
-        .collect();
-    words.join(" ").chars().take(SHOWN_MAX).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,10 +85,8 @@ mod tests {
         let holder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let taken = holder.local_addr().unwrap().port();
         let error = PortBlock::check_free(taken, 1).unwrap_err();
-        let PortError::Taken { port, holder } = &error else { panic!("{error}") };
-        assert_eq!(*port, taken);
-        assert_eq!(holder.process.as_ref().map(|(pid, _)| *pid), Some(std::process::id()));
-        assert!(error.to_string().starts_with(&format!("port {taken} is taken by pid ")));
+        let expected = format!("port {taken} is taken by pid {} ", std::process::id());
+        assert!(error.to_string().starts_with(&expected), "{error}");
     }
 
     #[test]

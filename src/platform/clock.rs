@@ -9,9 +9,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cryptorun_core::types::time::{Millis, WallTime};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::ClockId;
 
-use crate::lock;
+use crate::{lock, os};
 
 /// Nanoseconds since this host booted, including time suspended. Meaningless on another host or after a reboot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,15 +53,15 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn boot(&self) -> BootTime {
-        BootTime(nanos(read(ClockId::Boottime)))
+        BootTime(nanos(os::time_since_boot()))
     }
 
     fn raw(&self) -> Duration {
-        read(ClockId::MonotonicRaw)
+        os::oscillator_time()
     }
 
     fn wall(&self) -> WallTime {
-        WallTime(u64::try_from(read(ClockId::Realtime).as_millis()).unwrap_or(u64::MAX))
+        WallTime(u64::try_from(os::read_clock(ClockId::Realtime).as_millis()).unwrap_or(u64::MAX))
     }
 }
 
@@ -195,12 +195,6 @@ impl SlewMeter {
         let span = |ns: i128| Duration::from_nanos(u64::try_from(ns).unwrap_or(0));
         Slew { now, gained: span(change), lost: span(-change) }
     }
-}
-
-fn read(id: ClockId) -> Duration {
-    let t = clock_gettime(id);
-    // Only the wall clock can be negative (before 1970); clamp it to zero.
-    Duration::new(u64::try_from(t.tv_sec).unwrap_or(0), u32::try_from(t.tv_nsec).unwrap_or(0))
 }
 
 /// Converts to nanoseconds, saturating at about 584 years.

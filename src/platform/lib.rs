@@ -22,6 +22,7 @@ pub mod identity;
 pub mod listener;
 pub mod metrics;
 pub mod net;
+pub mod os;
 pub mod pem;
 #[cfg(feature = "server")]
 pub mod pki;

@@ -29,7 +29,6 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::warn;
 
 pub use body::RequestBody;
-pub use port_owner::describe_port_owner;
 pub use serve::{Handler, HttpVersion, serve_http, serve_http_with_drain_timeout};
 
 use crate::net::Peer;
@@ -38,7 +37,6 @@ use crate::tls::{ServerStream, ServerTls};
 #[cfg(test)]
 mod accept_tests;
 mod body;
-mod port_owner;
 mod serve;
 #[cfg(test)]
 mod tests;
@@ -104,7 +102,7 @@ pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), ListenError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => {
-            let by = port_owner::describe_port_owner(addr.port());
+            let by = crate::os::describe_port_owner(addr.port());
             ListenError::Taken { addr, by: by.unwrap_or_else(|| "another process".to_owned()) }
         }
         io::ErrorKind::PermissionDenied => ListenError::Denied { addr, source },

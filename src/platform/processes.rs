@@ -23,10 +23,10 @@ pub fn listen_for_signals(wanted: impl IntoIterator<Item = Signal>) -> io::Resul
 
 /// Returns a command that runs this program again with the same arguments.
 pub fn own_command() -> Command {
-    // If an upgrade has replaced the executable, `/proc/self/exe` is still the running version.
+    // If an upgrade has replaced the executable, start the version that is running.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut arguments = std::env::args_os();
-    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut command = Command::new(program.unwrap_or_else(crate::os::running_program));
     command.arg0(arguments.next().unwrap_or_default()).args(arguments);
     command
 }

@@ -105,6 +105,20 @@ fn layers_import_only_lower_layers() {
 }
 
 #[test]
+fn only_the_platform_layer_knows_the_operating_system() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let is_specific = |file: &std::path::PathBuf| {
+        let source = std::fs::read_to_string(file).unwrap();
+        source.contains("target_os") || source.contains("\"/proc")
+    };
+    let (inside, outside): (Vec<_>, Vec<_>) = source_files(&root)
+        .into_iter()
+        .filter(is_specific)
+        .partition(|it| it.with_extension("").starts_with(root.join("platform/os")));
+    assert!(!inside.is_empty() && outside.is_empty(), "move this into platform::os: {outside:?}");
+}
+
+#[test]
 fn layers_below_the_crate_root_are_checked() {
     let upward = |source| upward_imports(&["tiers"], TIER_LAYERS, &["tiers", "hot", "lag"], source);
     for source in [

@@ -1,7 +1,8 @@
 //! Chooses the block of loopback ports for the processes of `start`.
 
 use crate::deploy::file::{DEFAULT_BASE_PORT, WORKER_PORT_OFFSET};
-use cryptorun_platform::listener::{describe_port_owner, listen};
+use cryptorun_platform::listener::listen;
+use cryptorun_platform::os::describe_port_owner;
 use cryptorun_view::failure::Failure;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

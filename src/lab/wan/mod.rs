@@ -13,7 +13,6 @@ mod path;
 mod relay;
 #[cfg(test)]
 mod tests;
-mod timer;
 
 use cryptorun_platform::boxed;
 use relay::PathPair;

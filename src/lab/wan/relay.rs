@@ -7,9 +7,9 @@
 //! - A sender that fills the buffer is slowed by backpressure, as by a closed TCP window.
 
 use super::path::WanPath;
-use super::timer::Timer;
 use bytes::{Bytes, BytesMut};
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::os::PreciseTimer;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ async fn try_relay(
     dead: CancellationToken,
 ) -> io::Result<()> {
     near.set_nodelay(true)?;
-    let mut timer = Timer::new()?;
+    let mut timer = PreciseTimer::new()?;
     let accepted = paths.forward.now();
     let (near_read, near_write) = near.into_split();
     // On a real link, the client's first bytes could be sent only after the handshake's round trip.
@@ -108,7 +108,7 @@ async fn try_relay(
     far.set_nodelay(true)?;
     let (far_read, far_write) = far.into_split();
     let (to_near, for_near) = mpsc::channel(CHUNKS_MAX);
-    let back_timer = Timer::new()?;
+    let back_timer = PreciseTimer::new()?;
     let (start, ended) = (BootTime::default(), CancellationToken::new());
     let read_back = read_chunks(far_read, to_near, paths.back.clone(), start, hold_bytes, ended);
     let deliver_forward = deliver_chunks(for_far, far_write, paths.forward, timer, dead.clone());
@@ -131,7 +131,11 @@ async fn client_gave_up(ended: &CancellationToken, there: &WanPath) {
 
 /// Waits until the arrival time `due`. If the link is cut at that time, waits until it heals and then for one more
 /// one-way delay.
-async fn wait_for_arrival(path: &WanPath, timer: &mut Timer, mut due: BootTime) -> io::Result<()> {
+async fn wait_for_arrival(
+    path: &WanPath,
+    timer: &mut PreciseTimer,
+    mut due: BootTime,
+) -> io::Result<()> {
     loop {
         timer.sleep(due - path.now()).await?;
         if !path.is_cut() {
@@ -185,7 +189,7 @@ async fn deliver_chunks(
     mut chunks: mpsc::Receiver<Chunk>,
     mut to: OwnedWriteHalf,
     path: Arc<WanPath>,
-    mut timer: Timer,
+    mut timer: PreciseTimer,
     dead: CancellationToken,
 ) {
     let held = HeldBytesGuard { path: path.clone(), undelivered: &mut chunks };

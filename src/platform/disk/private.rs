@@ -26,9 +26,8 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// first.
 pub fn sync<'a>(files: impl Iterator<Item = &'a Path> + Clone) -> io::Result<()> {
     let open = |path| OpenOptions::new().write(true).open(path);
-    #[cfg(target_os = "linux")]
     for path in files.clone().skip(1) {
-        rustix::fs::fadvise(open(path)?, 0, None, rustix::fs::Advice::DontNeed)?;
+        crate::os::start_writeback(&open(path)?)?;
     }
     for path in files {
         open(path)?.sync_all()?;

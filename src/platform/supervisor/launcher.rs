@@ -1,12 +1,11 @@
 //! A dedicated thread that spawns all child processes.
 //!
-//! A child can ask the kernel to kill it when its parent dies ([`die_with_parent`]), but the kernel watches the
+//! A child can ask the kernel to kill it when its parent dies ([`die_with_parent`]), but Linux watches the
 //! *thread* that spawned it. That thread must therefore live as long as the supervisor, which an async runtime does not
 //! guarantee for its own threads.
 
-use rustix::process::{
-    Pid, Signal, getpid, getppid, set_parent_process_death_signal, test_kill_process,
-};
+use crate::os;
+use rustix::process::{Pid, getpid, getppid, test_kill_process};
 use std::io;
 use std::sync::mpsc;
 use tokio::process::{Child, Command};
@@ -57,13 +56,15 @@ impl Launcher {
 pub fn die_with_parent() -> io::Result<()> {
     let named = std::env::var(PARENT_VARIABLE).ok().and_then(|pid| pid.parse().ok());
     let Some(supervisor) = named.and_then(Pid::from_raw) else { return Ok(()) };
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    if getppid() == Some(supervisor) {
+    let is_alive = if getppid() == Some(supervisor) {
+        os::kill_when_parent_dies()?;
+        getppid() == Some(supervisor)
+    } else {
+        // Either the supervisor has already died, or this process is its grandchild.
+        test_kill_process(supervisor).is_ok()
+    };
+    if is_alive {
         return Ok(());
-    }
-    // The parent is not the supervisor: either the supervisor has already died, or this process is its grandchild.
-    if test_kill_process(supervisor).is_ok() {
-        return Ok(set_parent_process_death_signal(None)?);
     }
     let gone = format!("supervisor {} is gone", supervisor.as_raw_nonzero());
     Err(io::Error::other(gone))

@@ -260,7 +260,7 @@ fn lock_data_folder(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock
 /// Returns an id derived from the host's boot id and the lock file's inode. A cloned host or folder gets a different
 /// id.
 pub(super) fn instance_id(data: &Path) -> u32 {
-    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let kernel = cryptorun_platform::os::boot_id().unwrap_or_default();
     let lock = std::fs::metadata(data.join("lock")).map(|file| (file.dev(), file.ino())).ok();
     let Hash([a, b, c, d, ..]) = Hash::of(format!("{kernel} {lock:?}").as_bytes());
     u32::from_le_bytes([a, b, c, d])

@@ -145,7 +145,7 @@ pub async fn serve(args: GuardArgs) -> Result<u8, Failure> {
 }
 
 async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<ProgramExit> {
-    processes::adopt_orphans()?;
+    cryptorun_platform::os::adopt_orphans()?;
     // Ignore stop signals: a service manager sends them to all processes, and the `lease run` process handles them.
     let _ignored = [
         SignalKind::terminate(),

@@ -1,6 +1,7 @@
 //! Finding, starting and killing a program's processes.
 
 use clap::Args;
+use cryptorun_platform::os::{self, all_processes};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal};
 use std::ffi::{OsStr, OsString};
@@ -26,7 +27,7 @@ pub struct ExecArgs {
 /// The new process gets a different name, so that the guard process survives `pkill cryptorun` and can still kill the
 /// user's program.
 pub fn helper_command(verb: &str) -> Command {
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(os::running_program());
     let name = format!("lease-{verb}");
     command.arg0(&name).arg(name).process_group(0);
     command
@@ -36,8 +37,7 @@ pub fn helper_command(verb: &str) -> Command {
 /// exit code.
 pub fn exec(ExecArgs { parent, program }: &ExecArgs) -> u8 {
     let Some((name, arguments)) = program.split_first() else { return NOT_FOUND };
-    let is_watched = process::set_parent_process_death_signal(Some(Signal::KILL)).is_ok();
-    if !is_watched || process::getppid() != Pid::from_raw(*parent) {
+    if os::kill_when_parent_dies().is_err() || process::getppid() != Pid::from_raw(*parent) {
         return NOT_EXECUTABLE;
     }
     report_start_failure(name, &Command::new(name).args(arguments).exec())
@@ -75,12 +75,7 @@ pub fn report_start_failure(name: &OsStr, error: &io::Error) -> u8 {
     NOT_FOUND
 }
 
-/// Makes this process the parent of every descendant whose own parent exits.
-pub fn adopt_orphans() -> io::Result<()> {
-    Ok(process::set_child_subreaper(Some(process::getpid()))?)
-}
-
-/// Kills this process's children. After [`adopt_orphans`], their children become this process's children, so repeated
+/// Kills this process's children. After [`os::adopt_orphans`], their children become this process's children, so repeated
 /// calls kill every descendant, in any process group.
 pub fn kill_children() {
     let own = process::getpid();
@@ -103,23 +98,4 @@ pub fn signal_all(group: Pid, signal: Signal) {
             }
         }
     }
-}
-
-struct ProcessIds {
-    pid: Pid,
-    parent: Option<Pid>,
-    group: Option<Pid>,
-}
-
-fn all_processes() -> Vec<ProcessIds> {
-    let parse = |text: &str| text.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
-    let read = |entry: std::fs::DirEntry| {
-        let pid = parse(entry.file_name().to_str()?)?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // The command name in `stat` may contain any character, so split at the last `) `.
-        let mut ids = stat.rsplit_once(") ")?.1.split(' ').skip(1).map(parse);
-        Some(ProcessIds { pid, parent: ids.next()?, group: ids.next()? })
-    };
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
 }

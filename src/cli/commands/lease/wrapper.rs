@@ -85,13 +85,19 @@ struct Wrapper {
 }
 
 pub async fn run(args: Run, client: &ClientArgs) -> Result<u8, Failure> {
+    cryptorun_platform::os::adopt_orphans().map_err(|error| match error.kind() {
+        std::io::ErrorKind::Unsupported => Failure::usage_hint(
+            "`lease run` needs Linux, whose kernel stops the program even if cryptorun is killed",
+            "on this system, use `cryptorun lease agent`",
+        ),
+        _ => map_io_error("supervise a program")(error),
+    })?;
     if let Some((name, Err(error))) =
         args.program.first().map(|it| (it, processes::check_executable(it)))
     {
         return Ok(processes::report_start_failure(name, &error));
     }
     let (endpoints, tls) = credentials(client)?;
-    processes::adopt_orphans().map_err(map_io_error("supervise a program"))?;
     let signals = listen_for_signals(STOP_SIGNALS.into_iter().chain(FORWARD_ONLY_SIGNALS))
         .map_err(map_io_error("listen for signals"))?;
     let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;

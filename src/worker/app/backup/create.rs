@@ -96,7 +96,7 @@ impl Backups {
         let manifest = Manifest {
             format: FORMAT,
             at: now,
-            host: host_name(),
+            host: cryptorun_platform::os::host_name(),
             problems: Some(problems),
             scopes,
             supersedes,
@@ -167,8 +167,4 @@ impl Backups {
             self.address()
         )))
     }
-}
-
-fn host_name() -> Option<String> {
-    Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
 }

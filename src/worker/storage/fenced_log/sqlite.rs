@@ -195,6 +195,8 @@ impl<T: TierTables> SqliteStore<T> {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         // With NORMAL, a power loss may lose the last transactions but never corrupts the file.
         db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;")?;
+        // On macOS, a plain fsync leaves the data in the drive's cache.
+        db.execute_batch("PRAGMA fullfsync = ON")?;
         // Without recursive triggers, the checksum triggers would not fire for a row that `INSERT OR REPLACE` deletes.
         db.execute_batch("PRAGMA recursive_triggers = ON")?;
         [SCHEMA, checksums::SCHEMA, T::SCHEMA].iter().try_for_each(|sql| db.execute_batch(sql))?;

@@ -15,9 +15,9 @@ use tokio::io::unix::AsyncFd;
 /// Shorter sleeps are skipped, because they would be over by the time the timer is set.
 const SLEEP_MIN: Duration = Duration::from_micros(10);
 
-pub struct Timer(AsyncFd<OwnedFd>);
+pub struct PreciseTimer(AsyncFd<OwnedFd>);
 
-impl Timer {
+impl PreciseTimer {
     /// Creates a timer. Must be called within a Tokio runtime. Fails if the process is out of file descriptors.
     // `AsyncFd::new` is deprecated because a file type could close its descriptor while it is registered. A private
     // `OwnedFd` cannot, and the replacement is `unsafe`.

@@ -1,0 +1,39 @@
+//! The system calls that differ between Linux and macOS. No other module tests for the operating system.
+//!
+//! Both implementations have the same items, which `linux.rs` documents. Production runs on Linux; macOS is for `start`,
+//! the command line and the console.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "macos")]
+mod macos;
+
+#[cfg(target_os = "linux")]
+use linux as system;
+#[cfg(target_os = "macos")]
+use macos as system;
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("cryptorun needs Linux or macOS; on Windows, use WSL 2");
+
+pub use system::{
+    PreciseTimer, adopt_orphans, all_processes, boot_id, describe_port_owner, host_name,
+    kill_when_parent_dies, oscillator_time, running_program, start_writeback, time_since_boot,
+    tune_process,
+};
+
+use rustix::process::Pid;
+use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
+
+pub struct ProcessIds {
+    pub pid: Pid,
+    pub parent: Option<Pid>,
+    pub group: Option<Pid>,
+}
+
+pub(crate) fn read_clock(id: ClockId) -> Duration {
+    let t = clock_gettime(id);
+    // Only the wall clock can be negative (before 1970); clamp it to zero.
+    Duration::new(u64::try_from(t.tv_sec).unwrap_or(0), u32::try_from(t.tv_nsec).unwrap_or(0))
+}
