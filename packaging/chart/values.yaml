@@ -14,9 +14,19 @@ service:
 
 # Further fields of every pod's spec, such as nodeSelector, tolerations or imagePullSecrets.
 pod: {}
+# Further labels of every pod.
+podLabels: {}
+
+# Closes the health port, which has no authentication, to everything but the kubelet.
+networkPolicy:
+  enabled: false
+  # The peers, as in a NetworkPolicy, that may reach the Service's ports. If there are none, all may.
+  from: []
+  # The peers that may reach the health port.
+  healthFrom: []
 
 node:
-  # The volume's size and class cannot change after the installation.
+  # The volume's class cannot change after the installation, and its size only as in docs/kubernetes.md.
   storage: 10Gi
   storageClass: ""
   # There is no CPU limit, because throttling delays heartbeats.
@@ -28,14 +38,17 @@ node:
   volumes: []
   volumeMounts: []
   podAnnotations: {}
-  # As `pod` above, and applied after it.
+  # As `pod` and `podLabels` above, and applied after them.
   pod: {}
+  podLabels: {}
+  # A Secret that you manage, for the certificate, its key and the CA. The default keys are those of cert-manager.
+  existingSecret: { name: "", cert: tls.crt, key: tls.key, ca: ca.crt }
   # An image with a shell. If it is set, the pod waits in that image with its volumes, and runs no node.
   maintenanceImage: ""
   # Written by `deploy render`.
   settings: ""
 
-# The same keys. The environment, the volumes and `pod` also apply to the backup job.
+# The same keys. The environment, the volumes, `pod` and `podLabels` also apply to the backup job.
 worker:
   storage: 100Gi
   storageClass: ""
@@ -47,6 +60,8 @@ worker:
   volumeMounts: []
   podAnnotations: {}
   pod: {}
+  podLabels: {}
+  existingSecret: { name: "", cert: tls.crt, key: tls.key, ca: ca.crt }
   maintenanceImage: ""
   settings: ""
 
@@ -62,6 +77,9 @@ backup:
   claim: ""
   # In UTC.
   schedule: "17 2 * * *"
+  # A job that hangs or cannot be scheduled is ended after 20 hours, because it would block all later ones.
+  deadlineSeconds: 72000
+  existingSecret: { name: "", cert: tls.crt, key: tls.key, ca: ca.crt }
   resources:
     requests: { cpu: 100m, memory: 128Mi }
 
@@ -70,6 +88,7 @@ prometheus:
   enabled: false
   # The labels by which your Prometheus selects them.
   labels: {}
+  existingSecret: { name: "", cert: tls.crt, key: tls.key, ca: ca.crt }
   # Written by `deploy render`.
   targets: { node: [], worker: [] }
 
@@ -77,5 +96,6 @@ prometheus:
 region: ""
 basePort: 7400
 dataSources: ""
-# The files of each Secret, from the region's secrets.yaml. If this is empty, you create the Secrets.
+# From the region's secrets.yaml: the files of each Secret, and their region. Without them, you create the Secrets.
 secrets: {}
+secretsRegion: ""

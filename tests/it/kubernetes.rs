@@ -27,6 +27,7 @@ fn values_hold_the_settings_and_only_private_files_hold_keys() {
         let key = site.read(&format!("{EAST_BUNDLE}/{role}/key.pem"));
         assert_eq!(secrets["secrets"][role]["key.pem"], key);
     }
+    assert_eq!([&values["region"], &secrets["secretsRegion"]], ["us-east-1"; 2]);
     assert_eq!(secrets["secrets"].as_mapping().unwrap().len(), 2);
     let service = yaml(&site, "deploy/services/Scan_1@us-east-1/secret.yaml");
     assert_eq!(service["metadata"]["name"], "cryptorun-scan-1");

@@ -107,6 +107,39 @@ class Operations(Regions):
         check("the budget delays the second eviction", not first and "disruption budget" in second, (first, second))
         self.settle()
 
+    def helm(self, values: str, secrets: str, options: str = "") -> tuple[int, str]:
+        """Upgrades us-east-1 with the values and the keys of these regions."""
+        files = f"-f deploy/hosts/{values}/values.yaml -f deploy/hosts/{secrets}/secrets.yaml"
+        return self.machines.run(
+            "desk", f"helm upgrade cryptorun deploy/chart --kube-context us-east-1 {files} {options}", {}
+        )
+
+    def check_chart(self) -> None:
+        """Tries files of a wrong region, then gives a worker a label, a larger volume and a Secret like cert-manager's."""
+        region = "us-east-1"
+        for values, reason in ((region, "secrets.yaml is for eu-west-1"), ("eu-west-1", "this release runs us-east-1")):
+            code, output = self.helm(values, "eu-west-1")
+            check(f"the chart refuses: {reason}", code != 0 and reason in output, output)
+        check("the NetworkPolicy exists", self.cluster.get(region, "networkpolicy cryptorun")["spec"]["ingress"])
+        doctor = self.desk(f"kubectl --context {region} exec cryptorun-worker-0 -- cryptorun doctor")
+        check("the worker reaches its node through the Service", "admin API at cryptorun:7400" in doctor, doctor)
+
+        before = self.containers()
+        self.cluster.kubectl(region, "delete statefulset cryptorun-worker --cascade=orphan")
+        code, output = self.helm(region, region, "--set worker.storage=200Gi")
+        self.settle()
+        check("a larger StatefulSet adopts the pod", code == 0 and self.containers() == before, output)
+
+        files = {"tls.crt": "worker/cert.pem", "tls.key": "worker/key.pem", "ca.crt": "ca.pem"}
+        options = " ".join(f"--from-file {key}=deploy/hosts/{region}/{path}" for key, path in files.items())
+        self.desk(f"kubectl --context {region} create secret generic issued {options}")
+        own = "worker.storage=200Gi,worker.existingSecret.name=issued,worker.podLabels.team=quant"
+        code, output = self.helm(region, region, f"--set {own}")
+        self.settle()
+        kept = list(self.cluster.get(region, "secret cryptorun-worker")["data"])
+        check("the worker runs with the existing Secret", code == 0 and kept == ["crl.pem"], (output, kept))
+        check("its pod has the label", len(self.containers("team=quant")) == 1)
+
     def run(self) -> None:
         self.install()
         self.start_prometheus()
@@ -131,6 +164,7 @@ class Operations(Regions):
         self.operator.follow(PAGE, "Work on a stopped process's files")
         check("the cluster's state was copied out", self.machines.path("desk", "cluster.backup").stat().st_size > 0)
         check("the worker runs again", market.get(f"https://{HOSTS['us-east-1']}:7410/health", self.bundle)["scopes"])
+        self.check_chart()
         self.cluster.kubectl("eu-west-1", "scale statefulset cryptorun-node cryptorun-worker --replicas 0")
         eventually("a region without pods does page", 180, lambda: not any(it["urgent"] for it in self.notices))
         eventually("and so do the alerting rules", 180, lambda: not query(PAGES))

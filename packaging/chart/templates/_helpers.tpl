@@ -9,6 +9,32 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* Takes `root`, `role` and `own`. The chart's own labels win, because selectors depend on them. */}}
+{{- define "cryptorun.podLabels" -}}
+{{- $given := list .root.Values.podLabels (get .root.Values .role).podLabels .own | compact -}}
+{{- $labels := dict -}}
+{{- range $given }}{{ $labels = mergeOverwrite $labels . }}{{ end -}}
+{{ toJson $labels }}
+{{- end }}
+
+{{/* Takes `root` and `owner`. Gives the name of the Secret with the owner's certificate, and its three keys. */}}
+{{- define "cryptorun.identity" -}}
+{{- $existing := (get .root.Values .owner).existingSecret | default dict -}}
+{{- if $existing.name -}}
+{{ merge dict $existing (dict "cert" "tls.crt" "key" "tls.key" "ca" "ca.crt") | toJson }}
+{{- else -}}
+{{ dict "name" (printf "%s-%s" .root.Release.Name .owner) "cert" "cert.pem" "key" "key.pem" "ca" "ca.pem" | toJson }}
+{{- end }}
+{{- end }}
+
+{{/* Takes `root` and `role`. A worker's first control address is its own region's node. It becomes the Service, because
+many load balancers do not return a connection to the cluster that it came from. */}}
+{{- define "cryptorun.settings" -}}
+{{- $text := required "pass the region's values.yaml from `cryptorun deploy render`" (get .root.Values .role).settings -}}
+{{- $own := printf "control:\n- %s:%d" .root.Release.Name (int .root.Values.basePort) -}}
+{{ regexReplaceAllLiteral "(?m)^control:\n- .*$" $text $own }}
+{{- end }}
+
 {{- define "cryptorun.image" -}}
 {{ required "set `kubernetes.image` in deploy.yaml, and pass the region's values.yaml" .Values.image | quote }}
 {{- end }}
@@ -48,17 +74,18 @@ volumeMounts:
 {{/* Takes `root`, `role` and `backups`. The kubelet replaces all files of a projected volume at once. */}}
 {{- define "cryptorun.volumes" -}}
 {{- $name := printf "%s-%s" .root.Release.Name .role -}}
+{{- $identity := include "cryptorun.identity" (dict "root" .root "owner" .role) | fromJson -}}
 - name: settings
   projected:
     defaultMode: 0440
     sources:
       - configMap: { name: {{ $name }} }
       - secret:
-          name: {{ $name }}
+          name: {{ quote $identity.name }}
           items:
-            - { key: ca.pem, path: ca.pem }
-            - { key: cert.pem, path: {{ .role }}/cert.pem }
-            - { key: key.pem, path: {{ .role }}/key.pem }
+            - { key: {{ quote $identity.ca }}, path: ca.pem }
+            - { key: {{ quote $identity.cert }}, path: {{ .role }}/cert.pem }
+            - { key: {{ quote $identity.key }}, path: {{ .role }}/key.pem }
       - secret:
           name: {{ $name }}
           optional: true

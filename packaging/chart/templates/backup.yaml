@@ -1,5 +1,7 @@
 {{- if .Values.backup.enabled }}
 {{- $arguments := dict "root" . "role" "worker" "backups" true }}
+{{- $isExisting := (.Values.backup.existingSecret).name }}
+{{- $identity := include "cryptorun.identity" (dict "root" . "owner" "backup") | fromJson }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -13,12 +15,12 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      activeDeadlineSeconds: {{ int (.Values.backup.deadlineSeconds | default 72000) }}
       template:
         metadata:
           # Another name keeps this pod out of the Service and the disruption budget.
-          labels:
-            app.kubernetes.io/name: cryptorun-backup
-            app.kubernetes.io/instance: {{ .Release.Name | quote }}
+          {{- $own := dict "app.kubernetes.io/name" "cryptorun-backup" "app.kubernetes.io/instance" .Release.Name }}
+          labels: {{ include "cryptorun.podLabels" (dict "root" . "role" "worker" "own" $own) }}
         spec:
           {{- omit (include "cryptorun.pod" $arguments | fromYaml) "affinity" | toYaml | nindent 10 }}
           restartPolicy: Never
@@ -33,7 +35,13 @@ spec:
           containers:
             - name: backup
               image: {{ include "cryptorun.image" . }}
+              {{- if $isExisting }}
+              args: [backup, create, --endpoints, {{ join "," .Values.prometheus.targets.node | quote }},
+                --ca, /run/cryptorun/{{ $identity.ca }}, --cert, /run/cryptorun/{{ $identity.cert }},
+                --key, /run/cryptorun/{{ $identity.key }}]
+              {{- else }}
               args: [backup, create, --context, /run/cryptorun]
+              {{- end }}
               resources: {{ toJson .Values.backup.resources }}
               {{- include "cryptorun.container" $arguments | nindent 14 }}
                 - { name: identity, mountPath: /run/cryptorun, readOnly: true }
@@ -41,5 +49,5 @@ spec:
             - name: data
               persistentVolumeClaim: { claimName: data-{{ .Release.Name }}-worker-0 }
             - name: identity
-              secret: { secretName: {{ .Release.Name }}-backup, defaultMode: 0440 }
+              secret: { secretName: {{ quote $identity.name }}, defaultMode: 0440 }
 {{- end }}

@@ -1,6 +1,6 @@
 {{- if .Values.prometheus.enabled }}
 {{- $labels := mergeOverwrite (include "cryptorun.labels" . | fromYaml) .Values.prometheus.labels }}
-{{- $secret := printf "%s-prometheus" .Release.Name }}
+{{- $secret := include "cryptorun.identity" (dict "root" . "owner" "prometheus") | fromJson }}
 {{- /* The rules compare the regions, so a PodMonitor of this region's pods would raise false alerts. */}}
 {{- range $role, $targets := .Values.prometheus.targets }}
 ---
@@ -14,9 +14,9 @@ spec:
   scheme: HTTPS
   scrapeInterval: 15s
   tlsConfig:
-    ca: { secret: { name: {{ $secret }}, key: ca.pem } }
-    cert: { secret: { name: {{ $secret }}, key: cert.pem } }
-    keySecret: { name: {{ $secret }}, key: key.pem }
+    ca: { secret: { name: {{ quote $secret.name }}, key: {{ quote $secret.ca }} } }
+    cert: { secret: { name: {{ quote $secret.name }}, key: {{ quote $secret.cert }} } }
+    keySecret: { name: {{ quote $secret.name }}, key: {{ quote $secret.key }} }
   staticConfigs:
     - targets: {{ toJson $targets }}
 {{- end }}

@@ -1,3 +1,10 @@
+{{- if and .Values.secretsRegion (ne .Values.secretsRegion .Values.region) }}
+{{- fail (printf "secrets.yaml is for %s, and values.yaml for %s; pass both files of one region" .Values.secretsRegion (.Values.region | default "no region")) }}
+{{- end }}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-node" .Release.Name) | dig "data" "node.yaml" "" | fromYaml }}
+{{- if and $installed.region .Values.region (ne $installed.region .Values.region) }}
+{{- fail (printf "this release runs %s, and values.yaml is for %s; check --kube-context" $installed.region .Values.region) }}
+{{- end }}
 {{- range $role := list "node" "worker" }}
 ---
 apiVersion: v1
@@ -6,17 +13,21 @@ metadata:
   name: {{ $.Release.Name }}-{{ $role }}
   labels: {{- include "cryptorun.labels" $ | nindent 4 }}
 data:
-  {{ $role }}.yaml: {{ required "pass the region's values.yaml from `cryptorun deploy render`" (get $.Values $role).settings | toJson }}
+  {{ $role }}.yaml: {{ include "cryptorun.settings" (dict "root" $ "role" $role) | toJson }}
   {{- if and (eq $role "worker") $.Values.dataSources }}
   data_sources.yaml: {{ toJson $.Values.dataSources }}
   {{- end }}
 {{- end }}
 {{- range $name := list "backup" "prometheus" }}
-{{- if and $.Values.secrets (get $.Values $name).enabled (not (hasKey $.Values.secrets $name)) }}
+{{- $feature := get $.Values $name }}
+{{- if and $.Values.secrets $feature.enabled (not ($feature.existingSecret).name) (not (hasKey $.Values.secrets $name)) }}
 {{- fail (printf "secrets.yaml has no key for %s; enable it in deploy.yaml, and render again" $name) }}
 {{- end }}
 {{- end }}
 {{- range $name, $files := .Values.secrets }}
+{{- if $.Values.AsMap | dig $name "existingSecret" "name" "" }}
+{{- $files = pick $files "crl.pem" }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Secret

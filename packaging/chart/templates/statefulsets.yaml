@@ -20,11 +20,11 @@ spec:
       app.kubernetes.io/component: {{ $role }}
   template:
     metadata:
-      labels: {{- include "cryptorun.labels" $ | nindent 8 }}
-        app.kubernetes.io/component: {{ $role }}
+      {{- $own := set (include "cryptorun.labels" $ | fromYaml) "app.kubernetes.io/component" $role }}
+      labels: {{ include "cryptorun.podLabels" (dict "root" $ "role" $role "own" $own) }}
       annotations:
         # New settings restart the pod. New certificates do not.
-        checksum/settings: {{ print $process.settings (ternary $.Values.dataSources "" (eq $role "worker")) | sha256sum }}
+        checksum/settings: {{ print (include "cryptorun.settings" $arguments) (ternary $.Values.dataSources "" (eq $role "worker")) | sha256sum }}
         {{- with $process.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- $pod := include "cryptorun.pod" $arguments | fromYaml }}

@@ -22,7 +22,7 @@ macro_rules! chart_files {
     };
 }
 
-const CHART: [(&str, &str); 11] = chart_files![
+const CHART: [(&str, &str); 12] = chart_files![
     "Chart.yaml",
     "values.yaml",
     "values.schema.json",
@@ -30,6 +30,7 @@ const CHART: [(&str, &str); 11] = chart_files![
     "templates/_helpers.tpl",
     "templates/backup.yaml",
     "templates/disruption-budget.yaml",
+    "templates/network-policy.yaml",
     "templates/prometheus.yaml",
     "templates/service.yaml",
     "templates/settings.yaml",
@@ -156,8 +157,11 @@ pub fn write_region(
         let Some(files) = secret_files(&bundle, &keys)? else { return Ok(()) };
         secrets.insert(name, files);
     }
-    let secrets = to_yaml(&ordered_mapping([("secrets", json!(secrets))]));
-    bundles.write_if_changed(folder.join(SECRETS_FILE), &secrets, 0o600)
+    let secrets = ordered_mapping([
+        ("secretsRegion", json!(values.get("region"))),
+        ("secrets", json!(secrets)),
+    ]);
+    bundles.write_if_changed(folder.join(SECRETS_FILE), &to_yaml(&secrets), 0o600)
 }
 
 /// Writes the chart, and a Secret into the bundle of each service.
