@@ -2,11 +2,12 @@
 //!
 //! Exit codes are listed in `docs/cli.md`.
 
+mod help;
 mod init;
 mod manual;
 mod roles;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use cryptorun_admin::{backup, deploy, pki, settings_files, start, users, venue};
 use cryptorun_cli::Host;
 use cryptorun_core::wire::Versions;
@@ -54,7 +55,7 @@ enum Command {
     Node(roles::RoleArgs),
     /// Run a worker
     Worker(roles::RoleArgs),
-    /// Run three regions on this machine and demonstrate a switchover, a failover and a cut link
+    /// Run three regions on this machine, and show a switchover and a failover
     #[cfg(feature = "lab")]
     Demo(cryptorun_lab::cli::DemoArgs),
     /// Inject faults into a running demo
@@ -75,9 +76,15 @@ fn main() -> ExitCode {
         return ExitCode::from(8);
     }
     let helper = cryptorun_cli::commands::lease::run_as_helper();
-    let code = helper.unwrap_or_else(|| run(Program::parse().command));
+    let code = helper.unwrap_or_else(|| run(parse_arguments().command));
     cryptorun_platform::telemetry::flush();
     code
+}
+
+fn parse_arguments() -> Program {
+    let mut definition = help::with_groups(Program::command());
+    let parsed = Program::from_arg_matches_mut(&mut definition.get_matches_mut());
+    parsed.unwrap_or_else(|error| error.format(&mut definition).exit())
 }
 
 fn run(command: Command) -> ExitCode {

@@ -44,7 +44,7 @@ pub enum Verb {
     Fetch(Box<fetch::Fetch>),
     /// Show the progress of the look-back and of fetches
     Fetches(fetch::Fetches),
-    /// Import trades or candles from CSV, Parquet or JSON files; each row is stored once
+    /// Import trades or candles from CSV, Parquet, Feather or JSON files; each row is stored once
     Import(Box<import::Import>),
     /// List imports and fetches, newest first
     Imports(TableArgs),
