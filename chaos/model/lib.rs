@@ -1,7 +1,7 @@
 //! Model checks the production state machine, held leases, step runner and directives with stateright.
 //!
 //! A model is an environment that injects faults within printed bounds. The checker visits every reachable state and
-//! checks named properties in each. `docs/model.md` lists the bounds and what is not modelled.
+//! checks named properties in each. `cases.rs` has the bounds, and `docs/model.md` what is not modelled.
 //!
 //! Start with [`cluster`], then [`clock`], [`lease`], [`sinks`], [`approvals`], [`mutants`], [`cases`] and [`report`].
 

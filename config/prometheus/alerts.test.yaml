@@ -270,7 +270,7 @@ tests:
             exp_annotations:
               summary: a node's history contradicts that of a
               do: cryptorun status names the node; save both histories as in docs/runbooks/diverged-nodes.md
-              runbook: docs/runbooks/replace-node.md
+              runbook: docs/runbooks/diverged-nodes.md
       - eval_time: 7m
         alertname: CryptorunForwardRefused
         exp_alerts:

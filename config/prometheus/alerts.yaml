@@ -457,7 +457,7 @@ groups:
         annotations:
           summary: "a node's history contradicts that of {{ $labels.instance }}"
           do: "cryptorun status names the node; save both histories as in docs/runbooks/diverged-nodes.md"
-          runbook: docs/runbooks/replace-node.md
+          runbook: docs/runbooks/diverged-nodes.md
 
       - alert: CryptorunForwardRefused
         # A cluster member sent a command that no correct node sends.

@@ -12,7 +12,7 @@ groups:
         expr: max by (subject) (max_over_time(cryptorun_open_alerts{severity="page"}[1m]))
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.subject }}: users are affected, or a request needs a person"
+          summary: "{{ $labels.subject }}: users are affected, or a request needs a decision"
           do: "cryptorun status shows the cause, the effect and the next action"
           runbook: docs/runbooks/README.md
 

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 pub struct DataOrigin {
     /// The region of the worker that responded.
     pub region: RegionName,
-    /// The state of this region's copy: `primary`, `replica` or `degraded`. Describes the warm scope, or the cold scope
+    /// The state of this region's copy: `primary`, `replica`, `degraded` or `fork`. Describes the warm scope, or the cold scope
     /// if only tables were read.
     pub authority: String,
     /// The fencing token of the last record in the scope that was read.

@@ -167,7 +167,7 @@ fn parameter(spec: &str) -> Value {
         "cold_scope" => (text("cold/global"), "a cold scope"),
         "tier" => (text("warm"), "default: `warm`"),
         "max" => (text("90s"), "the largest acceptable age"),
-        "after" => (count, "start after this trade id"),
+        "after" => (count, "start after this trade id; for `/v1/data/stream`, after this event id"),
         "quote" => (text("USD"), "only pairs with this quote currency"),
         "min_position" => (count, "respond with 409 unless the copy has this record"),
         "wait_ms" => (count, "how long to wait for `min_position`, at most 10000"),
