@@ -11,6 +11,20 @@ fn the_command_reference_is_current() {
     assert!(run(&["manual"]).stdout == stored, "run: cargo run -- manual > docs/cli-reference.md");
 }
 
+#[test]
+fn help_lists_every_command_once_with_the_everyday_ones_first() {
+    let (help, manual) = (run(&["--help"]).stdout, run(&["manual"]).stdout);
+    let rows = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let mut listed: Vec<_> = rows.filter(|name| !name.starts_with('-')).collect();
+    assert_eq!(listed[..2], ["start", "status"], "{help}");
+    let mut all: Vec<_> =
+        manual.lines().filter_map(|it| it.strip_prefix("## cryptorun ")).collect();
+    listed.sort_unstable();
+    all.sort_unstable();
+    assert_eq!(listed, all, "add the command to a group in src/help.rs");
+    assert_eq!(run(&["help"]).stdout, help);
+}
+
 fn pages() -> Vec<PathBuf> {
     let folders = ["", "docs", "docs/adr", "docs/runbooks"].map(|name| Path::new(ROOT).join(name));
     let files = folders
@@ -18,6 +32,28 @@ fn pages() -> Vec<PathBuf> {
         .flat_map(|folder| folder.read_dir().unwrap())
         .map(|entry| entry.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|it| it == "md")).collect()
+}
+
+/// The limits keep the manual short enough to be read. Generated pages and decision records do not count.
+#[test]
+fn the_manual_stays_short() {
+    let docs = Path::new(ROOT).join("docs");
+    let read = |page: &Path| std::fs::read_to_string(page).unwrap();
+    let contents = read(&docs.join("README.md"));
+    let guide_list = contents.split("\n## ").nth(1).unwrap();
+    let (mut guide, mut all) = (0, 0);
+    for page in pages() {
+        let Ok(name) = page.strip_prefix(&docs) else { continue };
+        if !name.starts_with("adr") && name != "cli-reference.md" {
+            let words = read(&page).split_whitespace().count();
+            all += words;
+            guide += if guide_list.contains(&format!("({})", name.display())) { words } else { 0 };
+        }
+    }
+    assert!(
+        (1..=20_000).contains(&guide) && all <= 50_000,
+        "{guide} words in the guide, {all} in all"
+    );
 }
 
 fn has_heading(page: &Path, anchor: &str) -> bool {

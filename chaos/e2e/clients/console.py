@@ -191,7 +191,7 @@ def run(program: Path) -> None:
 
 
 def screenshot(program: Path) -> None:
-    """Makes the README's picture: the overview after a region was lost, with production timers."""
+    """Makes the manual's picture: the overview after a region was lost, with production timers."""
     with demo(program) as world, chromium() as browser:
         console = Console(world, browser, "ana")
         console.page.wait_for_timeout(45_000)  # The trends need a healthy beginning.

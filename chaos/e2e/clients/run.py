@@ -38,6 +38,7 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "phone": ("phone", "run", []),
     "console-bench": ("console_bench", "run", [1000]),
     "screenshot": ("console", "screenshot", []),
+    "readme": ("readme", "run", []),
     "dashboard": ("dashboard", "run", []),
 }
 
