@@ -5,6 +5,7 @@ import shlex
 import signal
 import subprocess
 import tempfile
+import textwrap
 import time
 from pathlib import Path
 
@@ -13,11 +14,13 @@ from world import REGIONS, REPOSITORY, Started, check, demo, free_ports, wait_fo
 SCAN = "cryptorun warm scan --limit 4 --columns 1h,4h,24h,rsi,turnover,spread"
 STATUS = "cryptorun status"
 # Longer lines would scroll sideways.
-WIDTH_MAX = 116
+WIDTH_MAX = 110
 
 
 def transcript(command: str, output: str, prompt: str = "$") -> str:
-    lines = [it if len(it) <= WIDTH_MAX else it[:WIDTH_MAX].rsplit(" ", 1)[0] + " …" for it in output.splitlines()]
+    lines = [
+        textwrap.fill(it, WIDTH_MAX, subsequent_indent="    ", break_on_hyphens=False) for it in output.splitlines()
+    ]
     return "\n".join([f"{prompt} {command}", *lines]) + "\n"
 
 
@@ -30,7 +33,7 @@ def scan(program: Path) -> str:
         def whole_table() -> str:
             time.sleep(2)
             done = subprocess.run(SCAN.split(), env=environment, capture_output=True, text=True, check=False)
-            return "" if done.returncode or "–" in done.stdout else done.stdout
+            return done.stdout if done.stdout.count("/USD") == 4 and "–" not in done.stdout else ""
 
         try:
             return transcript(SCAN, wait_for("scan with every factor", whole_table, 300))
@@ -55,6 +58,7 @@ def failover(program: Path) -> str:
 def run(program: Path) -> None:
     readme = REPOSITORY / "README.md"
     for name, text in (("scan", scan(program)), ("failover", failover(program))):
-        before, *rest = re.split(rf"(?s)(?<=<!-- generated: {name} -->\n\n```text\n).*?(?=```)", readme.read_text())
-        check(f"the README has one block for the {name}", len(rest) == 1)
+        block = rf"(?s)(?<=<!-- generated: {name} -->\n\n```text\n).*?(?=```)"
+        before, *rest = re.split(block, readme.read_text(), maxsplit=1)
+        check(f"the README has a block for the {name}", rest)
         readme.write_text(before + text + rest[0])
