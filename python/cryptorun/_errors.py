@@ -54,7 +54,10 @@ class LeaseLost(Error):
 
 
 class DataWarning(UserWarning):
-    """A result covers less than was requested, or may mislead a backtest."""
+    """A result covers less than was requested, or may mislead a backtest.
+
+    For example, the requested range begins before the stored history, or before the universe was recorded.
+    """
 
 
 def warn(sentences: Iterable[str]) -> None:

@@ -39,6 +39,7 @@ class Reads(ABC, Generic[R]):
 
         `limit` counts each symbol's candles. `at` reads the history tables as they were at that time. `fill` adds a
         candle at the previous close for each interval that is proven to have had no trades, and the column `filled`.
+        That proof costs a few more requests.
         """
         query = {**self._sources(symbols, venues), **times(since=since, until=until, at=at), **numbers(exact)}
         query.update(interval=interval, limit=limit)

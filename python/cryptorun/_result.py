@@ -19,7 +19,10 @@ JSON_TIME = pyarrow.timestamp("ms", "UTC")
 
 
 class Result:
-    """Rows as an Arrow table. Candles, factors and coverage also have a column `quality` for each row."""
+    """Rows as an Arrow table. Candles, factors and coverage also have a column `quality` for each row.
+
+    DuckDB can query a result by the name of its variable.
+    """
 
     def __init__(self, table: pyarrow.Table, every: str | None = None) -> None:
         header = header_of(table.schema)

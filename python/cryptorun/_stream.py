@@ -24,7 +24,10 @@ LATE_EVENT_WINDOW = timedelta(hours=1)
 
 
 class Stream:
-    """An iterator of `Trade` and `Candle` events. It is for one thread, which should close it after use."""
+    """An iterator of `Trade` and `Candle` events. It is for one thread, which should close it after use.
+
+    After `Unavailable`, iterate again to resume. The position is kept only in memory, so a new stream starts from now.
+    """
 
     def __init__(self, regions: Regions, sources: Query, interval: str, events: str, exact: bool) -> None:
         self._regions, self._sources, self._interval, self._wanted = regions, sources, interval, events
