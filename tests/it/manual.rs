@@ -45,7 +45,9 @@ fn the_manual_stays_short() {
     for page in pages() {
         let Ok(name) = page.strip_prefix(&docs) else { continue };
         if !name.starts_with("adr") && name != "cli-reference.md" {
-            let words = read(&page).split_whitespace().count();
+            // Markup, such as a table's bars, is not a word.
+            let is_word = |it: &&str| it.contains(char::is_alphanumeric);
+            let words = read(&page).split_whitespace().filter(is_word).count();
             all += words;
             guide += if guide_list.contains(&format!("({})", name.display())) { words } else { 0 };
         }
