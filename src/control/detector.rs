@@ -11,6 +11,7 @@
 //!  3. A node reports the times when its own process was stalled, and does not count them as silence from other nodes.
 
 mod probes;
+mod response_counts;
 mod stalls;
 mod unsent;
 mod workers;
@@ -19,7 +20,7 @@ use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Report};
-use cryptorun_core::model::report::{Answers, DiskState, RegionReport};
+use cryptorun_core::model::report::{DiskState, RegionReport};
 use cryptorun_core::model::session::Session;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::link_stats::Path;
@@ -27,10 +28,9 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::metrics::Metrics;
 use probes::Probes;
+use response_counts::ResponseCounts;
 use stalls::Stalls;
-use std::collections::VecDeque;
 use std::time::Duration;
 use unsent::UnsentReports;
 
@@ -59,20 +59,15 @@ async fn probe_and_report(service: &Service, stalls: &Stalls) {
     let mut probes = Probes::default();
     let mut last: Option<(BootTime, ReportSummary)> = None;
     let mut counted = ResponseCounts::default();
-    let mut lacks_quorum = false;
     let mut unsent = UnsentReports::default();
     let leadership = service.log().leadership();
     loop {
         let began = clock.boot();
         probes.probe_all(service).await;
         probes.record_stall(stalls.take_unreported());
-        // Refusals for lack of a quorum belong to that outage, and are no fault of this node afterwards.
-        let lacked_quorum =
-            std::mem::replace(&mut lacks_quorum, service.log().quorum_lost_for().is_some());
-        if lacked_quorum {
-            counted = ResponseCounts::default();
-        }
-        let answers = counted.recent(&service.deps().metrics, clock.boot());
+        let can_serve = service.log().quorum_lost_for().is_none()
+            && service.read_machine(|machine, _| machine.cluster().is_some());
+        let answers = counted.recent(&service.deps().metrics, clock.boot(), can_serve);
         let (longest, all) = stalls.recent(clock.boot());
         let (report, every) = service.read_machine(|machine, _| {
             let now = (clock.boot(), service.cluster_time());
@@ -106,26 +101,6 @@ async fn probe_and_report(service: &Service, stalls: &Stalls) {
         if leadership.has_changed().is_err() {
             return; // The log has stopped.
         }
-    }
-}
-
-/// Samples of the API's response counters over the last minute.
-#[derive(Default)]
-struct ResponseCounts(VecDeque<(BootTime, Answers)>);
-
-impl ResponseCounts {
-    const SPAN: Duration = Duration::from_secs(60);
-
-    fn recent(&mut self, metrics: &Metrics, now: BootTime) -> Answers {
-        let of = |class| metrics.api_answers_total.get([class]);
-        let errors = of("5xx");
-        let sum = Answers { all: of("2xx") + of("3xx") + of("4xx") + errors, errors };
-        self.0.push_back((now, sum));
-        while self.0.len() > 1 && self.0.front().is_some_and(|(at, ..)| now - *at > Self::SPAN) {
-            self.0.pop_front();
-        }
-        let then = self.0.front().map(|(_, sum)| *sum).unwrap_or_default();
-        Answers { all: sum.all - then.all, errors: sum.errors - then.errors }
     }
 }
 
