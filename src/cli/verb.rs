@@ -34,7 +34,7 @@ pub enum Verb {
     Universe(universe::Universe),
     /// Read live trades and quotes
     Hot(CommandGroup<hot::Verb>),
-    /// Read candles
+    /// Scan the market, and read candles
     Warm(CommandGroup<warm::Verb>),
     /// Inspect, verify and import history tables
     Cold(CommandGroup<cold::Verb>),

@@ -1,16 +1,18 @@
 //! Tests of the scan after a restart, a change of the universe, an absence and a partition.
 
 use super::origins::{BTC, HOUR_US, LIVE_US, MINUTE_US, Market};
-use super::quality::{collect_events, factors, get, start_workers};
+use super::quality::{collect_events, factors, get, run_import_job, start_workers};
 use super::*;
 use crate::assignment::{add_back_after_a_long_absence, assign_all};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandles, DataFactors, DataTrades};
-use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_core::model::scope::PartitionWrites;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_worker::testkit::imports::{candle_batch, daily};
 use cryptorun_worker::testkit::{START_MS, WEST, source, warm};
+use cryptorun_worker::tiers::cold::import::{CandleBatch, ImportJob};
 
 const SOL: &str = "SOL/USD";
 
@@ -98,6 +100,20 @@ async fn pair_is_not_in_the_universe_before_its_addition() {
 #[tokio::test(start_paused = true)]
 async fn returned_pair_is_in_the_universe_before_its_first_trade() {
     let lab = add_back_after_a_long_absence().await;
+    // The venue's candles give the absence its prices.
+    let (mut group, start_us) = (daily(SOL, 0..1), START_MS * 1000);
+    let minute = |n| TableCandle {
+        open_us: start_us + n * MINUTE_US,
+        high: 9,
+        origin: CandleOrigin::Venue,
+        ..group.rows[0].clone()
+    };
+    group.rows = (0..4).map(minute).collect();
+    group.interval = Interval::Minute;
+    group.covers = Vec::from_iter(Some(start_us..start_us + 4 * MINUTE_US));
+    let batch = CandleBatch { origin: CandleOrigin::Venue, ..candle_batch(1, vec![group]) };
+    run_import_job(&lab, ImportJob::Candles(batch), 3, &[BTC, SOL]).await;
+
     let shared = lab.site(WEST).shared;
     let sources = &shared.handles.get(&warm()).unwrap().sources;
     let mut set = (*sources.snapshot()).clone();
