@@ -117,6 +117,8 @@ async fn returned_pair_is_in_the_universe_before_its_first_trade() {
     let shared = lab.site(WEST).shared;
     let sources = &shared.handles.get(&warm()).unwrap().sources;
     let mut set = (*sources.snapshot()).clone();
+    // The pair is named, because a rule's members have spans of their own.
+    (set.listing, set.spans) = Default::default();
     set.changes.added.insert(source(SOL), WallTime(START_MS + 150_000));
     sources.set(set);
     let path = format!("/v1/data/factors?symbols={SOL}&since={}&every=1m", START_MS + 120_000);
