@@ -2,7 +2,7 @@
 
 A job names crates and paths. A crate stands for its sources and those of the workspace crates that it depends on;
 `CRATE+tests` adds its tests. The files that these sources include or import are added, and so are the shell functions
-that the job calls and the files that they name.
+that the job calls and the files that they name. The prose of a Markdown page does not count, because no job reads it.
 """
 
 import hashlib
@@ -20,6 +20,8 @@ from typing import Any
 WORKSPACE_FILES = ["Cargo.toml", "Cargo.lock", ".cargo/config.toml", ".cargo/unoptimized-tests"]
 SCRIPTS = [".ci/common", ".ci/jobs"]
 TEST_FILE = re.compile(r"(^|/)tests/|[/_]tests\.rs$|/testkit(/|\.rs$)")
+# The parts of a page that jobs read: code blocks, headings and the rows of tables.
+PAGE_PARTS = re.compile(rb"^ *```.*?^ *```$|^[#|][^\n]*", re.MULTILINE | re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -47,7 +49,8 @@ class Tree:
     def key(self, job: Job) -> str:
         digest = hashlib.sha256(self.definition(job).encode())
         for file in sorted(self.inputs(job)):
-            digest.update(file.encode() + hashlib.sha256(self.read(file)).digest())
+            content = b"\n".join(PAGE_PARTS.findall(self.read(file))) if file.endswith(".md") else self.read(file)
+            digest.update(file.encode() + hashlib.sha256(content).digest())
         return digest.hexdigest()[:12]
 
     def inputs(self, job: Job) -> set[str]:

@@ -5,6 +5,7 @@ that it uses, and its commands, separated by tabs.
 """
 
 import argparse
+import fcntl
 import re
 import sys
 import time
@@ -70,6 +71,9 @@ def main() -> None:
     rows = (line.rstrip("\n").split("\t", 2) for line in sys.stdin)
     jobs = {name: Job(name, uses.split(), commands) for name, uses, commands in rows}
     tree = Tree(Path.cwd())
+    # Jobs may run side by side. The lock ends with this process.
+    lock = (tree.root / ".ci/record").open()
+    fcntl.flock(lock, fcntl.LOCK_EX)
     if options.action == "key":
         print(tree.key(jobs[options.job]))
     elif options.action == "inputs":

@@ -14,7 +14,7 @@ quick() {
   cat target/output
   return "$(cat target/status)"
 }
-job quick docs/glossary.md none quick
+job quick docs/testing.md none quick
 """
 
 
@@ -73,8 +73,9 @@ class RecordTest(unittest.TestCase):
         self.run_quick(0)
         self.edit("src/console/lib.rs")
         self.edit(".ci/jobs", "promtool check rules", "promtool check  rules")
+        self.edit("docs/testing.md", "The simulator runs", "The simulator starts")
         self.assertEqual(self.full("--status", "quick").returncode, 0)
-        self.edit("docs/glossary.md")
+        self.edit("docs/testing.md", "chaos explain 42", "chaos explain 43")
         self.assertEqual(self.full("--status", "quick").returncode, 1)
         self.run_quick(0)
         self.assertEqual(self.recorded(), ["not-run"], "uncommitted inputs are not recorded")
