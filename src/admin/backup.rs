@@ -16,7 +16,6 @@ use cryptorun_worker::app::backup::{
     Manifest,
 };
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
-use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -114,8 +113,8 @@ impl<'a> BackupCommand<'a> {
         }
         let tls =
             TlsStore::load(settings.tls.clone()).map_err(|it| Failure::usage(error_chain(&it)))?;
-        let backups =
-            Backups::open(&settings.data, &destination, &tls.id(), access).map_err(io_failure)?;
+        let backups = Backups::open(&settings.data, &destination, &tls.id(), access)
+            .map_err(Failure::check)?;
         let now = Platform::real(settings.data.clone()).clock.wall();
         Ok(Self { args, settings, backups, now, screen: Screen::of_process() })
     }
@@ -126,11 +125,11 @@ impl<'a> BackupCommand<'a> {
     /// the data that is older than the cluster expects. If saving the cluster's state fails, the data is still saved,
     /// but the backup is not marked complete.
     fn create(&mut self, data_only: bool) -> Result<(), Failure> {
-        let file = self.backups.cluster_state_file().map_err(io_failure)?;
+        let file = self.backups.cluster_state_file().map_err(Failure::check)?;
         let state = match data_only {
             true => Ok(()),
             false => runtime()
-                .map_err(io_failure)?
+                .map_err(Failure::check)?
                 .block_on(cryptorun_cli::save_cluster_state(&self.args.client, &file)),
         };
         let problems = state.is_err().then(|| "the cluster's state could not be read".to_owned());
@@ -140,11 +139,11 @@ impl<'a> BackupCommand<'a> {
             has_bucket: self.settings.bucket.is_some(),
         };
         let created = self.backups.create(request, &mut progress_reporter(&mut self.screen));
-        let (created, address) = (created.map_err(io_failure)?, self.backups.address());
+        let (created, address) = (created.map_err(Failure::check)?, self.backups.address());
         let summary = CreatedSummary::of(&created);
         show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text(&address))?;
         state?;
-        self.backups.finish(&created, self.settings.backup.keep).map_err(io_failure)?;
+        self.backups.finish(&created, self.settings.backup.keep).map_err(Failure::check)?;
         match created.manifest.problems().first() {
             Some(problem) => Err(Failure::check_hint(
                 format!("the backup is not complete: {problem}"),
@@ -162,7 +161,7 @@ impl<'a> BackupCommand<'a> {
         })?;
         self.warn_of_unreadable(&catalog);
         match all.is_empty() {
-            true => Err(io_failure("no backup is readable")),
+            true => Err(Failure::check("no backup is readable")),
             false => Ok(()),
         }
     }
@@ -173,7 +172,7 @@ impl<'a> BackupCommand<'a> {
         let manifest =
             self.manifest(&catalog, name.or(catalog.newest().map(|it| it.0.as_str())))?;
         let damaged = self.backups.verify(&manifest, &mut progress_reporter(&mut self.screen));
-        let damaged = damaged.map_err(io_failure)?;
+        let damaged = damaged.map_err(Failure::check)?;
         let recorded = match belongs_to_another_user(&self.settings) {
             true => Ok(false),
             false => self.backups.record_verification(&manifest, &damaged, self.now),
@@ -193,7 +192,7 @@ impl<'a> BackupCommand<'a> {
         match (count, manifest.problems().first()) {
             (0, None) => Ok(()),
             (0, Some(problem)) => {
-                Err(io_failure(format!("the backup is intact, but not complete: {problem}")))
+                Err(Failure::check(format!("the backup is intact, but not complete: {problem}")))
             }
             _ => Err(Failure::check_hint(
                 format!("backup {} has damaged files: {count}", manifest.name()),
@@ -225,27 +224,29 @@ impl<'a> BackupCommand<'a> {
             self.now,
             &mut progress_reporter(&mut self.screen),
         );
-        let summary = RestoredSummary::of(&manifest, restored.map_err(io_failure)?);
+        let summary = RestoredSummary::of(&manifest, restored.map_err(Failure::check)?);
         let state = self.settings.data.join(CLUSTER_STATE);
         show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text(&state))
     }
 
     fn catalog(&self) -> Result<Catalog, Failure> {
-        let catalog = self.backups.catalog().map_err(io_failure)?;
+        let catalog = self.backups.catalog().map_err(Failure::check)?;
         if catalog.names().is_empty() {
-            return Err(io_failure(format!("{} has no backup", self.backups.address())));
+            let hint = "check the address and that its disk is mounted, or name another folder with --from";
+            let problem = format!("{} has no backup", self.backups.address());
+            return Err(Failure::check_hint(problem, hint));
         }
         Ok(catalog)
     }
 
     fn manifest(&self, catalog: &Catalog, name: Option<&str>) -> Result<Manifest, Failure> {
         let (name, names) =
-            (name.ok_or_else(|| io_failure("no backup is readable"))?, catalog.names());
+            (name.ok_or_else(|| Failure::check("no backup is readable"))?, catalog.names());
         if !names.contains(name) {
             let hint = format!("choose from {}", Vec::from_iter(names).join(", "));
             return Err(Failure::usage_hint("there is no such backup", hint));
         }
-        self.backups.manifest(name).map_err(io_failure)
+        self.backups.manifest(name).map_err(Failure::check)
     }
 
     fn warn_of_unreadable(&mut self, catalog: &Catalog) {
@@ -270,8 +271,4 @@ fn progress_reporter(screen: &mut Screen) -> impl FnMut(&str) {
             screen.print_stderr(format_args!("step {steps}: {path}"));
         }
     }
-}
-
-fn io_failure(error: impl Display) -> Failure {
-    Failure::Check { message: error.to_string(), hint: None }
 }

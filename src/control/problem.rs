@@ -128,7 +128,7 @@ impl RequestFailure {
     /// Returns the error for a node that is not initialized or has a new disk. Another node may serve the request.
     pub fn no_local_state() -> Self {
         let why = "the cluster is not initialized, or this node has not joined it yet; \
-                   to create one, run: cryptorun cluster init";
+                   unless it is being restored from a backup, create one with: cryptorun cluster init";
         Self::not_ready(why)
     }
 

@@ -28,7 +28,12 @@ fn describe_backup(scope: &ScopeStatus, now: WallTime) -> String {
     let best = scope.backups.iter().max_by_key(|(_, it)| (!it.needs_attention(now), it.at));
     let Some((region, state @ BackupState { at: Some(at), verified_at, damaged_files })) = best
     else {
-        return "NONE".to_owned();
+        // The cluster knows a backup only from the reports of the worker that took it.
+        let silent = scope.regions.iter().filter(|(_, it)| it.reported.is_none());
+        return match silent.map(|(region, _)| region).collect::<Vec<_>>() {
+            silent if silent.is_empty() => "NONE".to_owned(),
+            silent => format!("NONE known; no report from {}, which may have one", list(silent)),
+        };
     };
     let ago = |at: &WallTime| format_age(now.since(*at));
     let verified = match (verified_at, damaged_files) {
@@ -78,5 +83,17 @@ mod tests {
         resident.backups = [("eu-west-1".into(), old)].into();
         let lines = readiness_lines(&status).join("\n");
         assert!(lines.contains("warm/eu: taken 90 days ago in eu-west-1, OVERDUE"), "{lines}");
+    }
+
+    #[test]
+    fn backup_of_a_lost_region_is_unknown() {
+        let mut status = fixtures::status();
+        let scope = status.scopes.iter_mut().find(|it| it.residency.is_none()).unwrap();
+        scope.backups = [("eu-west-1".into(), BackupState::default())].into();
+        scope.regions.get_mut(&"us-east-1".into()).unwrap().reported = None;
+        let expected =
+            "backup of warm/global: NONE known; no report from us-east-1, which may have one";
+        let lines = readiness_lines(&status);
+        assert!(lines.iter().any(|it| it == expected), "{lines:?}");
     }
 }

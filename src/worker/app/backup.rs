@@ -102,6 +102,13 @@ impl Backups {
         let repository = match destination {
             Destination::Folder(folder) => {
                 // The folder is not created here: a missing folder usually means an unmounted volume.
+                if matches!(folder.try_exists(), Ok(false)) {
+                    let text = format!(
+                        "the backup folder {} does not exist; mount its volume, or create it",
+                        folder.display()
+                    );
+                    return Err(io::Error::new(io::ErrorKind::NotFound, text));
+                }
                 let resolved = fs::canonicalize(folder).map_err(with_path(folder))?;
                 if fs::canonicalize(data).is_ok_and(|data| resolved.starts_with(data)) {
                     let text = format!("{} is inside the data folder", folder.display());
