@@ -15,6 +15,7 @@ from typing import Any
 from machines import BRIDGE_ADDRESS, Failure, shell
 
 TOOLS = Path(__file__).resolve().parents[3] / "target/kubernetes"
+CLUSTER_DOMAIN = "cluster.local"
 API_PORT = 6443
 POD_NETWORK, SERVICE_NETWORK = "10.64.0.0/22", "10.65.0.0/24"
 PAUSE_IMAGE = "localhost/pause:1"
@@ -197,7 +198,9 @@ class Cluster:
         self._start("kube-controller-manager", f"{alone} --service-account-private-key-file accounts.key")
 
     def _start_machine(self) -> None:
-        self._write("Corefile", f".:53 {{\n  bind {BRIDGE_ADDRESS}\n  hosts /etc/hosts\n}}\n")
+        zones = {CLUSTER_DOMAIN: "kubernetes {\n    kubeconfig kubeconfig\n  }", ".": "hosts /etc/hosts"}
+        servers = (f"{zone}:53 {{\n  bind {BRIDGE_ADDRESS}\n  {plugin}\n}}\n" for zone, plugin in zones.items())
+        self._write("Corefile", "".join(servers))
         self._start("coredns", "-conf Corefile")
         kubelet = {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -206,6 +209,7 @@ class Cluster:
             "containerRuntimeEndpoint": f"unix://{SOCKET}",
             "authentication": {"x509": {"clientCAFile": f"{self.folder}/client.crt"}},
             "clusterDNS": [BRIDGE_ADDRESS],
+            "clusterDomain": CLUSTER_DOMAIN,
             "resolvConf": "",
             "protectKernelDefaults": True,
             "cgroupsPerQOS": False,
