@@ -4,9 +4,9 @@ candles with the minutes that they are made of.
 
     . DEMO/demo.env; python3 chaos/e2e/readers.py PROGRAM SECONDS
 
-Needs deltalake, polars, pandas with pyarrow, and duckdb. Exits 1 where anything differs, and where after that time
-no files were merged, no checkpoint was written or nothing was cleaned up: with `demo --fast` a minute is enough. Then
-it waits for the first candle of five minutes.
+Needs deltalake, polars, pandas with pyarrow, and duckdb. Reads for SECONDS, and on until every busy table has been
+merged, checkpointed and cleaned up. Exits 1 where anything differs, or if that takes three times as long. Then it waits
+for the first candle of five minutes.
 """
 
 import json
@@ -76,8 +76,14 @@ def main(program, seconds):
                     wrong.append(f"{table} version {before} has {rows} rows in {region} now, and had {seen[table, before]}")
         newest[region, table], kept_until[region, table] = version, until_s
 
-    ends = time.monotonic() + seconds
-    while time.monotonic() < ends:
+    def lacks_upkeep(folder):
+        replaced, there, checkpoint = upkeep(folder)
+        return there == replaced or checkpoint is None
+
+    busy = [tables[table] for tables in folders.values() for table in BUSY]
+    begun = time.monotonic()
+    # Quotes are committed less often than trades, so their first files are cleaned up later.
+    while time.monotonic() - begun < seconds * (3 if any(map(lacks_upkeep, busy)) else 1):
         for region, tables in until(BUSY).items():
             for table, folder in tables.items():
                 look(region, table, folder)
@@ -87,7 +93,7 @@ def main(program, seconds):
         for table in BUSY:
             replaced, there, checkpoint = upkeep(tables[table])
             print(f"{region}: {replaced} files of {table} were merged, {there} are still there, checkpoint {checkpoint}")
-            if there == replaced or checkpoint is None:
+            if lacks_upkeep(tables[table]):
                 wrong.append(f"{region} does not merge, clean up or write checkpoints of {table}")
 
     venue = next(it for it in ask("lab", "status")["processes"] if it["role"] == "venue")
