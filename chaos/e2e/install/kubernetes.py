@@ -124,11 +124,14 @@ class Operations(Regions):
         doctor = self.desk(f"kubectl --context {region} exec cryptorun-worker-0 -- cryptorun doctor")
         check("the worker reaches its node through the Service", "admin API at cryptorun:7400" in doctor, doctor)
 
-        before = self.containers()
-        self.cluster.kubectl(region, "delete statefulset cryptorun-worker --cascade=orphan")
-        code, output = self.helm(region, region, "--set worker.storage=200Gi")
-        self.settle()
-        check("a larger StatefulSet adopts the pod", code == 0 and self.containers() == before, output)
+        # `rollout restart` has left an annotation in the first StatefulSet, which the chart does not have.
+        for size, restarts in (("150Gi", 1), ("200Gi", 0)):
+            before = self.containers()
+            self.cluster.kubectl(region, "delete statefulset cryptorun-worker --cascade=orphan")
+            code, output = self.helm(region, region, f"--set worker.storage={size}")
+            self.settle()
+            new = set(self.containers()) - set(before)
+            check(f"a StatefulSet of {size} restarts {restarts} pods", code == 0 and len(new) == restarts, output)
 
         files = {"tls.crt": "worker/cert.pem", "tls.key": "worker/key.pem", "ca.crt": "ca.pem"}
         options = " ".join(f"--from-file {key}=deploy/hosts/{region}/{path}" for key, path in files.items())
