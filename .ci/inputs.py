@@ -3,6 +3,7 @@
 A job names crates and paths. A crate stands for its sources and those of the workspace crates that it depends on;
 `CRATE+tests` adds its tests. The files that these sources include or import are added, and so are the shell functions
 that the job calls and the files that they name. The prose of a Markdown page does not count, because no job reads it.
+Nor does a source file's test module, unless the job names tests.
 """
 
 import hashlib
@@ -22,6 +23,7 @@ SCRIPTS = [".ci/common", ".ci/jobs"]
 TEST_FILE = re.compile(r"(^|/)tests/|[/_]tests\.rs$|/testkit(/|\.rs$)")
 # The parts of a page that jobs read: code blocks, headings and the rows of tables.
 PAGE_PARTS = re.compile(rb"^ *```.*?^ *```$|^[#|][^\n]*", re.MULTILINE | re.DOTALL)
+TEST_MODULE = re.compile(rb"\n#\[cfg\(test\)\]\nmod tests \{\n.*?\n\}\n", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -42,16 +44,28 @@ class Tree:
         self.files = {it for it in listed if (root / it).is_file()}
         self.contents: dict[str, bytes] = {}
         self.references: dict[str, set[str]] = {}
+        self.digests: dict[tuple[str, bool], bytes] = {}
 
     def git(self, *arguments: str) -> str:
         return subprocess.check_output(["git", *arguments], cwd=self.root, text=True)
 
     def key(self, job: Job) -> str:
         digest = hashlib.sha256(self.definition(job).encode())
+        with_tests = any(it.endswith("+tests") for it in job.uses)
         for file in sorted(self.inputs(job)):
-            content = b"\n".join(PAGE_PARTS.findall(self.read(file))) if file.endswith(".md") else self.read(file)
-            digest.update(file.encode() + hashlib.sha256(content).digest())
+            digest.update(file.encode() + self.digest(file, with_tests))
         return digest.hexdigest()[:12]
+
+    def digest(self, file: str, with_tests: bool) -> bytes:
+        """Hashes the parts of a file that can change a job's result."""
+        if (file, with_tests) not in self.digests:
+            content = self.read(file)
+            if file.endswith(".md"):
+                content = b"\n".join(PAGE_PARTS.findall(content))
+            elif file.endswith(".rs") and not with_tests:
+                content = TEST_MODULE.sub(b"", content)
+            self.digests[file, with_tests] = hashlib.sha256(content).digest()
+        return self.digests[file, with_tests]
 
     def inputs(self, job: Job) -> set[str]:
         todo = set(re.findall(r"[\w./-]+", self.definition(job))) & self.files

@@ -6,7 +6,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from inputs import Tree
+from inputs import Job, Tree
 
 ROOT = Path(__file__).resolve().parents[1]
 JOBS = """
@@ -79,6 +79,16 @@ class RecordTest(unittest.TestCase):
         self.assertEqual(self.full("--status", "quick").returncode, 1)
         self.run_quick(0)
         self.assertEqual(self.recorded(), ["not-run"], "uncommitted inputs are not recorded")
+
+    def test_a_test_module_counts_only_for_jobs_that_name_tests(self):
+        def keys():
+            return [Tree(self.root).key(Job("job", [it], "")) for it in ("cryptorun-view", "cryptorun-view+tests")]
+
+        before = keys()
+        self.edit("src/view/render/readiness.rs", "#[test]", "#[test]\n")
+        self.assertEqual([old == new for old, new in zip(before, keys(), strict=True)], [True, False])
+        self.edit("src/view/render/readiness.rs")
+        self.assertNotEqual(keys()[0], before[0])
 
     def test_a_changed_function_ends_the_result(self):
         self.run_quick(0)
