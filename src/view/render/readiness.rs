@@ -90,7 +90,7 @@ mod tests {
         let mut status = fixtures::status();
         let scope = status.scopes.iter_mut().find(|it| it.residency.is_none()).unwrap();
         scope.backups = [("eu-west-1".into(), BackupState::default())].into();
-        scope.regions.get_mut(&"us-east-1".into()).unwrap().reported = None;
+        scope.regions.get_mut("us-east-1").unwrap().reported = None;
         let expected =
             "backup of warm/global: NONE known; no report from us-east-1, which may have one";
         let lines = readiness_lines(&status);
