@@ -44,6 +44,7 @@ class Tree:
         self.files = {it for it in listed if (root / it).is_file()}
         self.contents: dict[str, bytes] = {}
         self.references: dict[str, set[str]] = {}
+        self.crate_inputs: dict[tuple[str, bool], set[str]] = {}
         self.digests: dict[tuple[str, bool], bytes] = {}
 
     def git(self, *arguments: str) -> str:
@@ -97,6 +98,8 @@ class Tree:
         return "\n".join(texts)
 
     def crate_files(self, name: str, with_tests: bool) -> set[str]:
+        if (name, with_tests) in self.crate_inputs:
+            return self.crate_inputs[name, with_tests]
         folder, manifest = self.crates[name]
         if folder:
             nested = [other + "/" for other, _ in self.crates.values() if other.startswith(folder + "/")]
@@ -107,6 +110,7 @@ class Tree:
         tables = ["dependencies", "dev-dependencies"] if with_tests else ["dependencies"]
         for dependency in {it for table in tables for it in manifest.get(table, {})} & self.crates.keys():
             files |= self.crate_files(dependency, False)
+        self.crate_inputs[name, with_tests] = files
         return files
 
     def referenced_by(self, file: str) -> set[str]:
