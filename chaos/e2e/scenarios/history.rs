@@ -48,7 +48,7 @@ async fn run_in_lab(world: &World, rounds: usize) -> Result {
         damaged.damage_region(world, home).await?;
         let name = format!("{NAME} {round}");
         let book = Runbook::new(world, &name, RUNBOOK).with("TARGET", target);
-        book.with("PROMOTION", format!("P-{round}")).follow(&["Procedure", "Verification"]).await?;
+        book.follow(&["Procedure", "Verification"]).await?;
         // Kill the writer, possibly in the middle of a table commit.
         killed = world.baseline().await?.token(&cold_scope());
         world.kill(&format!("worker-{target}"), KillSignal::Kill)?;

@@ -5,16 +5,16 @@
 //!
 //! Lines that start with `$ ` run in `sh`, except for `systemctl`, which goes to the lab's supervisor. A trailing ` #
 //! exit 6` sets the expected exit code (default 0). The lines below a command must appear in its output, in order; `…`
-//! matches any text. The variable `RULE` is the last rule change that an earlier block printed as waiting.
+//! matches any text. Unless they are set, the variables `RULE` and `PROMOTION` are the last rule change and promotion
+//! that an earlier block printed as waiting.
 
 use crate::verdict::check;
 use crate::world::World;
-use cryptorun_core::model::rules::RuleId;
 use cryptorun_lab::demo::layout::{TRUST_DOMAIN, USERS};
 use cryptorun_lab::demo::{CLUSTER, REGIONS, Site};
 use cryptorun_lab::probe::{OrFail, Result, ensure, fail, now, since};
 use cryptorun_lab::protocol::{KillSignal, ProcessState};
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
@@ -33,7 +33,8 @@ pub struct Runbook<'a> {
     name: &'a str,
     text: &'a str,
     variables: BTreeMap<&'a str, String>,
-    rule: Cell<Option<RuleId>>,
+    /// The values of `RULE` and `PROMOTION` that commands have printed.
+    requested: RefCell<BTreeMap<&'a str, String>>,
     /// The only region whose host runs the blocks `on each node`.
     only_host: Option<&'a str>,
 }
@@ -69,7 +70,7 @@ impl<'a> Runbook<'a> {
             name,
             text,
             variables: BTreeMap::new(),
-            rule: Cell::new(None),
+            requested: RefCell::default(),
             only_host: None,
         }
     }
@@ -95,8 +96,8 @@ impl<'a> Runbook<'a> {
             let (name, begun, mut executed) = (format!("{}, {heading}", self.name), now(), 0);
             let blocks = parse_section(self.text, heading);
             for mut block in blocks.or_else(|failure| fail(format!("{name}: {failure}")))? {
-                let mut variables = self.variables.clone();
-                variables.extend(self.rule.get().map(|rule| ("RULE", rule.to_string())));
+                let mut variables = self.requested.borrow().clone();
+                variables.extend(self.variables.clone());
                 if let Some(region) =
                     self.only_host.filter(|_| block.place == CommandLocation::EachNode)
                 {
@@ -107,7 +108,10 @@ impl<'a> Runbook<'a> {
                         let printed = shell.run(command).await.inspect_err(|error| {
                             check(&name, false, format!("$ {}: {error}", command.text));
                         })?;
-                        self.rule.set(requested_rule(&printed).or(self.rule.get()));
+                        for (variable, prefix) in [("RULE", "R-"), ("PROMOTION", "P-")] {
+                            let id = requested_id(&printed, prefix);
+                            self.requested.borrow_mut().extend(id.map(|id| (variable, id)));
+                        }
                         executed += 1;
                     }
                 }
@@ -119,11 +123,13 @@ impl<'a> Runbook<'a> {
     }
 }
 
-/// Returns the last rule change that a command's output names as `R-7 waits` or `approve R-7`.
-pub fn requested_rule(printed: &str) -> Option<RuleId> {
+/// Returns the last id with this prefix that a command's output names, as in `R-7 waits` or `approve R-7`.
+pub fn requested_id(printed: &str, prefix: &str) -> Option<String> {
     let words: Vec<&str> = printed.split_whitespace().collect();
     words.windows(2).rev().find_map(|pair| match pair {
-        [id, "waits"] | ["approve", id] if id.starts_with("R-") => id.parse().ok(),
+        [id, "waits"] | ["approve", id] => {
+            id.strip_prefix(prefix)?.parse::<u64>().is_ok().then(|| (*id).to_owned())
+        }
         _ => None,
     })
 }
@@ -392,9 +398,14 @@ mod tests {
 
     #[test]
     fn finds_the_rule_change_that_waits() {
-        assert_eq!(requested_rule("R-1 applied\nR-12 waits for 1 more person"), Some(RuleId(12)));
-        assert_eq!(requested_rule("run: cryptorun replication approve R-4\n"), Some(RuleId(4)));
-        assert_eq!(requested_rule("R-1 applied\nP-2 waits\napprove P-2"), None);
+        for (printed, prefix, id) in [
+            ("R-1 applied\nR-12 waits for 1 more person", "R-", Some("R-12")),
+            ("run: cryptorun replication approve R-4\n", "R-", Some("R-4")),
+            ("R-1 applied\nP-2 waits\napprove P-2", "R-", None),
+            ("P-1 is void\nP-3 waits\napprove R-2", "P-", Some("P-3")),
+        ] {
+            assert_eq!(requested_id(printed, prefix).as_deref(), id, "{printed}");
+        }
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub async fn run(world: &World) -> Result {
         .follow(&["Planned restart"])
         .await?;
     let book = Runbook::new(world, "switchover", SWITCHOVER_RUNBOOK).with("TARGET", TARGET);
-    book.with("PROMOTION", "P-1").follow(&["Procedure", "Verification"]).await?;
+    book.follow(&["Procedure", "Verification"]).await?;
     let book =
         Runbook::new(world, "proof", PROOF_RUNBOOK).with("FOLDER", world.lab.folder.display());
     book.with("PROMOTION", "P-1").follow(&["Procedure"]).await?;

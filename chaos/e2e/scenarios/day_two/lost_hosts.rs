@@ -53,8 +53,7 @@ pub async fn run(world: &World) -> Result {
         world.start_process(&process).await?;
     }
     book.follow(&["Procedure"]).await?;
-    let book =
-        book.with("SCOPE", "warm/eu").with("HOME_REGION", "eu-west-1").with("PROMOTION", "P-1");
+    let book = book.with("SCOPE", "warm/eu").with("HOME_REGION", "eu-west-1");
     book.follow(&["A scope without a restored copy"]).await?;
     if world.bucket.is_some() {
         book.follow(&["Tables that are newer than the backup"]).await?;
@@ -99,13 +98,10 @@ pub async fn restore_resident_copy(world: &World) -> Result {
     let book =
         Runbook::new(world, "lost-copy", LOST_COPY_RUNBOOK).with_path("WORKER_CONFIG", config);
     book.with_path("FOLDER", vault).follow(&["Restore a resident scope"]).await?;
-    let next = format!("P-{}", world.promotions().await?.len() + 1);
     let book = Runbook::new(world, NAME, RUNBOOK)
         .with("SCOPE", "warm/eu")
         .with("HOME_REGION", BUCKET_REGION);
-    book.with("PROMOTION", next)
-        .follow(&["A scope without a restored copy", "Verification"])
-        .await?;
+    book.follow(&["A scope without a restored copy", "Verification"]).await?;
     let restored = first_candle().await?;
     check("the first candle is back", restored == first, format!("{restored}, and {first} before"));
     Ok(())

@@ -42,7 +42,6 @@ async fn stall_holder_feed(world: &World) -> Result {
         ensure(holder.is_some_and(|holder| holder != HOME), summarize_status(&status))
     })
     .await?;
-    let next = format!("P-{}", world.promotions().await?.len() + 1);
     let book = Runbook::new(world, "feed-fails", FEED_FAILS_RUNBOOK).with("DEAF", HOME);
-    book.with("TARGET", TARGET).with("PROMOTION", next).follow(&["Procedure", "Verification"]).await
+    book.with("TARGET", TARGET).follow(&["Procedure", "Verification"]).await
 }

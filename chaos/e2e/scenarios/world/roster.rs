@@ -1,7 +1,7 @@
 //! Reads and changes a lab's roster.
 
 use super::{READ_TIMEOUT, World, run_cli_as};
-use crate::runbook::requested_rule;
+use crate::runbook::requested_id;
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::statement::{AUDIT_SIGNED, ProposalId, split_audit_detail};
 use cryptorun_core::types::position::Hash;
@@ -41,7 +41,7 @@ impl World {
     /// Runs a command that requests a rule change, and has ben approve it.
     pub async fn request_and_approve(&self, args: &[&str]) -> Result {
         let output = self.run_cli(args, &[6]).await?;
-        let rule = requested_rule(&output.stdout).or_fail(&output)?.to_string();
+        let rule = requested_id(&output.stdout, "R-").or_fail(&output)?;
         let approve = ["replication", "approve", &rule, "--yes"];
         run_cli_as(&self.users.ben, &approve, &[0]).await.map(drop)
     }
