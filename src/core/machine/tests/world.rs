@@ -1,46 +1,33 @@
 //! An in-memory test cluster: one state machine, three regions and a manual clock.
-//!
-//! Workers are simple models: they renew, follow their directives at once and keep a chain of empty batches. Every
-//! applied entry is checked against the invariants in `machine.rs`.
 
-use crate::controller::directive::{self, Directive, HandOver, Want};
+mod invariants;
+mod workers;
+
+pub(crate) use self::workers::Worker;
 use crate::controller::incident::{LocalView, incidents};
 use crate::controller::steps;
+use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest};
 use crate::machine::diagnose::diagnose;
-use crate::machine::notify::due;
-use crate::machine::{ApplyOutput, Machine};
-use crate::model::command::signing::OfferWorkerKey;
 use crate::model::command::{
-    Approve, ApproveRules, Command, CommandResult, EndSession, Entry, Found, Handover,
-    NotificationResult, OpenSession, Outcome, ProposeRules, Release, Renew, Report,
-    RequestPromotion, SetLink,
+    Approve, ApproveRules, Command, CommandResult, EndSession, Found, NotificationResult, Outcome,
+    ProposeRules, Release, Report, RequestPromotion, SetLink,
 };
 use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
-use crate::model::decision::{Decision, Verdict};
-use crate::model::held_leases::HeldLeases;
-use crate::model::notify::{self, CallKey, Driver, Notify, Way};
+use crate::model::decision::Decision;
+use crate::model::notify::{CallKey, Driver, Notify, Way};
 use crate::model::promotion::{Kind, Promotion, PromotionId};
-use crate::model::reconcile::{End, Fates, ReconcileResult};
-use crate::model::record::RecordKey;
-use crate::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
-use crate::model::roster::pinned::PinnedRoster;
+use crate::model::reconcile::{End, Fates};
+use crate::model::report::{RegionReport, WorkerReport};
 use crate::model::rules::{RuleDiff, RuleId};
-use crate::model::scope::{
-    Epoch, Mode, PartitionWrites, Scope, ScopeId, ScopePolicy, SinkRole, Tier,
-};
-use crate::model::session::{SessionKey, WorkerAddresses, worker_name};
+use crate::model::scope::{Mode, PartitionWrites, Scope, ScopeId, ScopePolicy, Tier};
+use crate::model::session::SessionKey;
 use crate::model::users::{Actor, Grant, OperatorId, Person, Role as PersonRole};
-use crate::model::worker_key::TlsKeyProof;
-use crate::types::chain::Chain;
 use crate::types::link_stats::Path;
-use crate::types::position::{Hash, Position};
+use crate::types::position::Position;
 use crate::types::region::{Link, RegionName, SHIPPED_ALIASES};
-use crate::types::ssh::PrivateKey;
-use crate::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
-use crate::types::token::Token;
+use crate::types::time::{LogTime, Millis, Profile, Timing, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 pub(crate) const EAST: &str = "us-east-1";
 pub(crate) const WEST: &str = "us-west-2";
@@ -49,11 +36,6 @@ pub(crate) const EU: &str = "eu-west-1";
 /// 2025-01-01T00:00:00Z.
 const START_WALL_MS: u64 = 1_735_689_600_000;
 const TIME_STEP: Millis = Millis(500);
-/// How often a primary seals a batch.
-const BATCH_INTERVAL: Millis = Millis::secs(20);
-/// The interval, in log indexes, at which ticks, renewals and reports are also applied to a copy of the state machine
-/// to compare the results.
-const COPY_CHECK_INTERVAL: u64 = 16;
 
 pub(crate) fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
@@ -82,32 +64,6 @@ pub(crate) fn webhook_driver(url: &str) -> Driver {
 
 pub(crate) fn command_driver(program: &str) -> Driver {
     Driver { way: Way::Command { argv: vec![program.to_owned()] }, ..webhook_driver("") }
-}
-
-/// A model of one worker and its sink.
-#[derive(Clone)]
-pub(crate) struct Worker {
-    /// The worker's name. A region's first worker is named after the region.
-    name: RegionName,
-    region: RegionName,
-    boot: u64,
-    leases: Option<HeldLeases>,
-    pub end: Position,
-    pub rows: u64,
-    sealed_at: WallTime,
-    highest_token: Token,
-    token: Token,
-    role: SinkRole,
-    sealed: Option<Sealed>,
-    barrier: Option<Position>,
-    first_visible: Option<WallTime>,
-    last_visible: Option<WallTime>,
-    batch_due: LogTime,
-    merge_result: Option<ReconcileResult>,
-    /// The worker's batches by sequence number, which other workers can fetch.
-    chain: BTreeMap<u64, (Position, u64, WallTime)>,
-    pub up: bool,
-    pub pinned: PinnedRoster,
 }
 
 #[derive(Clone)]
@@ -254,12 +210,6 @@ impl World {
         }
     }
 
-    /// Adds a worker with an empty disk to a region.
-    pub fn join(&mut self, region: &str, name: &str) {
-        self.workers
-            .insert(name.into(), Worker { name: name.into(), ..Worker::new(region.into()) });
-    }
-
     pub fn propose_rule(&mut self, who: &str, change: RuleDiff) -> CommandResult {
         let reason = Some("disks".to_owned());
         self.run_as_user(who, Command::ProposeRules(ProposeRules { change, reason }))
@@ -357,94 +307,11 @@ impl World {
         WallTime(START_WALL_MS + self.now.0)
     }
 
-    /// Applies one entry, and checks the invariants that every entry must preserve.
-    pub fn propose(&mut self, actor: Actor, command: Command) -> ApplyOutput {
-        self.index += 1;
-        let stamp = Stamp { log: self.now, wall: self.wall() };
-        let entry = Entry { stamp, actor, via: None, request: None, command };
-        // Most entries are routine, and copying the whole state is the slowest part of these tests.
-        let routine = matches!(entry.command, Command::Tick | Command::Report(_))
-            || entry.command.renewal().is_some();
-        let copies = (!routine || self.index.is_multiple_of(COPY_CHECK_INTERVAL)).then(|| {
-            // Models a node that installed a snapshot: its index is rebuilt from the records.
-            let mut twin = Machine::default();
-            let records = self.machine.keys();
-            let records = records.iter().filter_map(|key| self.machine.record(key));
-            records.for_each(|record| twin.load(record.to_record()));
-            (self.machine.clone(), twin)
-        });
-        let before = (self.machine.last_change(), all_directives(&self.machine));
-        let next = |machine: &Machine, in_flight: &[Arc<Entry>]| {
-            steps::plan_ahead(machine, self.index, in_flight, steps::due_commands)
-        };
-        let predicted = (steps::is_any_promotion_under_way(&self.machine)
-            && self.machine.may_change_state(&entry.command))
-        .then(|| next(&self.machine, &[Arc::new(entry.clone())]));
-        let applied = self.machine.apply(self.index, &entry);
-        if let Some(predicted) = predicted {
-            assert_eq!(
-                predicted,
-                next(&self.machine, &[]),
-                "lookahead predicts the commands that follow an entry"
-            );
-        }
-        if self.machine.last_change() == before.0 {
-            assert_eq!(
-                all_directives(&self.machine),
-                before.1,
-                "directives change only when last_change does"
-            );
-        }
-        if let Some((mut shadow, mut twin)) = copies {
-            let again = twin.apply(self.index, &entry);
-            assert_eq!(again, applied, "apply is a function of the records");
-            assert_eq!(twin, self.machine);
-            for key in &applied.changed_records {
-                match self.machine.record(key) {
-                    Some(record) => shadow.load(record.to_record()),
-                    None => shadow.forget_record(key),
-                }
-            }
-            assert_eq!(shadow, self.machine, "changed names exactly the records that differ");
-        }
-        if applied.answer.is_ok() && begins_restore(&entry.command) {
-            self.audit_verified_to = self.machine.audit_start().end;
-        }
-        let recent = self.machine.recent_promotions(notify::NOTICE_AGE_MAX);
-        let due = due::due_deliveries_for_promotions(&self.machine, recent);
-        assert_eq!(due::due_deliveries(&self.machine), due, "the index omits no due call");
-        self.check_tokens();
-        applied
-    }
-
     /// Replaces the state machine with an empty one. The workers and the clock continue.
     pub fn lose_the_cluster(&mut self) {
         self.machine = Machine::default();
         self.index = 0;
         self.audit_verified_to = Position::START;
-    }
-
-    fn check_tokens(&mut self) {
-        for scope in self.machine.scopes().values() {
-            let tokens: Vec<Token> = scope.history.iter().map(|epoch| epoch.token).collect();
-            assert!(
-                tokens.is_sorted() && tokens.windows(2).all(|w| w[0] < w[1]),
-                "tokens only grow"
-            );
-            if let Some(lease) = &scope.lease {
-                assert!(lease.token <= scope.highest);
-            }
-        }
-        let new: Vec<_> = self
-            .machine
-            .audit()
-            .range(self.audit_verified_to.seq + 1..)
-            .map(|(_, e)| e.clone())
-            .collect();
-        new.iter().filter(|_| !self.is_random).for_each(super::sentences::check);
-        let end = crate::model::audit::verify(self.audit_verified_to, &new);
-        assert_eq!(end, Ok(self.machine.audit_head().end), "the audit chain verifies");
-        self.audit_verified_to = self.machine.audit_head().end;
     }
 
     fn reachable(&self, region: &RegionName) -> bool {
@@ -485,210 +352,12 @@ impl World {
         }
     }
 
-    /// Lets each worker renew once and follow its directives.
-    pub fn run_workers(&mut self) {
-        let names: Vec<RegionName> = self.workers.keys().cloned().collect();
-        names.iter().for_each(|name| self.run_worker(name));
-    }
-
-    /// Lets a worker renew and follow its directives, if it is up and reachable.
-    pub fn run_worker(&mut self, name: &RegionName) {
-        let Some(mut worker) = self.workers.remove(name) else { return };
-        if worker.up && self.reachable(name) {
-            self.renew(&mut worker);
-        }
-        self.workers.insert(name.clone(), worker);
-    }
-
-    /// Lets each worker offer its key, as it does at the latest cluster version.
-    pub fn offer_worker_keys(&mut self) {
-        for worker in self.workers.clone().values() {
-            self.offer_worker_key(worker, worker.name.as_str()).unwrap();
-        }
-    }
-
-    /// Offers, in a worker's name, the key and the TLS key that follow from `host`.
-    pub fn offer_worker_key(&mut self, worker: &Worker, host: &str) -> CommandResult {
-        let name = worker_name(worker.region.as_str(), &format!("w-{}", worker.name));
-        let secret = Hash::of(host.as_bytes());
-        let proof = TlsKeyProof::new(&PrivateKey::from_seed(secret.0), &name, secret);
-        let offer = OfferWorkerKey { proof, address: "192.0.2.1".to_owned() };
-        self.propose(Actor::Worker(name), Command::OfferWorkerKey(offer)).answer
-    }
-
     /// Returns the causes of the incidents that a healthy node sees.
     pub fn incident_causes(&self) -> Vec<String> {
         let (conditions, timers) = Default::default();
         let local = LocalView { region: EAST.into(), wall: self.wall(), conditions, timers };
         let found = incidents(&self.machine, &diagnose(&self.machine), &local);
         found.into_iter().map(|it| it.cause).collect()
-    }
-
-    fn renew(&mut self, worker: &mut Worker) {
-        let boot_ns = self.now.0 * 1_000_000;
-        if worker.leases.is_none() {
-            if self.machine.roster().is_some() {
-                _ = self.offer_worker_key(worker, worker.name.as_str());
-            }
-            worker.boot += 1;
-            let session =
-                SessionKey { worker: format!("w-{}", worker.name).into(), boot: worker.boot };
-            let (region, addresses) = (worker.region.clone(), WorkerAddresses::default());
-            let open = OpenSession { session, region, addresses };
-            let actor = Actor::Worker(open.session.worker.to_string());
-            if let Ok(Outcome::Renewed(opened)) =
-                self.propose(actor, Command::OpenSession(open)).answer
-            {
-                worker.leases = Some(HeldLeases::new(Timing::of(Profile::Wan), &opened));
-            }
-        }
-        let hung = self.hung_regions.contains(&worker.region);
-        if !hung {
-            worker.seal_if_due(self.now, self.wall());
-        }
-        let report = self.worker_report(worker);
-        let Some(leases) = &mut worker.leases else { return };
-        let seq = leases.begin_attempt(boot_ns);
-        let session = leases.session().clone();
-        let actor = Actor::Worker(session.worker.to_string());
-        let renew = Renew { session: session.clone(), seq, report };
-        let command = self.machine.renewal_command(renew.clone());
-        if let Command::RenewChanges(changes) = &command {
-            assert_eq!(changes.expand(self.machine.sessions.get(&session)), Some(renew));
-        }
-        match self.propose(actor, command).answer {
-            Ok(Outcome::Renewed(renewed)) => {
-                leases.apply_response(&renewed);
-            }
-            _ => {
-                worker.leases = None;
-                worker.role = SinkRole::CatchingUp;
-                return;
-            }
-        }
-        for directive in directive::directives_for_session(&self.machine, &session) {
-            if !hung && directive.scope == self.scope_id {
-                worker.verify(&self.machine, &directive);
-                if let Some(order) = directive.reconcile {
-                    worker.merge_result =
-                        Some(ReconcileResult { order: order.id, end: self.merge_outcome.clone() });
-                }
-                self.follow_directive(worker, directive.want, boot_ns);
-            }
-        }
-    }
-
-    fn follow_directive(&mut self, worker: &mut Worker, want: Want, boot_ns: u64) {
-        let Some(leases) = &mut worker.leases else { return };
-        match want {
-            Want::Idle => {}
-            Want::Primary { token, start } => {
-                if leases.may_act(&self.scope_id, boot_ns) == Some(token) {
-                    assert!(
-                        worker.end.seq >= start.seq,
-                        "a primary has every record before its epoch"
-                    );
-                    worker.barrier = None;
-                    worker.become_primary(token, self.now, WallTime(START_WALL_MS + self.now.0));
-                }
-            }
-            Want::Replica { upstream, token } => {
-                worker.role = SinkRole::Replica;
-                worker.barrier = None;
-                worker.first_visible = None;
-                worker.highest_token = worker.highest_token.max(token);
-                if let Some(token) = leases.relinquish(&self.scope_id) {
-                    let release = Release {
-                        session: leases.session().clone(),
-                        scope: self.scope_id.clone(),
-                        token,
-                        end: worker.end,
-                        keep_for: None,
-                    };
-                    let actor = Actor::Worker(leases.session().worker.to_string());
-                    let _ = self.propose(actor, Command::Release(release));
-                }
-                if let Some(source) = upstream.and_then(|up| self.replication_source(worker, &up)) {
-                    worker.follow(source, token, &self.scope().history);
-                }
-            }
-            Want::Drain { .. } => {
-                worker.role = SinkRole::Replica;
-                if worker.barrier.is_none() {
-                    worker.append(0, WallTime(START_WALL_MS + self.now.0));
-                    worker.barrier = Some(worker.end);
-                }
-            }
-            Want::HandOver(HandOver { promotion, token, end, seal }) => {
-                if let Some(token) = seal {
-                    worker.seal(token);
-                }
-                if worker.barrier != Some(end) || worker.end != end {
-                    return;
-                }
-                let Some(leases) = &mut worker.leases else { return };
-                leases.relinquish(&self.scope_id);
-                let handover =
-                    Handover { session: leases.session().clone(), promotion, token, end };
-                let actor = Actor::Worker(leases.session().worker.to_string());
-                let _ = self.propose(actor, Command::Handover(handover));
-            }
-            Want::Seal { token } => worker.seal(token),
-            Want::FetchTail { to, from, .. } => {
-                let source = from.iter().find_map(|region| {
-                    self.workers.get(region).filter(|w| w.up).map(|w| w.chain.clone())
-                });
-                if let Some(chain) = source {
-                    worker.copy_records(&chain, to.seq);
-                }
-            }
-        }
-    }
-
-    fn replication_source(&self, worker: &Worker, upstream: &RegionName) -> Option<Worker> {
-        let there = self.workers.values().filter(|w| w.region == *upstream && w.up);
-        let up = there.max_by_key(|w| w.end.seq).filter(|_| self.reachable(upstream))?;
-        let link = |a: &RegionName, b: &RegionName| {
-            self.cut_links.contains_key(&(a.clone(), b.clone()))
-                || self.cut_links.contains_key(&(b.clone(), a.clone()))
-        };
-        let direct = !link(&worker.region, upstream);
-        let relayed = self.workers.keys().any(|via| {
-            via != upstream
-                && !link(&worker.region, via)
-                && !link(via, upstream)
-                && self.reachable(via)
-        });
-        (direct || relayed).then(|| up.clone())
-    }
-
-    fn worker_report(&self, worker: &Worker) -> WorkerReport {
-        let scope = ScopeReport {
-            role: worker.role,
-            token: worker.token,
-            highest: worker.highest_token,
-            end: worker.end,
-            rows: worker.rows,
-            sealed_at: worker.sealed_at,
-            watermark: self.stuck_watermark.unwrap_or(self.wall()),
-            input: self.wall(),
-            sealed: worker.sealed,
-            barrier: worker.barrier,
-            checks: BTreeMap::from([("C1".to_owned(), Verdict::Yes)]),
-            first_visible: worker.first_visible,
-            last_visible: worker.last_visible,
-            carried: worker.merge_result.clone(),
-            ..ScopeReport::default()
-        };
-        let mut report = WorkerReport {
-            scopes: BTreeMap::from([(self.scope_id.clone(), scope)]),
-            clock_offset_ms: self.clock_offsets_ms.get(&worker.region).copied().unwrap_or(0),
-            ..WorkerReport::default()
-        };
-        if let Some(more) = self.worker_report_overrides.get(&worker.name) {
-            more(&mut report);
-        }
-        report
     }
 
     /// Proposes a node's report of which regions it reaches.
@@ -724,16 +393,6 @@ impl World {
         self.propose(Actor::Node(node), command).answer.unwrap();
     }
 
-    /// Copies the longest chain of any sink to a region's sink.
-    pub fn catch_up(&mut self, region: &RegionName) {
-        let Some(most) = self.workers.values().max_by_key(|worker| worker.end.seq) else { return };
-        let (chain, to) = (most.chain.clone(), most.end.seq);
-        if let Some(worker) = self.workers.get_mut(region) {
-            worker.copy_records(&chain, to);
-        }
-        self.run_round();
-    }
-
     /// Returns the scope that the workers keep.
     pub fn scope(&self) -> &Scope {
         &self.machine.scopes()[&self.scope_id]
@@ -749,165 +408,4 @@ impl World {
         self.run_round();
         answer
     }
-}
-
-impl Worker {
-    fn new(region: RegionName) -> Self {
-        Self {
-            name: region.clone(),
-            region,
-            boot: 0,
-            leases: None,
-            end: Position::START,
-            rows: 0,
-            sealed_at: WallTime(0),
-            highest_token: Token::NONE,
-            token: Token::NONE,
-            role: SinkRole::CatchingUp,
-            sealed: None,
-            barrier: None,
-            first_visible: None,
-            last_visible: None,
-            batch_due: LogTime(0),
-            merge_result: None,
-            chain: BTreeMap::new(),
-            up: true,
-            pinned: PinnedRoster::default(),
-        }
-    }
-
-    /// Checks that a worker with a pinned roster accepts an honest directive.
-    fn verify(&mut self, machine: &Machine, directive: &Directive) {
-        let Directive { scope, epochs, roster, proof, want, .. } = directive;
-        if machine.roster_chain().last_number() > self.pinned.chain.last_number() {
-            self.pinned.update(&machine.roster_chain().statements(), None).unwrap();
-        }
-        self.pinned.check_epoch(scope, epochs.last(), roster.unwrap_or(0), proof.as_ref()).unwrap();
-        assert!(
-            !matches!(want, Want::Primary { .. }) || self.pinned.may_write(scope, &self.region)
-        );
-    }
-
-    fn seal(&mut self, token: Token) {
-        self.role = SinkRole::Replica;
-        self.highest_token = self.highest_token.max(token);
-        self.sealed = Some(Sealed { token, end: self.end });
-    }
-
-    /// Restarts the worker. Its data is kept, and its session is lost.
-    pub fn restart(&mut self) {
-        self.leases = None;
-        self.role = SinkRole::CatchingUp;
-        self.up = true;
-    }
-
-    fn append(&mut self, rows: u64, at: WallTime) {
-        let body = format!("{} {rows} {at}", self.token);
-        self.end = Chain::Batch.append(self.end, body.as_bytes());
-        self.rows += rows;
-        self.sealed_at = at;
-        self.chain.insert(self.end.seq, (self.end, self.rows, at));
-        self.last_visible = Some(at);
-    }
-
-    fn become_primary(&mut self, token: Token, now: LogTime, wall: WallTime) {
-        if self.role == SinkRole::Primary && self.token == token {
-            return;
-        }
-        (self.role, self.token, self.sealed) = (SinkRole::Primary, token, None);
-        self.highest_token = self.highest_token.max(token);
-        self.append(0, wall); // Each epoch opens with an empty record.
-        self.first_visible = Some(wall);
-        self.batch_due = now + BATCH_INTERVAL;
-    }
-
-    fn seal_if_due(&mut self, now: LogTime, wall: WallTime) {
-        if self.role == SinkRole::Primary && now >= self.batch_due {
-            self.append(4, wall);
-            self.batch_due = now + BATCH_INTERVAL;
-        }
-    }
-
-    fn copy_records(&mut self, chain: &BTreeMap<u64, (Position, u64, WallTime)>, to: u64) {
-        if to <= self.end.seq {
-            return;
-        }
-        for (position, rows, at) in chain.range(self.end.seq + 1..=to).map(|(_, record)| record) {
-            (self.end, self.rows, self.sealed_at) = (*position, *rows, *at);
-            self.chain.insert(position.seq, (*position, *rows, *at));
-        }
-    }
-
-    /// Truncates the records beyond the next epoch's start, and then copies the source's records.
-    fn follow(&mut self, source: Worker, token: Token, history: &[Epoch]) {
-        let next = history.iter().find(|epoch| epoch.token > self.token);
-        if let Some(cut) = next.map(|epoch| epoch.start).filter(|start| self.end.seq > start.seq) {
-            self.chain.retain(|seq, _| *seq <= cut.seq);
-            self.end = cut;
-            self.rows = self.chain.get(&cut.seq).map_or(0, |(_, rows, _)| *rows);
-        }
-        self.token = token;
-        self.copy_records(&source.chain, source.end.seq);
-    }
-}
-
-/// Returns the directives of every known session.
-fn all_directives(machine: &Machine) -> Vec<Vec<Directive>> {
-    machine.sessions().keys().map(|key| directive::directives_for_session(machine, key)).collect()
-}
-
-impl Machine {
-    /// Removes a record, as a store would.
-    fn forget_record(&mut self, key: &RecordKey) {
-        match key {
-            RecordKey::Clock | RecordKey::AuditHead => {}
-            RecordKey::Cluster => self.cluster = None,
-            RecordKey::Region(name) => drop(self.regions.remove(name)),
-            RecordKey::Session(key) => {
-                if let Some(session) = self.sessions.remove(key) {
-                    self.index.remove_session(&session);
-                }
-            }
-            RecordKey::Scope(id) => {
-                if let Some(scope) = self.scopes.remove(id) {
-                    let holder = scope.lease.map(|lease| lease.holder);
-                    self.index.update_holder(id, holder.as_ref(), None);
-                }
-            }
-            RecordKey::Promotion(id) => drop(self.promotions.remove(id)),
-            RecordKey::Request(key) => drop(self.requests.remove(key)),
-            RecordKey::Review(id) => drop(self.reviews.remove(id)),
-            RecordKey::Audit(seq) => drop(self.audit.remove(seq)),
-            RecordKey::Rule(id) => drop(self.rules.remove(id)),
-            RecordKey::Retired(id) => drop(self.retired_scopes.remove(id)),
-            RecordKey::Incident(subject) => drop(self.incidents.remove(subject)),
-            RecordKey::Restored => self.restored = None,
-            RecordKey::Preference => self.preferred_leader_regions.clear(),
-            RecordKey::Receipt(call) => drop(self.receipts.remove(call)),
-            RecordKey::Drain(region) => drop(self.drains.remove(region)),
-            RecordKey::Glass(id) => drop(self.unreviewed_break_glass.remove(id)),
-            RecordKey::Scheduled(id) => drop(self.schedule.remove(id)),
-            RecordKey::Reconciliation(id) => drop(self.reconciliations.remove(id)),
-            RecordKey::AuditMarks => self.audit_retention_marks.clear(),
-            RecordKey::Roster(_) => self.signing.chain = Default::default(),
-            RecordKey::Statement(id) => drop(self.signing.statements.remove(id)),
-            RecordKey::Proof(id) => drop(self.signing.proofs.remove(id)),
-            RecordKey::Enrollment => self.signing.enrollment = Default::default(),
-            RecordKey::Revocations => self.signing.revoked.clear(),
-            RecordKey::WorkerKeys => self.worker_keys.clear(),
-            RecordKey::LostSignatures => self.lost_signatures.clear(),
-            RecordKey::UserCertificates => self.user_certificates.clear(),
-            RecordKey::Drill(id) => drop(self.drills.remove(id)),
-            RecordKey::Job(id) => drop(self.job_runs.remove(id)),
-            RecordKey::Universe(id, venue) => {
-                drop(self.universes.remove(&(id.clone(), venue.clone())))
-            }
-        }
-    }
-}
-
-/// Returns whether a command begins a restore, which also resets the audit log.
-fn begins_restore(command: &Command) -> bool {
-    use crate::model::restore::Act;
-    matches!(command, Command::Restore(restore) if matches!(restore.act, Act::Begin(_)))
 }
