@@ -90,6 +90,12 @@ impl<'a> Runbook<'a> {
         self.with(variable, path.display())
     }
 
+    /// Returns the last promotion that a command has printed.
+    pub fn last_promotion(&self) -> Result<String> {
+        let id = self.requested.borrow().get("PROMOTION").cloned();
+        id.map_or_else(|| fail(format!("{} requested no promotion", self.name)), Ok)
+    }
+
     /// Runs all commands under the headings. The first unexpected exit code or output fails the check and returns.
     pub async fn follow(&self, headings: &[&str]) -> Result {
         for heading in headings {

@@ -25,9 +25,10 @@ pub async fn run(world: &World) -> Result {
         .await?;
     let book = Runbook::new(world, "switchover", SWITCHOVER_RUNBOOK).with("TARGET", TARGET);
     book.follow(&["Procedure", "Verification"]).await?;
+    let switchover = book.last_promotion()?;
     let book =
         Runbook::new(world, "proof", PROOF_RUNBOOK).with("FOLDER", world.lab.folder.display());
-    book.with("PROMOTION", "P-1").follow(&["Procedure"]).await?;
+    book.with("PROMOTION", switchover).follow(&["Procedure"]).await?;
     lose_region(world).await?;
     isolate_region(world).await
 }
