@@ -11,6 +11,7 @@ mod drains;
 mod drills;
 mod found_by_simulation;
 mod liveness;
+mod loss;
 mod operator_actions;
 mod properties;
 mod schedule;

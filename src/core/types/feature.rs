@@ -95,6 +95,8 @@ pub const JOB_RESULTS_SINCE: u32 = 6;
 pub const PRICE_BREAKS_SINCE: u32 = 6;
 /// First version that counts a table's newer history in a possible loss, and audits its fork as such.
 pub const NEWER_HISTORY_SINCE: u32 = 6;
+/// First version that measures the loss of an empty copy from the scope's first epoch, instead of from 1970.
+pub const EMPTY_COPY_SPAN_SINCE: u32 = 6;
 /// First version that has recurring drills.
 pub const DRILLS_SINCE: u32 = 6;
 /// First version whose roster can name all users, services and workers, and can guard rules and stored history.

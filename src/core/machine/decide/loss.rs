@@ -8,7 +8,7 @@ use crate::machine::Machine;
 use crate::model::loss::Loss;
 use crate::model::report::ScopeReport;
 use crate::model::scope::Scope;
-use crate::types::feature::{NEWER_HISTORY_SINCE, UNKNOWN_AGE_SINCE};
+use crate::types::feature::{EMPTY_COPY_SPAN_SINCE, NEWER_HISTORY_SINCE, UNKNOWN_AGE_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 
@@ -39,9 +39,7 @@ fn missing_records(machine: &Machine, scope: &Scope, region: &RegionName) -> Los
     if scope.id.is_application() {
         return Loss::unknown();
     }
-    if scope.history.is_empty() {
-        return Loss::none();
-    }
+    let Some(first_epoch) = scope.history.first() else { return Loss::none() };
     let Some((_, copy)) = machine.sink_of(region, &scope.id) else { return Loss::unknown() };
     // Compare with the holder's last committed report, or with any sink's copy that is longer.
     let known = scope.last_known.as_ref().map(|k| (k.end.seq, k.rows, k.sealed_at));
@@ -53,11 +51,17 @@ fn missing_records(machine: &Machine, scope: &Scope, region: &RegionName) -> Los
     if end <= copy.end.seq {
         return Loss::none();
     }
+    let span = match copy.sealed_at.0 == 0 && machine.has_cluster_version(EMPTY_COPY_SPAN_SINCE) {
+        // An empty copy lacks everything. The data can be older than the first epoch that is still listed, so the
+        // span is never short enough for a failover.
+        true => sealed_at.since(first_epoch.at.wall).max(machine.limits().behind_max),
+        false => sealed_at.since(copy.sealed_at),
+    };
     Loss {
         known: true,
         records: end - copy.end.seq,
         rows: rows.saturating_sub(copy.rows),
-        span: sealed_at.since(copy.sealed_at),
+        span,
         from_seq: copy.end.seq + 1,
         to_seq: end,
         unreported: Millis::ZERO,
