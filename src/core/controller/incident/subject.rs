@@ -89,7 +89,10 @@ impl Evidence<'_> {
         }
         let replicas = scope.policy.members.iter().filter(|it| **it != scope.assigned);
         let replicas: Vec<&RegionName> = replicas.filter(|it| end(it).is_some()).collect();
-        match replicas.len() > 1 && replicas.into_iter().all(is_old) {
+        // A single replica is no evidence against the holder, unless only the way to the holder has failed.
+        let to_holder = Class::OneWayLink { from: region.clone(), to: scope.assigned.clone() };
+        let is_unreachable = self.ungrouped.iter().any(|it| it.class == to_holder);
+        match (replicas.len() > 1 || is_unreachable) && replicas.into_iter().all(is_old) {
             true => scope.assigned.to_string(),
             false => region.to_string(),
         }

@@ -1,15 +1,16 @@
 use crate::machine::diagnose::diagnose;
 use crate::machine::notify::due::due_deliveries;
-use crate::machine::tests::world::{EAST, WEST, World, webhook_driver};
+use crate::machine::tests::world::{EAST, EU, WEST, World, webhook_driver};
 use crate::model::checks::{Check, CheckResult};
 use crate::model::command::{Command, SetLink};
 use crate::model::fresh_pairs::FreshPairs;
 use crate::model::incident::CloseIncident;
 use crate::model::notify::{EscalationLevel, Notice, Notify, Way};
 use crate::model::report::DiskState;
-use crate::model::report::{FeedState, WorkerReport};
+use crate::model::report::{FeedState, RegionReport, WorkerReport};
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
+use crate::types::link_stats::Path;
 use crate::types::region::Link;
 
 use super::*;
@@ -244,6 +245,29 @@ fn late_replicas_are_one_page_about_the_holder_and_are_kept() {
         page.urgent && page.summary.contains("warm/global in eu-west-1 and us-west-2"),
         "{page:?}"
     );
+}
+
+#[test]
+fn unreachable_holder_is_one_page_although_a_replica_was_away() {
+    fn no_data_from_east(report: &mut RegionReport) {
+        report.data.insert(EAST.into(), Path::down(Millis::secs(100)));
+    }
+    // When the west returns, it shows whether the fault lies with the holder or with the other replica.
+    for affected in [&[EU, WEST][..], &[EU]] {
+        let mut world = world();
+        world.advance(Millis::secs(30));
+        world.lost_regions.insert(WEST.into(), world.now);
+        let mut sent = run_as_leader(&mut world, 70).1;
+        for region in affected {
+            world.report_overrides.insert((*region).into(), no_data_from_east);
+            world.worker_report_overrides.insert((*region).into(), old_data);
+        }
+        sent.extend(run_as_leader(&mut world, 40).1);
+        world.lost_regions.clear();
+        sent.extend(run_as_leader(&mut world, 40).1);
+        let pages = sent.iter().filter(|it| it.urgent && it.summary.contains("cannot replicate"));
+        assert_eq!(pages.map(|it| it.alert.as_str()).collect::<Vec<_>>(), [EAST], "{sent:#?}");
+    }
 }
 
 #[test]
