@@ -185,9 +185,10 @@ impl Judge {
     ) -> Result<(), Violation> {
         let pages = || self.open.values().filter(|(_, it)| is_incident(it));
         let delay = PAGE_DELAY_MAX + NO_QUORUM_DELAY_MAX * u32::from(self.has_lost_quorum);
-        for (limits, (age, place)) in
-            [(CANDLES, self.readers.oldest_candles()), (HISTORY, self.readers.oldest_history())]
-        {
+        for (limits, (age, place)) in [
+            (CANDLES, self.readers.oldest_observable_candles()),
+            (HISTORY, self.readers.oldest_history()),
+        ] {
             let outage = format!("{} is {age:?} old at {place}", limits.scope);
             if let Some(text) =
                 resolved.as_ref().filter(|_| age > limits.warning && pages().next().is_none())

@@ -69,10 +69,23 @@ impl Readers {
     }
 
     pub fn oldest_candles(&self) -> Oldest {
-        let ages = self.candles_to_us.iter().map(|((id, source), to_us)| {
-            (self.age(*to_us), format!("{source} in {}", region(*id)))
-        });
-        ages.max().unwrap_or_default()
+        self.candle_ages().map(|(_, age)| age).max().unwrap_or_default()
+    }
+
+    /// Like [`Self::oldest_candles`], but a dead worker's copy counts by its freshest pair, as in its last report. No
+    /// node can see its other pairs grow old, and a thin pair may lag by a minute while all is well.
+    pub fn oldest_observable_candles(&self) -> Oldest {
+        let of_region = |id: u64| {
+            let pairs = self.candle_ages().filter(|(of, _)| *of == id).map(|(_, age)| age);
+            if self.world.worker(id).is_some() { pairs.max() } else { pairs.min() }
+        };
+        NODES.into_iter().filter_map(of_region).max().unwrap_or_default()
+    }
+
+    fn candle_ages(&self) -> impl Iterator<Item = (u64, Oldest)> {
+        self.candles_to_us.iter().map(|((id, source), to_us)| {
+            (*id, (self.age(*to_us), format!("{source} in {}", region(*id))))
+        })
     }
 
     pub fn oldest_history(&self) -> Oldest {
