@@ -44,9 +44,8 @@ impl Evidence<'_> {
         {
             return SLOW_COMMITS_SUBJECT.to_owned();
         }
-        let mut records = self.machine.incidents().values();
-        let earlier =
-            records.find(|it| self.is_aftermath(effect, it) && !self.has_own_cause(&own, it));
+        let earlier = self.machine.incidents().values().find(|it| self.is_aftermath(effect, it));
+        let earlier = earlier.filter(|_| !self.has_own_cause(&own));
         earlier.map_or(own, |it| it.opening.subject.to_string())
     }
 
@@ -173,14 +172,17 @@ impl Evidence<'_> {
                 || self.local.wall - effect.lasting <= record.opened.wall + AFTERMATH_BEGINS_WITHIN)
     }
 
-    /// Returns whether a subject has a confirmed fault that is no part of an earlier incident.
-    fn has_own_cause(&self, subject: &str, earlier: &IncidentRecord) -> bool {
-        let [region, other] = [subject, earlier.opening.subject.as_str()].map(RegionName::from);
+    /// Returns whether a subject has a confirmed fault that is no part of an open incident. A link belongs to the
+    /// incident at its other end, because the links of a region that has just returned look cut until the next probe.
+    fn has_own_cause(&self, subject: &str) -> bool {
+        let region = RegionName::from(subject);
+        let regions = self.machine.regions().keys();
+        let paged = regions.filter(|it| self.machine.open_incident(it.as_str()).is_some());
         let is_cut = |it: &&Diagnosis| {
             matches!(it.class, Class::LinkCut { .. } | Class::OneWayLink { .. })
                 && it.confirmed
                 && it.class.concerns(&region)
-                && !it.class.concerns(&other)
+                && !paged.clone().any(|end| it.class.concerns(end))
         };
         let is_confirmed =
             |it: &Group<'_>| matches!(it.cause, Cause::Diagnosed(found) if found.confirmed);

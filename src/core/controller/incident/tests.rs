@@ -252,6 +252,10 @@ fn unreachable_holder_is_one_page_although_a_replica_was_away() {
     fn no_data_from_east(report: &mut RegionReport) {
         report.data.insert(EAST.into(), Path::down(Millis::secs(100)));
     }
+    fn west_still_looks_down(report: &mut RegionReport) {
+        no_data_from_east(report);
+        report.data.insert(WEST.into(), Path::down(Millis::secs(100)));
+    }
     // When the west returns, it shows whether the fault lies with the holder or with the other replica.
     for affected in [&[EU, WEST][..], &[EU]] {
         let mut world = world();
@@ -264,7 +268,11 @@ fn unreachable_holder_is_one_page_although_a_replica_was_away() {
         }
         sent.extend(run_as_leader(&mut world, 40).1);
         world.lost_regions.clear();
-        sent.extend(run_as_leader(&mut world, 40).1);
+        for (report, seconds) in [(west_still_looks_down as fn(&mut _), 1), (no_data_from_east, 40)]
+        {
+            world.report_overrides.insert(EU.into(), report);
+            sent.extend(run_as_leader(&mut world, seconds).1);
+        }
         let pages = sent.iter().filter(|it| it.urgent && it.summary.contains("cannot replicate"));
         assert_eq!(pages.map(|it| it.alert.as_str()).collect::<Vec<_>>(), [EAST], "{sent:#?}");
     }
