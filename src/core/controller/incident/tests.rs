@@ -268,11 +268,14 @@ fn unreachable_holder_is_one_page_although_a_replica_was_away() {
         }
         sent.extend(run_as_leader(&mut world, 40).1);
         world.lost_regions.clear();
-        for (report, seconds) in [(west_still_looks_down as fn(&mut _), 1), (no_data_from_east, 40)]
-        {
-            world.report_overrides.insert(EU.into(), report);
-            sent.extend(run_as_leader(&mut world, seconds).1);
+        // A real leader keeps the west's incident open for longer than this.
+        world.report_overrides.insert(EU.into(), west_still_looks_down);
+        for _ in 0..5 {
+            pass_second(&mut world);
+            assert_eq!(open_incident_commands(&world.machine, &checked_incidents(&world)), []);
         }
+        world.report_overrides.insert(EU.into(), no_data_from_east);
+        sent.extend(run_as_leader(&mut world, 40).1);
         let pages = sent.iter().filter(|it| it.urgent && it.summary.contains("cannot replicate"));
         assert_eq!(pages.map(|it| it.alert.as_str()).collect::<Vec<_>>(), [EAST], "{sent:#?}");
     }
