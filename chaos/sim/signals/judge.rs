@@ -3,7 +3,7 @@
 //! The pager keeps one alert per key, as PagerDuty and Opsgenie do: an event with an open key notifies no one.
 
 use super::operator::read_status;
-use super::readers::Readers;
+use super::readers::{Oldest, Readers};
 use crate::cluster::{Cluster, NODES};
 use crate::invariants::Violation;
 use crate::mutants::{self, NO_DIAGNOSIS};
@@ -185,16 +185,18 @@ impl Judge {
     ) -> Result<(), Violation> {
         let pages = || self.open.values().filter(|(_, it)| is_incident(it));
         let delay = PAGE_DELAY_MAX + NO_QUORUM_DELAY_MAX * u32::from(self.has_lost_quorum);
-        for (limits, (age, place)) in [
-            (CANDLES, self.readers.oldest_observable_candles()),
-            (HISTORY, self.readers.oldest_history()),
+        for (limits, oldest, oldest_observable) in [
+            (CANDLES, self.readers.oldest_candles(), self.readers.oldest_observable_candles()),
+            (HISTORY, self.readers.oldest_history(), self.readers.oldest_history()),
         ] {
-            let outage = format!("{} is {age:?} old at {place}", limits.scope);
+            let describe =
+                |(age, place): &Oldest| format!("{} is {age:?} old at {place}", limits.scope);
             if let Some(text) =
-                resolved.as_ref().filter(|_| age > limits.warning && pages().next().is_none())
+                resolved.as_ref().filter(|_| oldest.0 > limits.warning && pages().next().is_none())
             {
-                return Err(format!("resolved_on_evidence: {outage}: {text}"));
+                return Err(format!("resolved_on_evidence: {}: {text}", describe(&oldest)));
             }
+            let (age, outage) = (oldest_observable.0, describe(&oldest_observable));
             // Without a node, only Prometheus can page.
             if age <= limits.warning + delay || self.world.now() - self.all_down_at <= delay {
                 continue;
