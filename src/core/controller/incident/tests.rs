@@ -47,8 +47,10 @@ fn pass_second(world: &mut World) {
 
 /// Acts as the leader for some seconds. Returns the incidents of each second, and the notices that were sent.
 fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, Vec<Notice>) {
-    let (mut all, mut sent) = (Vec::new(), Vec::new());
-    for _ in 0..seconds {
+    /// The leader's `INCIDENT_END_DELAY`.
+    const END_DELAY: u64 = 10;
+    let (mut all, mut sent, mut gone_since) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for second in 0..seconds {
         pass_second(world);
         let found = checked_incidents(world);
         let mut commands = open_incident_commands(&world.machine, &found);
@@ -57,10 +59,16 @@ fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, 
             let link = Link::Isolated { since: world.now };
             commands.push(Command::SetLink(SetLink { region: EAST.into(), link }));
         }
-        for subject in
-            ended_incidents(&world.machine, &diagnose(&world.machine), &local_view(world))
-        {
-            commands.push(Command::CloseIncident(CloseIncident { subject, ago: Millis::ZERO }));
+        let gone = ended_incidents(&world.machine, &diagnose(&world.machine), &local_view(world));
+        gone_since.retain(|subject, _| gone.contains(subject));
+        for subject in gone {
+            let ago = second - *gone_since.entry(subject.clone()).or_insert(second);
+            if ago >= END_DELAY {
+                commands.push(Command::CloseIncident(CloseIncident {
+                    subject,
+                    ago: Millis::secs(ago),
+                }));
+            }
         }
         for command in commands {
             world.propose(Actor::Controller, command).answer.unwrap();
@@ -268,12 +276,8 @@ fn unreachable_holder_is_one_page_although_a_replica_was_away() {
         }
         sent.extend(run_as_leader(&mut world, 40).1);
         world.lost_regions.clear();
-        // A real leader keeps the west's incident open for longer than this.
         world.report_overrides.insert(EU.into(), west_still_looks_down);
-        for _ in 0..5 {
-            pass_second(&mut world);
-            assert_eq!(open_incident_commands(&world.machine, &checked_incidents(&world)), []);
-        }
+        sent.extend(run_as_leader(&mut world, 5).1);
         world.report_overrides.insert(EU.into(), no_data_from_east);
         sent.extend(run_as_leader(&mut world, 40).1);
         let pages = sent.iter().filter(|it| it.urgent && it.summary.contains("cannot replicate"));
