@@ -7,7 +7,7 @@
 //! During a promotion, a worker's status report can enable the next steps. Their commands are proposed as soon as the
 //! report is appended to the log, without waiting for the report to commit (`steps::plan_ahead`).
 
-use crate::grace::GracePeriod;
+use crate::grace::{GracePeriod, VacancyTimers};
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
 use cryptorun_core::controller::steps::{due_commands, is_any_promotion_under_way, plan_ahead};
 use cryptorun_core::machine::Machine;
@@ -40,13 +40,22 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Runs the controller whenever this node is the leader, until the log stops.
 #[boxed]
 pub async fn run_controller_loop(log: Arc<dyn ReplicatedLog>, platform: Platform) {
+    let vacancies = VacancyTimers::default();
+    tokio::select! {
+        biased;
+        () = while_leading(&*log, &platform, &vacancies) => {}
+        () = vacancies.run(&*log) => {}
+    }
+}
+
+async fn while_leading(log: &dyn ReplicatedLog, platform: &Platform, vacancies: &VacancyTimers) {
     let mut leadership = log.leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
         tracing::info!(node = log.node(), "leading");
-        match lead(&*log, &platform).await {
+        match lead(log, platform, GracePeriod::begin(log, vacancies)).await {
             Err(LeadershipEnd::Stopped) => return,
             Err(LeadershipEnd::Deposed) => {}
             Ok(never) => match never {},
@@ -64,11 +73,15 @@ enum LeadershipEnd {
     Deposed,
 }
 
-async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible, LeadershipEnd> {
+async fn lead(
+    log: &dyn ReplicatedLog,
+    platform: &Platform,
+    grace: GracePeriod<'_>,
+) -> Result<Infallible, LeadershipEnd> {
     let stopped = |_| LeadershipEnd::Stopped;
     let (mut leadership, mut last_change) = (log.leadership(), log.last_change());
     let mut appended = log.appended();
-    let (mut memory, grace) = (RecentProposals::default(), GracePeriod::begin(log));
+    let mut memory = RecentProposals::default();
     let mut under_way = FuturesUnordered::new();
     loop {
         last_change.mark_unchanged();

@@ -11,6 +11,7 @@ mod no_quorum;
 mod reminder;
 
 use crate::drivers::DeliveryError;
+use crate::grace::{GracePeriod, VacancyTimers};
 use crate::log::{Proposal, read_machine};
 use crate::service::{Service, every_node};
 use cryptorun_core::machine::notify::due::due_deliveries;
@@ -35,24 +36,27 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// Sends notifications while this node is the leader or has no quorum, until the log stops.
 #[boxed]
 pub async fn run(service: Service) {
+    let vacancies = VacancyTimers::default();
     tokio::select! {
         biased;
-        () = while_leading(&service) => {}
+        () = while_leading(&service, &vacancies) => {}
         () = no_quorum::run(&service) => {}
         () = incidents::time_effects(&service) => {}
+        () = vacancies.run(service.log()) => {}
     }
 }
 
-async fn while_leading(service: &Service) {
+async fn while_leading(service: &Service, vacancies: &VacancyTimers) {
     let mut leadership = service.log().leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
+        let grace = GracePeriod::begin(service.log(), vacancies);
         // Losing leadership drops the pending deliveries. The next leader retries every delivery that the log does not
         // record as successful.
         tokio::select! {
-            () = async { tokio::join!(deliver_due_notices(service), reminder::remind(service)); } => {}
+            () = async { tokio::join!(deliver_due_notices(service, grace), reminder::remind(service)); } => {}
             changed = leadership.wait_for(|now| !now.may_propose) => {
                 if changed.is_err() {
                     return;
@@ -71,12 +75,12 @@ struct DeliveryState {
     not_before: BootTime,
 }
 
-async fn deliver_due_notices(service: &Service) {
+async fn deliver_due_notices(service: &Service, grace: GracePeriod<'_>) {
     let mut tried: BTreeMap<CallKey, DeliveryState> = BTreeMap::new();
     let mut busy: BTreeSet<CallKey> = BTreeSet::new();
     let mut in_flight = FuturesUnordered::new();
     let mut last_change = service.log().last_change();
-    let mut incidents = incidents::IncidentTracker::new(service);
+    let mut incidents = incidents::IncidentTracker::new(grace);
     loop {
         // Record incidents first, so that an approval request caused by an incident does not page the operators a
         // second time.

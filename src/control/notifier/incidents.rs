@@ -55,16 +55,16 @@ pub(super) fn retain_timely(due: &mut Vec<PendingDelivery>, machine: &Machine, l
     });
 }
 
-pub(super) struct IncidentTracker {
-    grace: GracePeriod,
+pub(super) struct IncidentTracker<'a> {
+    grace: GracePeriod<'a>,
     /// For each recorded open incident without effects, the time at which they ended.
     gone_since: BTreeMap<Name, BootTime>,
 }
 
-impl IncidentTracker {
+impl<'a> IncidentTracker<'a> {
     /// Creates the tracker of a leadership that has just begun.
-    pub fn new(service: &Service) -> Self {
-        Self { grace: GracePeriod::begin(service.log()), gone_since: BTreeMap::new() }
+    pub fn new(grace: GracePeriod<'a>) -> Self {
+        Self { grace, gone_since: BTreeMap::new() }
     }
 
     /// Proposes to open new incidents and to close ended ones. A failed proposal is repeated by the next call.

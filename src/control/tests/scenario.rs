@@ -413,26 +413,47 @@ async fn paused_scope_is_diagnosed_but_not_failed_over() {
     assert!(seen.diagnoses.iter().any(|d| d.confirmed), "{:?}", seen.diagnoses);
 }
 
+/// Stops the holder, runs `before_second` before each second, and counts the seconds until a failover is requested.
+async fn seconds_until_request(
+    is_region_lost: bool,
+    before_second: impl AsyncFn(&Scenario, u64),
+) -> u64 {
+    let mut scenario = Scenario::healthy().await;
+    scenario.workers.remove(0);
+    scenario.down_region = is_region_lost.then_some(EAST);
+    for second in 0..240 {
+        before_second(&scenario, second).await;
+        scenario.advance(1).await;
+        if !scenario.status("ana").await.open.is_empty() {
+            return second;
+        }
+    }
+    panic!("no failover was requested");
+}
+
 #[tokio::test(start_paused = true)]
 async fn new_leader_waits_for_a_lost_holder_but_not_for_a_lost_region() {
-    let seconds_until_request = async |is_region_lost: bool, reelect_after: u64| {
-        let mut scenario = Scenario::healthy().await;
-        scenario.workers.remove(0);
-        scenario.down_region = is_region_lost.then_some(EAST);
-        for second in 0..120 {
-            if second == reelect_after {
+    for (is_region_lost, delay) in [(false, 6..10), (true, 0..1)] {
+        let usual = seconds_until_request(is_region_lost, async |_, _| {}).await;
+        // No leader lasts for a second until shortly before the usual time.
+        let later = seconds_until_request(is_region_lost, async |scenario, second| {
+            if second <= usual - 2 {
                 scenario.world.log.reelect().await;
             }
-            scenario.advance(1).await;
-            if !scenario.status("ana").await.open.is_empty() {
-                return second;
-            }
-        }
-        panic!("no failover was requested");
-    };
-    for (is_region_lost, delay) in [(false, 6..10), (true, 0..1)] {
-        let usual = seconds_until_request(is_region_lost, u64::MAX).await;
-        let later = seconds_until_request(is_region_lost, usual - 2).await;
+        })
+        .await;
         assert!(delay.contains(&(later - usual)), "{usual} s, then {later} s");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaders_that_change_within_a_lease_duration_still_request_a_failover() {
+    let usual = seconds_until_request(false, async |_, _| {}).await;
+    let later = seconds_until_request(false, async |scenario, second| {
+        if second % 4 == 0 {
+            scenario.world.log.reelect().await;
+        }
+    })
+    .await;
+    assert!((usual..usual * 3 / 2).contains(&later), "{usual} s, then {later} s");
 }
