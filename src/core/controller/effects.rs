@@ -80,6 +80,8 @@ struct EffectTimer {
     observed: Millis,
     /// The effect's duration at the next observation. It gives the age of a copy that is no longer reported.
     lasting: Millis,
+    /// The last part of `observed` in which a copy's age was unknown.
+    unknown: Millis,
 }
 
 impl EffectTimers {
@@ -87,9 +89,14 @@ impl EffectTimers {
     #[must_use]
     pub fn advanced(&self, machine: &Machine, now: WallTime, elapsed: Millis) -> Self {
         let advance = |Effect { scope, kind, lasting, .. }| {
+            let is_unknown = matches!(&kind, EffectKind::OldCopy(region)
+                if age_of_copy(machine, scope, region, now).is_none());
             let key = (scope.id.clone(), kind);
-            let observed = Millis(self.0.get(&key).map_or(0, |it| it.observed.0 + elapsed.0));
-            (key, EffectTimer { observed, lasting: Millis(lasting.0 + elapsed.0) })
+            let before = self.0.get(&key);
+            let observed = Millis(before.map_or(0, |it| it.observed.0 + elapsed.0));
+            let unknown =
+                Millis(before.filter(|_| is_unknown).map_or(0, |it| it.unknown.0 + elapsed.0));
+            (key, EffectTimer { observed, lasting: Millis(lasting.0 + elapsed.0), unknown })
         };
         Self(measure(machine, now, self).into_iter().map(advance).collect())
     }
@@ -120,6 +127,15 @@ pub fn measure<'m>(machine: &'m Machine, now: WallTime, timers: &EffectTimers) -
         }
     }
     found
+}
+
+fn age_of_copy(
+    machine: &Machine,
+    scope: &Scope,
+    region: &RegionName,
+    now: WallTime,
+) -> Option<Millis> {
+    machine.proven_age(scope, machine.sink_of(region, &scope.id)?.1, now)
 }
 
 /// Returns the reports of a scope's copies whose workers renew their sessions.
@@ -213,13 +229,22 @@ impl<'m> Meter<'m, '_> {
             let age = self.timers.get(scope, kind()).lasting;
             let limit =
                 if limits.level(age.0) > Level::Ok { CATCH_UP_TIME } else { UNREPORTED_LIMIT };
-            return is_installed.then(|| self.effect(kind(), age, Some(limit)));
+            return is_installed.then(|| self.unknown_age(kind(), age, limit));
         };
         let Some(age) = machine.proven_age(scope, report, self.now) else {
-            return Some(self.effect(kind(), Millis::ZERO, Some(Millis(limits.warning))));
+            return Some(self.unknown_age(kind(), Millis::ZERO, Millis(limits.warning)));
         };
         let limit = (limits.level(age.0) > Level::Ok).then_some(CATCH_UP_TIME);
         (!limits.is_within_target(age.0)).then(|| self.effect(kind(), age, limit))
+    }
+
+    /// Builds the effect of a copy whose age is unknown. During an outage that has paged, the copy may have been old for
+    /// long, so its worker gets time to report again, as after a restart.
+    fn unknown_age(&self, kind: EffectKind, lasting: Millis, limit: Millis) -> Effect<'m> {
+        let mut open = self.machine.incidents().values().filter(|it| it.ended.is_none());
+        let may_report = open.any(|it| it.opening.scopes.contains(&self.scope.id))
+            && self.timers.get(self.scope, kind.clone()).unknown < CATCH_UP_TIME;
+        self.effect(kind, lasting, (!may_report).then_some(limit))
     }
 
     fn copy_in_doubt(&self, region: &RegionName) -> Option<Effect<'m>> {

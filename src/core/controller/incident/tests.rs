@@ -277,7 +277,9 @@ fn unreachable_holder_is_one_page_although_a_replica_was_away() {
         sent.extend(run_as_leader(&mut world, 40).1);
         world.lost_regions.clear();
         world.report_overrides.insert(EU.into(), west_still_looks_down);
+        let before = world.machine.incidents().clone();
         sent.extend(run_as_leader(&mut world, 5).1);
+        assert_eq!(world.machine.incidents(), &before, "the return opens no incident");
         world.report_overrides.insert(EU.into(), no_data_from_east);
         sent.extend(run_as_leader(&mut world, 40).1);
         let pages = sent.iter().filter(|it| it.urgent && it.summary.contains("cannot replicate"));
@@ -332,6 +334,28 @@ fn old_copy_pages_in_time_although_its_worker_dies() {
     assert_eq!(run_as_leader(&mut world, 10).1, []);
     world.workers.get_mut(WEST).unwrap().up = false;
     assert!(matches!(&run_as_leader(&mut world, 30).1[..], [page] if page.urgent));
+}
+
+#[test]
+fn worker_that_restarts_during_a_venue_outage_pages_only_if_it_stays_away() {
+    for (absence, paged) in [(20, &["kraken"][..]), (60, &["kraken", WEST])] {
+        let mut world = world();
+        world.advance(Millis::secs(100));
+        in_all_regions(&mut world, |report| {
+            venue_down(report);
+            report
+                .scopes
+                .values_mut()
+                .for_each(|it| it.watermark = it.watermark - Millis::secs(100));
+        });
+        let mut sent = run_as_leader(&mut world, 90).1;
+        world.workers.get_mut(WEST).unwrap().up = false;
+        sent.extend(run_as_leader(&mut world, absence).1);
+        world.workers.get_mut(WEST).unwrap().up = true;
+        sent.extend(run_as_leader(&mut world, 40).1);
+        let pages = sent.iter().filter(|it| it.urgent).map(|it| it.alert.as_str());
+        assert_eq!(pages.collect::<Vec<_>>(), paged, "{sent:#?}");
+    }
 }
 
 #[test]
