@@ -167,10 +167,7 @@ pub(crate) async fn start(
         // leader in place for ten minutes.
         spawner.spawn("upkeep", Box::pin(upkeep::run(api.clone())));
     }
-    spawner.spawn(
-        "controller",
-        Box::pin(controller::run_controller_loop(log.clone(), platform.clone())),
-    );
+    spawner.spawn("controller", Box::pin(controller::run_controller_loop(api.clone())));
     let disk = host.disk.clone();
     let _collectors = Arc::new(CollectorGuard(metrics.clone()));
     let handle =

@@ -7,8 +7,9 @@
 //! During a promotion, a worker's status report can enable the next steps. Their commands are proposed as soon as the
 //! report is appended to the log, without waiting for the report to commit (`steps::plan_ahead`).
 
-use crate::grace::{GracePeriod, VacancyTimers};
+use crate::grace::GracePeriod;
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
+use crate::service::Service;
 use cryptorun_core::controller::steps::{due_commands, is_any_promotion_under_way, plan_ahead};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::next_confirmation;
@@ -23,7 +24,6 @@ use cryptorun_platform::clock::BootTime;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum time between evaluations, because deadlines can pass without any new log entry.
@@ -39,23 +39,23 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Runs the controller whenever this node is the leader, until the log stops.
 #[boxed]
-pub async fn run_controller_loop(log: Arc<dyn ReplicatedLog>, platform: Platform) {
-    let vacancies = VacancyTimers::default();
+pub async fn run_controller_loop(service: Service) {
     tokio::select! {
         biased;
-        () = while_leading(&*log, &platform, &vacancies) => {}
-        () = vacancies.run(&*log) => {}
+        () = while_leading(&service) => {}
+        () = service.state.vacancy_timers.run(service.log()) => {}
     }
 }
 
-async fn while_leading(log: &dyn ReplicatedLog, platform: &Platform, vacancies: &VacancyTimers) {
+async fn while_leading(service: &Service) {
+    let (log, platform) = (service.log(), &service.deps().platform);
     let mut leadership = log.leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
         tracing::info!(node = log.node(), "leading");
-        match lead(log, platform, GracePeriod::begin(log, vacancies)).await {
+        match lead(log, platform, GracePeriod::begin(service)).await {
             Err(LeadershipEnd::Stopped) => return,
             Err(LeadershipEnd::Deposed) => {}
             Ok(never) => match never {},

@@ -11,7 +11,7 @@ mod no_quorum;
 mod reminder;
 
 use crate::drivers::DeliveryError;
-use crate::grace::{GracePeriod, VacancyTimers};
+use crate::grace::GracePeriod;
 use crate::log::{Proposal, read_machine};
 use crate::service::{Service, every_node};
 use cryptorun_core::machine::notify::due::due_deliveries;
@@ -36,23 +36,21 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// Sends notifications while this node is the leader or has no quorum, until the log stops.
 #[boxed]
 pub async fn run(service: Service) {
-    let vacancies = VacancyTimers::default();
     tokio::select! {
         biased;
-        () = while_leading(&service, &vacancies) => {}
+        () = while_leading(&service) => {}
         () = no_quorum::run(&service) => {}
         () = incidents::time_effects(&service) => {}
-        () = vacancies.run(service.log()) => {}
     }
 }
 
-async fn while_leading(service: &Service, vacancies: &VacancyTimers) {
+async fn while_leading(service: &Service) {
     let mut leadership = service.log().leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
-        let grace = GracePeriod::begin(service.log(), vacancies);
+        let grace = GracePeriod::begin(service);
         // Losing leadership drops the pending deliveries. The next leader retries every delivery that the log does not
         // record as successful.
         tokio::select! {

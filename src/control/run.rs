@@ -223,10 +223,7 @@ async fn serve(
         spawn.spawn("clock sync", Box::pin(clock_sync::run(service.clone(), set_clock))),
         spawn.spawn("notifier", Box::pin(notifier::run(service.clone()))),
         spawn.spawn("logins", Box::pin(access_denials::watch_logins(service.clone(), logins))),
-        spawn.spawn(
-            "controller",
-            Box::pin(controller::run_controller_loop(log.clone(), platform.clone())),
-        ),
+        spawn.spawn("controller", Box::pin(controller::run_controller_loop(service.clone()))),
         spawn.spawn("recorder", Box::pin(recorder)),
     ];
     let stop_api = CancellationToken::new();

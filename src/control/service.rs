@@ -36,6 +36,7 @@ pub(crate) use read::StatusInputs;
 pub use sessions::KnownVersions;
 
 use crate::drivers::NotificationSender;
+use crate::grace::VacancyTimers;
 use crate::history::ReportHistory;
 use crate::log::{ReplicatedLog, read_machine};
 use crate::peer_directory::PeerDirectory;
@@ -76,6 +77,7 @@ pub(crate) struct LocalState {
     pub access_denials: AccessDenialLog,
     pub expiries: Expiries,
     pub effect_timers: Mutex<EffectTimers>,
+    pub vacancy_timers: VacancyTimers,
     pub outside_commits: Mutex<OutsideCommits>,
 }
 

@@ -185,9 +185,10 @@ impl Judge {
     ) -> Result<(), Violation> {
         let pages = || self.open.values().filter(|(_, it)| is_incident(it));
         let delay = PAGE_DELAY_MAX + NO_QUORUM_DELAY_MAX * u32::from(self.has_lost_quorum);
+        let history = self.readers.oldest_history();
         for (limits, oldest, oldest_observable) in [
             (CANDLES, self.readers.oldest_candles(), self.readers.oldest_observable_candles()),
-            (HISTORY, self.readers.oldest_history(), self.readers.oldest_history()),
+            (HISTORY, history.clone(), history),
         ] {
             let describe =
                 |(age, place): &Oldest| format!("{} is {age:?} old at {place}", limits.scope);

@@ -106,7 +106,7 @@ impl Scenario {
         world.raise_version().await;
         let (log, platform) = (world.log.clone(), world.service.deps().platform.clone());
         let log: Arc<dyn ReplicatedLog> = log;
-        tokio::spawn(controller::run_controller_loop(log.clone(), platform.clone()));
+        tokio::spawn(controller::run_controller_loop(world.service.clone()));
         tokio::spawn(recorder::record(log, platform, world.service.deps().history.clone()));
         let mut workers = Vec::new();
         for (_, region) in REGIONS {
@@ -456,4 +456,39 @@ async fn leaders_that_change_within_a_lease_duration_still_request_a_failover() 
     })
     .await;
     assert!((usual..usual * 3 / 2).contains(&later), "{usual} s, then {later} s");
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_election_delays_a_failover_only_if_commits_stalled_during_the_vacancy() {
+    const STALLS: std::ops::Range<u64> = 20..25;
+    for (stall, delay) in [(Duration::ZERO, 0..3), (Duration::from_secs(3), 6..10)] {
+        let seconds_with_election_at = async |election: Option<u64>| {
+            seconds_until_request(false, async |scenario, second| {
+                if STALLS.contains(&second) {
+                    scenario.world.clock.advance(stall);
+                    tokio::time::sleep(stall).await;
+                }
+                if election == Some(second) {
+                    scenario.world.log.reelect().await;
+                }
+            })
+            .await
+        };
+        let usual = seconds_with_election_at(None).await;
+        let later = seconds_with_election_at(Some(usual - 2)).await;
+        assert!(delay.contains(&(later - usual)), "{stall:?}: {usual} s, then {later} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaders_that_change_within_a_lease_duration_still_open_the_incident() {
+    let mut scenario = Scenario::healthy().await;
+    tokio::spawn(crate::notifier::run(scenario.world.service.clone()));
+    scenario.workers.remove(0);
+    for _ in 0..25 {
+        scenario.world.log.reelect().await;
+        scenario.advance(4).await;
+    }
+    let (machine, _) = scenario.world.log.machine();
+    assert_eq!(machine.open_incident(EAST).map(|it| &*it.opening.cause), Some("holder_lost"));
 }

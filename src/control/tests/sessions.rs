@@ -101,10 +101,7 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
     world.service.open_session(&worker(EAST), open_request()).await.unwrap();
     let mut sets = world.service.directives(&worker(EAST), session_key(EAST)).unwrap();
     assert!(matches!(sets.recv().await.unwrap()[0].want, Want::Replica { .. }));
-    tokio::spawn(crate::controller::run_controller_loop(
-        world.log.clone(),
-        world.service.deps().platform.clone(),
-    ));
+    tokio::spawn(crate::controller::run_controller_loop(world.service.clone()));
     // The worker reports its sink in a renewal. The controller then reserves the scope's first fencing token.
     let mut report = WorkerReport::default();
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
