@@ -8,6 +8,7 @@ mod answers_kept;
 mod audit_chain;
 mod carried_out_once;
 mod conservation;
+mod controller_rests;
 pub(crate) mod data_complete;
 mod deadlines_honest;
 mod directives_newest;
@@ -167,6 +168,7 @@ impl Invariants {
         all.add::<tokens_grow::TokensNeverDecrease>("tokens_grow", None);
         all.add::<people_agree::RequiredApprovals>("people_agree", None);
         all.add::<promotions_end::PromotionsEnd>("promotions_end", None);
+        all.add::<controller_rests::ControllerRests>("controller_rests", None);
         all.add::<audit_chain::AuditChain>("audit_chain", None);
         all.add::<conservation::ForkRowsConserved>("conservation", None);
         all.add::<pauses_respected::PausesRespected>("pauses_respected", None);
