@@ -55,7 +55,7 @@ async fn while_leading(service: &Service) {
             return;
         }
         tracing::info!(node = log.node(), "leading");
-        match lead(log, platform, GracePeriod::begin(service)).await {
+        match lead(log, platform, GracePeriod::begin(log, &service.state.vacancy_timers)).await {
             Err(LeadershipEnd::Stopped) => return,
             Err(LeadershipEnd::Deposed) => {}
             Ok(never) => match never {},

@@ -7,7 +7,6 @@
 //! vacancy has lasted while the cluster worked, and as a leader does not wait once that reaches the detection time.
 
 use crate::log::{ReplicatedLog, read_machine};
-use crate::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::region_lost;
 use cryptorun_core::model::command::Command;
@@ -70,8 +69,7 @@ pub(crate) struct GracePeriod<'a> {
 
 impl<'a> GracePeriod<'a> {
     /// Starts the period. Call this when the node has become the leader.
-    pub fn begin(service: &'a Service) -> Self {
-        let (log, vacancies) = (service.log(), &service.state.vacancy_timers);
+    pub fn begin(log: &dyn ReplicatedLog, vacancies: &'a VacancyTimers) -> Self {
         let applied = || read_machine(log, |machine, _| machine.now().log);
         Self { since: log.log_time().unwrap_or_else(applied), vacancies }
     }

@@ -50,7 +50,7 @@ async fn while_leading(service: &Service) {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
-        let grace = GracePeriod::begin(service);
+        let grace = GracePeriod::begin(service.log(), &service.state.vacancy_timers);
         // Losing leadership drops the pending deliveries. The next leader retries every delivery that the log does not
         // record as successful.
         tokio::select! {

@@ -48,6 +48,7 @@ const ARCHIVE_LAYERS: &[&str] = &[
 const CONTROL_LAYERS: &[&str] = &[
     "log",
     "raft_log",
+    "grace",
     "peer_directory",
     "problem",
     "caller",
@@ -63,7 +64,6 @@ const CONTROL_LAYERS: &[&str] = &[
     "service",
     "peer_server",
     "http",
-    "grace",
     "controller",
     "detector",
     "notifier",
