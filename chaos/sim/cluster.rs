@@ -438,6 +438,9 @@ impl Cluster {
         let world = self.world.clone();
         let mut stopped = 0;
         for round in 0..450 {
+            if world.has_violation() {
+                return;
+            }
             tokio::time::sleep(Duration::from_millis(200)).await;
             // A process may notice an earlier disk failure only now, and stop once more.
             for end in self.remove_stopped_processes() {
