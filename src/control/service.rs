@@ -77,6 +77,7 @@ pub(crate) struct LocalState {
     pub access_denials: AccessDenialLog,
     pub expiries: Expiries,
     pub effect_timers: Mutex<EffectTimers>,
+    /// The controller's task advances them, and the notifier also reads them.
     pub vacancy_timers: VacancyTimers,
     pub outside_commits: Mutex<OutsideCommits>,
 }
