@@ -3,6 +3,7 @@
 use super::{HANG_TIMEOUT, Trial};
 use crate::verdict::check;
 use crate::world::{fetch_page, replace_in_config};
+use cryptorun_archive::delta::version::Version;
 use cryptorun_archive::tables::trades;
 use cryptorun_lab::demo::stages::scope_of;
 use cryptorun_lab::demo::{Site, tiers};
@@ -158,14 +159,28 @@ fn files_in(folder: &Path, extension: &str) -> io::Result<BTreeSet<PathBuf>> {
     Ok(files)
 }
 
-/// Deletes the largest file of live trades from every region.
+/// Returns the paths of the files that compaction has written, relative to the table.
+fn compacted_files(table: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let mut compacted = BTreeSet::new();
+    for entry in files_in(&table.join("_delta_log"), "json")? {
+        let version = Version::parse(0, &fs::read(entry)?).map_err(io::Error::other)?;
+        if !version.replaced.is_empty() {
+            compacted.extend(version.files.iter().map(|file| PathBuf::from(file.path())));
+        }
+    }
+    Ok(compacted)
+}
+
+/// Deletes a file of live trades from every region. It is not a compacted file, which a worker would rebuild from the
+/// files that it replaced.
 pub async fn delete_file_in_all_regions(trial: &mut Trial<'_>) -> Result {
     let (world, table) = (trial.world, trades_table(trial, trial.holder));
     let tables: Vec<PathBuf> =
         world.lab.sites.iter().map(|site| trades_table(trial, site)).collect();
     let common = wait_for("a file in every region", HANG_TIMEOUT, async || {
-        let files = tiers::table_files(&table)?;
+        let (files, compacted) = (tiers::table_files(&table)?, compacted_files(&table)?);
         let names = files.iter().filter_map(|(file, _)| file.strip_prefix(&table).ok());
+        let names = names.filter(|name| !compacted.contains(*name));
         let names = names.filter(|name| tables.iter().all(|table| table.join(name).exists()));
         let size = |name: &Path| fs::metadata(table.join(name)).map_or(0, |it| it.len());
         let newest_and_largest =
