@@ -11,7 +11,7 @@ from world import REPOSITORY, demo, wait_for
 
 
 @pytest.fixture(scope="session")
-def world():
+def world(request):
     program = Path(os.environ.get("CRYPTORUN_PROGRAM", REPOSITORY / "target/release/cryptorun"))
     with demo(program, "--fast", "--app", "--pairs=4") as running:
         running.configure(lambda config: config["scopes"]["warm/global"].update(mode="auto"))
@@ -20,6 +20,9 @@ def world():
         running.ready_at = datetime.now(UTC)
         running.run("cold", "import", str(running.data / "simulated-history.csv"))
         yield running
+        # A test's exception does not reach this fixture, and `demo` keeps its folder only after an exception.
+        if request.session.testsfailed:
+            pytest.fail(f"a test failed; the cluster's logs are in {running.data / 'logs'}", pytrace=False)
 
 
 @pytest.fixture
