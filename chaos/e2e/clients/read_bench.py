@@ -57,8 +57,13 @@ def import_history(world: Demo, sources: list[list[str]]) -> None:
     command(world, "cold", "import", "history.csv")
 
 
-def first_request_after_a_start(world: Demo, region: str) -> float:
-    """Restarts a worker, and times a scan that is sent as soon as the worker accepts connections."""
+def wait_for_factors(worker: Worker, sources: int, timeout_s: int) -> None:
+    """Waits for a scan in which most sources have an RSI, which needs the imported history."""
+    wait_for("factors", lambda: sum(it["rsi"] is not None for it in worker.rows("factors")) > sources / 2, timeout_s)
+
+
+def first_scan_after_a_start(world: Demo, region: str, sources: int) -> float:
+    """Restarts a worker, and returns the time from its first connection to its first scan that includes the history."""
     world.run("lab", "kill", f"worker-{region}", "--keep-down", "--term")
     time.sleep(5)
     world.run("lab", "start", f"worker-{region}")
@@ -66,7 +71,7 @@ def first_request_after_a_start(world: Demo, region: str) -> float:
         worker = Worker(world, region)
         with suppress(OSError):
             worker.connection.connect()
-            return seconds(lambda: worker.rows("factors"))  # noqa: B023
+            return seconds(partial(wait_for_factors, worker, sources, 120))
         time.sleep(0.02)
     raise Failure(f"the worker of {region} did not start")
 
@@ -83,7 +88,7 @@ def factors(program: Path, sources: int) -> None:
         wait_for("trade of every pair", lambda: len(recorded_sources(world)) >= sources, 600)
         live = recorded_sources(world)
         import_history(world, [list(it) for it in sorted(live)])
-        wait_for("factors", lambda: sum(it["rsi"] is not None for it in worker.rows("factors")) > len(live) / 2, 300)
+        wait_for_factors(worker, len(live), 300)
         time.sleep(SETTLE_S)
         count = len(worker.rows("factors"))
         times = []
@@ -92,12 +97,12 @@ def factors(program: Path, sources: int) -> None:
             times.append(seconds(lambda: worker.open("factors", sort="return_24h").read()) * 1000)
             time.sleep(0.02)
         p50, p99 = statistics.median(times), statistics.quantiles(times, n=100)[98]
-        first = first_request_after_a_start(world, REGIONS[1])
-        print(f"factors of {count} sources: p50 {p50:.1f} ms, p99 {p99:.1f} ms; the first request {first:.2f} s")
+        first = first_scan_after_a_start(world, REGIONS[1], len(live))
+        print(f"factors of {count} sources: p50 {p50:.1f} ms, p99 {p99:.1f} ms; the first scan {first:.2f} s")
         check(f"the scan has {sources:,} sources", count >= sources, count)
         figure("a scan's p50 in ms", p50)
         figure("a scan's p99 in ms", p99, aim=10 * sources // 1_000)
-        figure("the first request after a start, in s", first, aim=0.5 * sources / 1_000)
+        figure("the first scan with factors after a start, in s", first, aim=0.5 * sources / 1_000)
 
 
 def sparse_archive(folder: Path, pairs: int, columns: str, has_header: bool) -> Path:
