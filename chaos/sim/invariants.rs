@@ -68,6 +68,8 @@ pub enum Event<'a> {
     NodesMet([u64; 2]),
     /// A node became leader and may propose entries.
     BecameLeader { node: u64, term: u64 },
+    /// The fault injector is about to propose a command in the controller's name.
+    CommandInjected { command: &'a Command },
     /// The log acknowledged a command as committed.
     Acknowledged {
         command: &'a Command,

@@ -613,6 +613,7 @@ impl Nemesis {
                 let Some(token) = token else { continue };
                 let grant = Grant { scope: warm_scope(), token };
                 let command = Command::Grant(grant);
+                world.emit(&Event::CommandInjected { command: &command });
                 let proposal =
                     Proposal { actor: Actor::Controller, via: None, request: None, command };
                 if let Ok(done) = leader.api.log().propose(proposal).await

@@ -100,6 +100,13 @@ fn invariants_hold_in_regression_seeds_with_sick_nodes() {
 }
 
 #[test]
+fn injected_grants_do_not_count_as_the_controllers_repeats() {
+    let outcome = run(2600, Options::default());
+    assert_eq!(outcome.violations, [""; 0]);
+    assert!(outcome.tally.get("hasty_grant") > 30, "this seed no longer injects enough grants");
+}
+
+#[test]
 fn a_seed_repeats_bit_for_bit() {
     for signing in [Signing::Off, Signing::On] {
         let options = Options { signing: Some(signing), ..options() };

@@ -13,15 +13,26 @@ const REPEATS_MAX: usize = 30;
 #[derive(Default)]
 pub struct ControllerRests {
     recent: Vec<(Duration, Command)>,
+    /// What the fault injector has proposed in the controller's name, and no node has applied yet.
+    injected: Vec<(Duration, Command)>,
 }
 
 impl Invariant for ControllerRests {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        if let Event::CommandInjected { command } = event {
+            self.injected.push((context.now, Command::clone(command)));
+        }
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let Some(entry) = entry_of(seen).filter(|it| it.actor == Actor::Controller) else {
             return Ok(());
         };
-        self.recent.retain(|(at, _)| *at + WINDOW > context.now);
+        for commands in [&mut self.recent, &mut self.injected] {
+            commands.retain(|(at, _)| *at + WINDOW > context.now);
+        }
+        if let Some(index) = self.injected.iter().position(|(_, it)| *it == entry.command) {
+            self.injected.remove(index);
+            return Ok(());
+        }
         let repeats = self.recent.iter().filter(|(_, it)| *it == entry.command).count();
         self.recent.push((context.now, entry.command.clone()));
         match repeats == REPEATS_MAX {
