@@ -4,22 +4,16 @@ use crate::grace::GracePeriod;
 use crate::log::Proposal;
 use crate::service::Service;
 use cryptorun_core::controller::incident::{
-    LocalView, ended_incidents, incidents, open_incident_commands, recovering_incidents,
+    LocalView, Recoveries, ended_incidents, incidents, open_incident_commands, recovering_incidents,
 };
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::diagnose;
-use cryptorun_core::model::command::Command;
-use cryptorun_core::model::incident::CloseIncident;
 use cryptorun_core::model::notify::{NoticeEvent, PendingDelivery};
 use cryptorun_core::model::users::Actor;
-use cryptorun_core::types::name::Name;
-use cryptorun_platform::clock::BootTime;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::lock;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An incident is closed once its effects have been gone for this long, so that a brief recovery does not close it.
-const INCIDENT_END_DELAY: Duration = Duration::from_secs(10);
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Advances the effects' timers forever. Time in which this node has no quorum or is suspended does not count.
@@ -57,14 +51,13 @@ pub(super) fn retain_timely(due: &mut Vec<PendingDelivery>, machine: &Machine, l
 
 pub(super) struct IncidentTracker<'a> {
     grace: GracePeriod<'a>,
-    /// For each recorded open incident without effects, the time at which they ended.
-    gone_since: BTreeMap<Name, BootTime>,
+    recoveries: Recoveries,
 }
 
 impl<'a> IncidentTracker<'a> {
     /// Creates the tracker of a leadership that has just begun.
     pub fn new(grace: GracePeriod<'a>) -> Self {
-        Self { grace, gone_since: BTreeMap::new() }
+        Self { grace, recoveries: Recoveries::default() }
     }
 
     /// Proposes to open new incidents and to close ended ones. A failed proposal is repeated by the next call.
@@ -78,13 +71,7 @@ impl<'a> IncidentTracker<'a> {
             commands.retain(|command| !self.grace.delays(machine, command));
             (commands, gone)
         });
-        self.gone_since.retain(|subject, _| gone.contains(subject));
-        for subject in gone {
-            let ago = now - *self.gone_since.entry(subject.clone()).or_insert(now);
-            if ago >= INCIDENT_END_DELAY {
-                commands.push(Command::CloseIncident(CloseIncident { subject, ago: ago.into() }));
-            }
-        }
+        commands.extend(self.recoveries.close_commands(gone, Millis(now.0 / 1_000_000)));
         for command in commands {
             if let Err(error) =
                 service.log().propose(Proposal::new(Actor::Controller, command)).await

@@ -67,6 +67,8 @@ pub struct Effect<'m> {
     /// The time since users were last served well, as far as it is known.
     pub lasting: Millis,
     pub is_past_limit: bool,
+    /// Whether the measure is unknown, as opposed to outside its target.
+    is_unknown: bool,
 }
 
 /// The time for which a node has observed each current effect while it had a quorum.
@@ -80,7 +82,7 @@ struct EffectTimer {
     observed: Millis,
     /// The effect's duration at the next observation. It gives the age of a copy that is no longer reported.
     lasting: Millis,
-    /// The last part of `observed` in which a copy's age was unknown.
+    /// The last part of `observed` in which the measure was unknown.
     unknown: Millis,
 }
 
@@ -88,9 +90,7 @@ impl EffectTimers {
     /// Returns the timers after a further observation.
     #[must_use]
     pub fn advanced(&self, machine: &Machine, now: WallTime, elapsed: Millis) -> Self {
-        let advance = |Effect { scope, kind, lasting, .. }| {
-            let is_unknown = matches!(&kind, EffectKind::OldCopy(region)
-                if age_of_copy(machine, scope, region, now).is_none());
+        let advance = |Effect { scope, kind, lasting, is_unknown, .. }| {
             let key = (scope.id.clone(), kind);
             let before = self.0.get(&key);
             let observed = Millis(before.map_or(0, |it| it.observed.0 + elapsed.0));
@@ -129,15 +129,6 @@ pub fn measure<'m>(machine: &'m Machine, now: WallTime, timers: &EffectTimers) -
     found
 }
 
-fn age_of_copy(
-    machine: &Machine,
-    scope: &Scope,
-    region: &RegionName,
-    now: WallTime,
-) -> Option<Millis> {
-    machine.proven_age(scope, machine.sink_of(region, &scope.id)?.1, now)
-}
-
 /// Returns the reports of a scope's copies whose workers renew their sessions.
 pub fn reported_copies<'m>(
     machine: &'m Machine,
@@ -165,7 +156,15 @@ impl<'m> Meter<'m, '_> {
     fn effect(&self, kind: EffectKind, lasting: Millis, limit: Option<Millis>) -> Effect<'m> {
         let observed = self.timers.get(self.scope, kind.clone()).observed;
         let is_past_limit = limit.is_some_and(|limit| observed >= limit);
-        Effect { scope: self.scope, kind, lasting: lasting.max(observed), is_past_limit }
+        let lasting = lasting.max(observed);
+        Effect { scope: self.scope, kind, lasting, is_past_limit, is_unknown: false }
+    }
+
+    /// Builds an effect whose measure is unknown. However long it has been observed, the worker first gets time to
+    /// report again, so that a restart pages no one.
+    fn unknown(&self, kind: EffectKind, lasting: Millis, limit: Millis) -> Effect<'m> {
+        let may_report = self.timers.get(self.scope, kind.clone()).unknown < CATCH_UP_TIME;
+        Effect { is_unknown: true, ..self.effect(kind, lasting, (!may_report).then_some(limit)) }
     }
 
     fn members(&self) -> impl Iterator<Item = &'m RegionName> {
@@ -193,7 +192,13 @@ impl<'m> Meter<'m, '_> {
             }
             None => lasting.0 > limit.0 + REACTION_TIME.0,
         };
-        Some(Effect { scope, kind: EffectKind::NoWriter, lasting, is_past_limit })
+        Some(Effect {
+            scope,
+            kind: EffectKind::NoWriter,
+            lasting,
+            is_past_limit,
+            is_unknown: false,
+        })
     }
 
     fn withheld(&self) -> Option<Effect<'m>> {
@@ -221,7 +226,8 @@ impl<'m> Meter<'m, '_> {
         let Some((_, report)) = machine.sink_of(region, &scope.id) else {
             let record = machine.regions().get(region)?;
             if matches!(record.link, Link::Isolated { .. }) {
-                return Some(self.effect(kind(), Millis::ZERO, Some(Millis::ZERO)));
+                let lost = self.effect(kind(), Millis::ZERO, Some(Millis::ZERO));
+                return Some(Effect { is_unknown: true, ..lost });
             }
             // A region that is still being installed has no readers.
             let hot = machine.scopes().get(&ScopeId::new(Tier::Hot, region.as_str()));
@@ -229,22 +235,13 @@ impl<'m> Meter<'m, '_> {
             let age = self.timers.get(scope, kind()).lasting;
             let limit =
                 if limits.level(age.0) > Level::Ok { CATCH_UP_TIME } else { UNREPORTED_LIMIT };
-            return is_installed.then(|| self.unknown_age(kind(), age, limit));
+            return is_installed.then(|| self.unknown(kind(), age, limit));
         };
         let Some(age) = machine.proven_age(scope, report, self.now) else {
-            return Some(self.unknown_age(kind(), Millis::ZERO, Millis(limits.warning)));
+            return Some(self.unknown(kind(), Millis::ZERO, Millis(limits.warning)));
         };
         let limit = (limits.level(age.0) > Level::Ok).then_some(CATCH_UP_TIME);
         (!limits.is_within_target(age.0)).then(|| self.effect(kind(), age, limit))
-    }
-
-    /// Builds the effect of a copy whose age is unknown. During an outage that has paged, the copy may have been old for
-    /// long, so its worker gets time to report again, as after a restart.
-    fn unknown_age(&self, kind: EffectKind, lasting: Millis, limit: Millis) -> Effect<'m> {
-        let mut open = self.machine.incidents().values().filter(|it| it.ended.is_none());
-        let may_report = open.any(|it| it.opening.scopes.contains(&self.scope.id))
-            && self.timers.get(self.scope, kind.clone()).unknown < CATCH_UP_TIME;
-        self.effect(kind, lasting, (!may_report).then_some(limit))
     }
 
     fn copy_in_doubt(&self, region: &RegionName) -> Option<Effect<'m>> {

@@ -12,11 +12,13 @@ mod action;
 mod group;
 mod headline;
 mod impact;
+mod recoveries;
 mod subject;
 #[cfg(test)]
 mod tests;
 
 pub use action::{remedy, worker_advice};
+pub use recoveries::Recoveries;
 
 use crate::controller::effects::{Effect, EffectKind, EffectTimers};
 use crate::machine::Machine;

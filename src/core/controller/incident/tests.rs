@@ -4,7 +4,6 @@ use crate::machine::tests::world::{EAST, EU, WEST, World, webhook_driver};
 use crate::model::checks::{Check, CheckResult};
 use crate::model::command::{Command, SetLink};
 use crate::model::fresh_pairs::FreshPairs;
-use crate::model::incident::CloseIncident;
 use crate::model::notify::{EscalationLevel, Notice, Notify, Way};
 use crate::model::report::DiskState;
 use crate::model::report::{FeedState, RegionReport, WorkerReport};
@@ -47,9 +46,7 @@ fn pass_second(world: &mut World) {
 
 /// Acts as the leader for some seconds. Returns the incidents of each second, and the notices that were sent.
 fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, Vec<Notice>) {
-    /// The leader's `INCIDENT_END_DELAY`.
-    const END_DELAY: u64 = 10;
-    let (mut all, mut sent, mut gone_since) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let (mut all, mut sent, mut recoveries) = (Vec::new(), Vec::new(), Recoveries::default());
     for second in 0..seconds {
         pass_second(world);
         let found = checked_incidents(world);
@@ -60,16 +57,7 @@ fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, 
             commands.push(Command::SetLink(SetLink { region: EAST.into(), link }));
         }
         let gone = ended_incidents(&world.machine, &diagnose(&world.machine), &local_view(world));
-        gone_since.retain(|subject, _| gone.contains(subject));
-        for subject in gone {
-            let ago = second - *gone_since.entry(subject.clone()).or_insert(second);
-            if ago >= END_DELAY {
-                commands.push(Command::CloseIncident(CloseIncident {
-                    subject,
-                    ago: Millis::secs(ago),
-                }));
-            }
-        }
+        commands.extend(recoveries.close_commands(gone, Millis::secs(second)));
         for command in commands {
             world.propose(Actor::Controller, command).answer.unwrap();
         }
