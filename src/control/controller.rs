@@ -213,11 +213,9 @@ fn link_commands(machine: &Machine) -> Vec<Command> {
     };
     let lost: Vec<_> = machine.regions().keys().filter(|region| is_lost(region)).collect();
     let now = machine.now().log;
-    let fresh =
-        machine.cluster().map(|cluster| cluster.config.limits.report_fresh).unwrap_or_default();
     let mut commands = Vec::new();
     for (name, record) in machine.regions() {
-        let has_fresh_report = record.reported_at.is_some_and(|at| now.since(at) < fresh);
+        let has_fresh_report = machine.fresh_report_time(record).is_some();
         let queued = || {
             let own = machine.live_workers().filter(|session| session.region == *name);
             own.map(|session| session.report.queue_bytes).sum::<u64>()

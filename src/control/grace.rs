@@ -10,7 +10,8 @@ use crate::log::{ReplicatedLog, read_machine};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::region_lost;
 use cryptorun_core::model::command::Command;
-use cryptorun_core::model::scope::{Phase, Scope, ScopeId};
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::scope::{Phase, Scope, ScopeId, Tier};
 use cryptorun_core::types::time::{LogTime, Millis};
 use cryptorun_platform::lock;
 use std::collections::BTreeMap;
@@ -74,13 +75,17 @@ impl<'a> GracePeriod<'a> {
         Self { since: log.log_time().unwrap_or_else(applied), vacancies }
     }
 
-    /// Returns whether a command of the controller must wait, because it blames a holder that may be about to return.
+    /// Returns whether a command of the controller must wait, because it blames a holder that may be about to return,
+    /// or rests on reports of feeds that may be from before the election.
     pub fn delays(self, machine: &Machine, command: &Command) -> bool {
         let is_new =
             machine.timing().is_some_and(|it| machine.now().log.since(self.since) < it.ttl);
         is_new
             && match command {
-                Command::RequestPromotion(request) => self.may_return(machine, &request.scope),
+                Command::RequestPromotion(request) => {
+                    request.scope.tier == Tier::Hot && request.kind == Kind::Switchover
+                        || self.may_return(machine, &request.scope)
+                }
                 Command::OpenIncident(incident) if incident.cause == "holder_lost" => {
                     incident.scopes.iter().any(|scope| self.may_return(machine, scope))
                 }

@@ -26,7 +26,7 @@ pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String
         return None;
     }
     let holder = machine.regions().get(&scope.assigned)?;
-    let (targets, why) = match feed_silence(holder).filter(|silent| *silent > wait) {
+    let (targets, why) = match feed_silence(machine, holder).filter(|silent| *silent > wait) {
         Some(silent) => {
             let why = format!("stand in: {} has heard no venue for {silent}", holder.name);
             (members_by_distance(machine, scope, home), why)
@@ -38,7 +38,7 @@ pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String
     };
     let to = targets
         .into_iter()
-        .find(|to| has_live_feed(to) && is_switchover_allowed(machine, scope, &to.name))?;
+        .find(|to| has_live_feed(machine, to) && is_switchover_allowed(machine, scope, &to.name))?;
     Some((to.name.clone(), why))
 }
 
@@ -65,7 +65,7 @@ pub fn hand_back_blocker<'m>(
         HandBackBlocker::NotAutomatic
     } else if machine.sink_of(name, &scope.id).is_none() {
         HandBackBlocker::WaitsFor(format!("{name} has no running worker"))
-    } else if !has_live_feed(home) {
+    } else if !has_live_feed(machine, home) {
         HandBackBlocker::WaitsFor(format!("{name} receives none of its venues"))
     } else if backoff > Millis::ZERO {
         HandBackBlocker::WaitsFor(format!("it moved lately; {backoff} of backoff is left"))
@@ -95,19 +95,20 @@ fn members_by_distance<'m>(
     others
 }
 
-fn has_live_feed(region: &RegionRecord) -> bool {
-    region.report.feeds.values().any(|feed| feed.live)
+fn has_live_feed(machine: &Machine, region: &RegionRecord) -> bool {
+    machine.fresh_report_time(region).is_some()
+        && region.report.feeds.values().any(|feed| feed.live)
 }
 
 /// Returns how long a region had been without data from any venue when it sent its last status report. The time since
 /// that report does not count, because the feed may have recovered while the region could not report.
-fn feed_silence(region: &RegionRecord) -> Option<Millis> {
-    let reported_at = region.reported_at?;
+fn feed_silence(machine: &Machine, region: &RegionRecord) -> Option<Millis> {
+    let reported_at = machine.fresh_report_time(region)?;
     let silent = region.troubles.iter().filter_map(|(trouble, since)| match trouble {
         RegionFault::Venue(_) => Some(reported_at.since(*since)),
         _ => None,
     });
-    silent.min().filter(|_| !has_live_feed(region))
+    silent.min().filter(|_| !has_live_feed(machine, region))
 }
 
 /// Returns whether every predicate of the switchover holds.
@@ -215,6 +216,23 @@ mod tests {
         world.unreporting_regions.clear();
         world.report_overrides.insert(HOME.into(), |report| set_feed(report, true));
         world.advance(Millis::secs(30));
+        assert_eq!(moves(&world), Vec::<&Promotion>::new());
+    }
+
+    #[test]
+    fn old_report_of_a_venue_outage_moves_nothing() {
+        let mut world = world(Mode::Auto);
+        let all = ["us-east-1", "eu-west-1", HOME];
+        for region in all {
+            world.report_overrides.insert(region.into(), |report| set_feed(report, false));
+        }
+        world.advance(Millis::secs(40));
+        world.unreporting_regions.insert(HOME.into());
+        world.advance(Millis::secs(11));
+        for region in all {
+            world.report_overrides.insert(region.into(), |report| set_feed(report, true));
+        }
+        world.advance(Millis::secs(5));
         assert_eq!(moves(&world), Vec::<&Promotion>::new());
     }
 

@@ -11,12 +11,13 @@ use crate::model::decision::{Predicate, PredicateName, Verdict};
 use crate::model::promotion::{self, Difference, Promotion, PromotionId, State};
 use crate::model::record::{RecordKey, Review};
 use crate::model::refusal::{Refusal, invalid};
+use crate::model::report::RegionRecord;
 use crate::model::scope::{Mode, PAUSE_MAX, Pause, Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::{LIVENESS_SINCE, REVIEW_LIMIT_SINCE};
 use crate::types::region::{Link, RegionName};
-use crate::types::time::Millis;
+use crate::types::time::{LogTime, Millis};
 
 /// Maximum number of promotions in the state machine. Older ended ones remain only in the audit log.
 const MAX_PROMOTIONS_KEPT: usize = 1000;
@@ -24,6 +25,11 @@ const MAX_PROMOTIONS_KEPT: usize = 1000;
 pub(super) const MAX_REVIEWS_KEPT: usize = 1000;
 
 impl Machine {
+    /// Returns the time of a region's last status report, unless that is too old to describe the present.
+    pub fn fresh_report_time(&self, region: &RegionRecord) -> Option<LogTime> {
+        region.reported_at.filter(|at| self.now().log.since(*at) < self.limits().report_fresh)
+    }
+
     pub(super) fn record_region_report(
         &mut self,
         context: &mut ApplyContext,
