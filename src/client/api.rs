@@ -5,6 +5,7 @@
 //! endpoint and, if the cluster has not seen it, resends the change with the same key, so it takes effect at most once.
 //! The caller gets [`ApiError::Unknown`] only if the outcome is still unknown after that.
 
+mod election;
 mod error;
 mod https;
 mod read;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::wire::{Accepted, Problem};
 use cryptorun_platform::random::Random;
+use election::ElectionWait;
 use read::Read;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -38,6 +40,7 @@ pub struct Client<E = ApiError> {
     random: Arc<dyn Random>,
     attempt_timeout: Duration,
     hedge_after: Option<Duration>,
+    waits_for_elections: bool,
     /// Index of the endpoint that responded first the last time that a read was sent to several endpoints.
     fastest_endpoint: Arc<AtomicUsize>,
     idempotency_key: Option<String>,
@@ -67,6 +70,8 @@ enum EndpointOutcome {
     Rejected(Box<Problem>),
     /// The request had no effect, and may succeed later or on another endpoint.
     Retryable(FailedEndpoint),
+    /// A node responded, but the request had no effect because the node reaches no leader.
+    NoLeader(FailedEndpoint),
     /// No response, or one that leaves unknown whether the request took effect.
     Unknown(FailedEndpoint),
 }
@@ -84,6 +89,7 @@ impl<E: From<ApiError>> Client<E> {
             random,
             attempt_timeout: ATTEMPT,
             hedge_after: None,
+            waits_for_elections: false,
             fastest_endpoint: Arc::default(),
             idempotency_key: None,
             changed: Arc::default(),
@@ -100,6 +106,11 @@ impl<E: From<ApiError>> Client<E> {
     /// first in such a race is tried first from then on, so a frozen node delays only one read.
     pub fn with_hedged_reads(self, delay: Duration) -> Self {
         Self { hedge_after: Some(delay), ..self }
+    }
+
+    /// Repeats a request for the length of an election, as long as a node responds that it reaches no leader.
+    pub fn waiting_for_elections(self) -> Self {
+        Self { waits_for_elections: true, ..self }
     }
 
     /// Sets the idempotency key for this client's changes, instead of a random key for each.
@@ -198,19 +209,28 @@ impl<E: From<ApiError>> Client<E> {
             format!("{:016x}{:016x}", self.random.next_u64(), self.random.next_u64())
         });
         let request = request.header("idempotency-key", &key);
-        let mut tried = Vec::new();
-        for endpoint in &self.endpoints {
-            match self.try_endpoint(endpoint, &request).await {
-                EndpointOutcome::Answer(reply) => return decode_accepted(&reply, &key),
-                EndpointOutcome::Rejected(problem) => return Err(ApiError::Refused(problem)),
-                EndpointOutcome::Retryable(failure) => tried.push(failure),
-                EndpointOutcome::Unknown(failure) => {
-                    tried.push(failure);
-                    return self.resolve_unknown_outcome(&request, &key, tried).await;
+        let mut election = ElectionWait::new(self.waits_for_elections);
+        loop {
+            let mut tried = Vec::new();
+            for endpoint in &self.endpoints {
+                match self.try_endpoint(endpoint, &request).await {
+                    EndpointOutcome::Answer(reply) => return decode_accepted(&reply, &key),
+                    EndpointOutcome::Rejected(problem) => return Err(ApiError::Refused(problem)),
+                    EndpointOutcome::Retryable(failure) => tried.push(failure),
+                    EndpointOutcome::NoLeader(failure) => {
+                        election.suspect();
+                        tried.push(failure);
+                    }
+                    EndpointOutcome::Unknown(failure) => {
+                        tried.push(failure);
+                        return self.resolve_unknown_outcome(&request, &key, tried).await;
+                    }
                 }
             }
+            if !election.pause().await {
+                return Err(unreachable_error(tried));
+            }
         }
-        Err(unreachable_error(tried))
     }
 
     /// Returns the event stream from the first endpoint that opens one.
@@ -255,6 +275,10 @@ impl<E: From<ApiError>> Client<E> {
             };
             let reply = match self.transport.send(&at, &request, self.attempt_timeout).await {
                 Ok(reply) => reply,
+                // A follower redirects to its old leader until it has noticed the loss.
+                Err(SendError::NotSent(cause)) if at != endpoint => {
+                    return EndpointOutcome::NoLeader(place(cause));
+                }
                 Err(SendError::NotSent(cause)) => return EndpointOutcome::Retryable(place(cause)),
                 Err(SendError::NoAnswer(cause)) => return EndpointOutcome::Unknown(place(cause)),
             };
@@ -266,7 +290,7 @@ impl<E: From<ApiError>> Client<E> {
                         request.path = path;
                     }
                     None => {
-                        return EndpointOutcome::Retryable(place("it names no leader".to_owned()));
+                        return EndpointOutcome::NoLeader(place("it names no leader".to_owned()));
                     }
                 },
                 status => {
@@ -274,6 +298,9 @@ impl<E: From<ApiError>> Client<E> {
                     return match (status, problem.name()) {
                         (_, "outcome_unknown") | (500 | 502 | 504, _) => {
                             EndpointOutcome::Unknown(place(problem.detail))
+                        }
+                        (503, "no_leader" | "no_quorum") => {
+                            EndpointOutcome::NoLeader(place(problem.detail))
                         }
                         (429 | 503, _) => EndpointOutcome::Retryable(place(problem.detail)),
                         _ => EndpointOutcome::Rejected(Box::new(problem)),

@@ -63,7 +63,9 @@ pub enum RequestFailure {
     /// The command may or may not have been committed.
     #[error("the outcome is unknown: the command was sent and no response arrived")]
     OutcomeUnknown,
-    /// This node cannot serve the request yet, for example because no quorum confirmed the read.
+    #[error("no quorum confirmed the read, or nothing commits")]
+    NoQuorum,
+    /// This node cannot serve the request yet, for example because it has not joined the cluster.
     #[error("{0}")]
     NotReady(String),
     #[error("this node is stopping; nothing was changed")]
@@ -103,8 +105,7 @@ impl From<RaftReadError> for RequestFailure {
         match error {
             RaftReadError::Stopped => Self::Stopping,
             RaftReadError::NoLeader | RaftReadError::NoQuorum | RaftReadError::TooSlow { .. } => {
-                let why = "no quorum confirmed the read, or nothing commits; ?consistency=stale reads this node's own state";
-                Self::not_ready(why)
+                Self::NoQuorum
             }
         }
     }
@@ -164,6 +165,7 @@ impl RequestFailure {
             Self::NotLeader { .. } => "not_leader",
             Self::Moved { .. } => "moved",
             Self::NoLeader => "no_leader",
+            Self::NoQuorum => "no_quorum",
             Self::NoSpace { .. } => "no_space",
             Self::Overloaded => "overloaded",
             Self::RateLimited { .. } => "too_many_requests",
@@ -184,6 +186,7 @@ impl RequestFailure {
             Self::Conflict { .. } => 409,
             Self::NotLeader { .. } | Self::Moved { .. } => 307,
             Self::NoLeader
+            | Self::NoQuorum
             | Self::NoSpace { .. }
             | Self::Overloaded
             | Self::NotReady { .. }

@@ -25,6 +25,7 @@ pub fn connect(args: &ClientArgs) -> Result<CliClient, Failure> {
     let (endpoints, tls) = credentials(args)?;
     Ok(CliClient::over_tls(endpoints, &tls)
         .with_hedged_reads(HEDGE_AFTER)
+        .waiting_for_elections()
         .with_request(args.request.clone()))
 }
 

@@ -21,8 +21,8 @@ pub enum Failure {
     /// The cluster refused the request.
     #[error("{}", .0.detail)]
     Refused(Box<Problem>),
-    /// No endpoint responded, and nothing was changed.
-    #[error("no endpoint answered")]
+    /// No endpoint could serve the request, and nothing was changed.
+    #[error("no endpoint could serve the request")]
     Unreachable {
         /// The endpoints in the order in which they were tried.
         tried: Vec<FailedEndpoint>,

@@ -206,7 +206,9 @@ impl Joining {
 
     fn connect(&self, folder: &Path) -> Result<CliClient, Failure> {
         let tls = TlsStore::load(TlsFiles::in_folder(folder)).map_err(failed)?;
-        Ok(CliClient::over_tls(self.endpoints.clone(), &tls).with_hedged_reads(HEDGE_AFTER))
+        Ok(CliClient::over_tls(self.endpoints.clone(), &tls)
+            .with_hedged_reads(HEDGE_AFTER)
+            .waiting_for_elections())
     }
 }
 

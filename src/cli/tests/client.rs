@@ -7,12 +7,15 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::command::{CommandResult, Outcome};
 use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::types::time::{Millis, Profile};
 use cryptorun_core::wire::Accepted;
 use cryptorun_core::wire::RosterStatus;
 use cryptorun_view::exit::Exit;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 const FAILOVER_COMMAND: &str = "cryptorun replication failover --tier warm --promote us-west \
                    --demote us-east --dry-run=false --reason test";
@@ -83,10 +86,42 @@ async fn endpoints_are_tried_in_order_and_each_failure_is_listed() {
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unreachable, ""));
     assert_eq!(
         ran.err,
-        "error: no endpoint answered\n  a:1: connection refused\n  b:1: no leader is known to this \
+        "error: no endpoint could serve the request\n  a:1: connection refused\n  b:1: no leader is known to this \
          node\nhint: nothing was changed, and it is safe to retry; to query one node without a quorum: \
          cryptorun status --local\n"
     );
+}
+
+/// Returns a follower that reaches no leader until `after` has passed.
+fn electing(router: Router, after: Duration) -> TestNode {
+    let elected_at = tokio::time::Instant::now() + after;
+    let guard = async move |request: axum::extract::Request, next: axum::middleware::Next| match (
+        tokio::time::Instant::now() < elected_at,
+        request.method().as_str(),
+    ) {
+        (true, "GET") => problem_response(503, "no_quorum", "no quorum confirmed the read"),
+        (true, _) => problem_response(503, "no_leader", "no leader is known to this node"),
+        (false, _) => next.run(request).await,
+    };
+    TestNode::Up(router.layer(axum::middleware::from_fn(guard)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_outlast_the_longest_election_but_do_not_wait_for_a_cluster_that_is_down() {
+    let longest = Profile::Wan.timing().raft_failover(Millis(300)).to_duration();
+    let cluster = |router| {
+        MockCluster::default().node("a:1", TestNode::Down).node("b:1", electing(router, longest))
+    };
+    let ran = run(&cluster(status_router()), "cryptorun replication status").await;
+    assert_eq!(ran.exit, Exit::Done, "{ran:?}");
+    let accept = post(async || Json(Accepted { index: 7, outcome: Outcome::Done }));
+    let client = cluster(Router::new().route("/v1/pauses", accept)).client();
+    assert_eq!(client.change(Method::Post, "/v1/pauses", &()).await.unwrap().index, 7);
+
+    let begun = tokio::time::Instant::now();
+    let down = MockCluster::default().node("a:1", TestNode::Down);
+    assert_eq!(run(&down, "cryptorun replication status").await.exit, Exit::Unreachable);
+    assert_eq!(begun.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test]
@@ -145,7 +180,7 @@ async fn lost_response_is_recovered_by_idempotency_key() {
     );
     let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
-    assert_contains(&ran.out, "P-3 waits for 1 more person");
+    assert_contains(&ran.out, "P-3 waits for 1 more user");
     assert_eq!(cluster.sent_requests().iter().filter(|line| line.contains("POST")).count(), 1);
 }
 

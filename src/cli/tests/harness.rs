@@ -106,6 +106,7 @@ impl MockCluster {
         let random = Arc::new(SeededRandom::new(7));
         CliClient::new(self.endpoint_order.clone(), Arc::new(self.clone()), random)
             .with_hedged_reads(cryptorun_view::client::HEDGE_AFTER)
+            .waiting_for_elections()
     }
 }
 

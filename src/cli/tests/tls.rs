@@ -91,7 +91,7 @@ async fn error_lists_the_cause_for_each_endpoint() {
     let ran = run_over_tls("cryptorun replication status", &endpoints, &ana).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unreachable, ""));
     let lines: Vec<&str> = ran.err.lines().collect();
-    assert_eq!(lines[0], "error: no endpoint answered");
+    assert_eq!(lines[0], "error: no endpoint could serve the request");
     assert!(lines[1].starts_with("  127.0.0.1:1: ") && lines[1].contains("refused"), "{}", ran.err);
     assert!(lines[2].starts_with(&format!("  {at}: ")), "{}", ran.err);
     assert_ne!(lines[1].split(": ").nth(1), lines[2].split(": ").nth(1), "{}", ran.err);

@@ -23,8 +23,8 @@ pub enum ApiError {
     /// The request was refused, and a retry would be refused too.
     #[error("{}", .0.detail)]
     Refused(Box<Problem>),
-    /// No endpoint responded. It is safe to retry.
-    #[error("no endpoint answered")]
+    /// No endpoint responded, or none could serve the request. It is safe to retry.
+    #[error("no endpoint could serve the request")]
     Unreachable { tried: Vec<FailedEndpoint>, hint: Option<String> },
     /// The change may have taken effect. It is safe to retry with the same idempotency key.
     #[error("outcome unknown: request {key} was sent and no response arrived")]

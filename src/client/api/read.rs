@@ -1,5 +1,6 @@
 //! Sends a read to one endpoint after another, until the caller accepts a response.
 
+use super::election::ElectionWait;
 use super::transport::{Method, Request};
 use super::{ApiError, Client, EndpointOutcome, FailedEndpoint, unreachable_error};
 use bytes::Bytes;
@@ -19,6 +20,7 @@ pub(super) struct Read<'a, E> {
     /// The endpoint of the last response.
     responder: usize,
     tried: Vec<FailedEndpoint>,
+    election: ElectionWait,
 }
 
 impl<'a, E: From<ApiError>> Read<'a, E> {
@@ -27,7 +29,8 @@ impl<'a, E: From<ApiError>> Read<'a, E> {
         let first = hedge_after.map_or(0, |_| client.fastest_endpoint.load(Ordering::Relaxed));
         let waiting = first..first + client.endpoints.len();
         let (in_flight, responder, tried) = Default::default();
-        Self { client, request, hedge_after, waiting, in_flight, responder, tried }
+        let election = ElectionWait::new(client.waits_for_elections);
+        Self { client, request, hedge_after, waiting, in_flight, responder, tried, election }
     }
 
     /// Returns the body of the next successful response.
@@ -47,7 +50,12 @@ impl<'a, E: From<ApiError>> Read<'a, E> {
                 None => self.in_flight.next().await,
             };
             let Some((at, outcome)) = next else {
-                return Err(unreachable_error(std::mem::take(&mut self.tried)));
+                let tried = std::mem::take(&mut self.tried);
+                if !self.election.pause().await {
+                    return Err(unreachable_error(tried));
+                }
+                self.waiting.end += client.endpoints.len();
+                continue;
             };
             match outcome {
                 EndpointOutcome::Answer(reply) => {
@@ -55,6 +63,10 @@ impl<'a, E: From<ApiError>> Read<'a, E> {
                     return Ok(reply.body);
                 }
                 EndpointOutcome::Rejected(problem) => return Err(ApiError::Refused(problem)),
+                EndpointOutcome::NoLeader(failure) => {
+                    self.election.suspect();
+                    self.tried.push(failure);
+                }
                 EndpointOutcome::Retryable(failure) | EndpointOutcome::Unknown(failure) => {
                     self.tried.push(failure);
                 }

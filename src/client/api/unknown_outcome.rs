@@ -47,9 +47,9 @@ impl<E: From<ApiError>> Client<E> {
                         EndpointOutcome::Rejected(problem) => {
                             return Err(ApiError::Refused(problem));
                         }
-                        EndpointOutcome::Retryable(failure) | EndpointOutcome::Unknown(failure) => {
-                            record_failure(&mut tried, failure)
-                        }
+                        EndpointOutcome::Retryable(failure)
+                        | EndpointOutcome::NoLeader(failure)
+                        | EndpointOutcome::Unknown(failure) => record_failure(&mut tried, failure),
                     },
                 }
             }
@@ -65,9 +65,9 @@ impl<E: From<ApiError>> Client<E> {
             EndpointOutcome::Rejected(problem) => {
                 KeyLookup::Failed(FailedEndpoint::new(endpoint, problem.detail))
             }
-            EndpointOutcome::Retryable(failure) | EndpointOutcome::Unknown(failure) => {
-                KeyLookup::Failed(failure)
-            }
+            EndpointOutcome::Retryable(failure)
+            | EndpointOutcome::NoLeader(failure)
+            | EndpointOutcome::Unknown(failure) => KeyLookup::Failed(failure),
         }
     }
 }
