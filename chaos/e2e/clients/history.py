@@ -24,8 +24,6 @@ SECONDS = {"1m": 60, "5m": 300, "30m": 1_800, "1h": 3_600, "4h": 14_400, "12h": 
 HOURLY = ["rsi", "atr", "relative_volume", "vwap", "turnover_24h"]
 # An estimate from the typical price, or from a candle that ends a little early, stays this close in the simulated market.
 ESTIMATE_ERROR_MAX = 0.03
-# The time from the start until past rows are compared with live ones.
-COMPARED_WITHIN_S = 600
 
 
 class Venue:
@@ -126,16 +124,7 @@ def compare_past_with_live(world: Demo, worker: Worker) -> None:
     check("they have spread and depth", any(row["bid_depth_2"] and live for row, live in compared))
 
 
-def avoid_end_of_hour() -> None:
-    """The hour in which live trades began is fetched when it ends, which marks all earlier rows as revised."""
-    left_s = -time.time() % 3_600
-    if left_s < COMPARED_WITHIN_S:
-        print(f"      waiting {left_s:.0f} s for the next hour")
-        time.sleep(left_s)
-
-
 def run(program: Path) -> None:
-    avoid_end_of_hour()
     with demo(program, "--fast", "--no-history", "--whole-market", "--pairs=12") as world:
         truth, worker = Venue(world), Worker(world, REGIONS[1])
         settings = {"lookback": FETCHED_DAYS * DAY_S * 1000, "liquidity": True}

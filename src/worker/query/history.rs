@@ -5,6 +5,7 @@ use super::cache::{self, ExternalCovers, FileCache};
 use super::import_doubts::VenueComparisons;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::versions::SourceChanges;
 use crate::tiers::cold::versions::{
     BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
 };
@@ -145,7 +146,7 @@ impl TableSnapshot {
     }
 
     /// Returns, by source, when an import, a fetch or a revert last changed its rows.
-    pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, WallTime>>, QueryError> {
+    pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, SourceChanges>>, QueryError> {
         Ok(self.copier.versions.run_query_blocking(|store| store.import_changes())?)
     }
 

@@ -66,7 +66,8 @@ impl TableSnapshot {
         let sources: Vec<_> =
             sources.filter_map(|it| Some((self.minutes_before_live(&it)?, it))).collect();
         for (minutes, ImportedSource { name, .. }) in &sources {
-            let inputs = (self.comparable_minutes(name, minutes), changes.get(name).copied());
+            let inputs =
+                (self.comparable_minutes(name, minutes), changes.get(name).map(|it| it.last));
             match lock(&self.comparisons).get(name).filter(|it| it.inputs == inputs) {
                 Some(known) => _ = results.insert(name, Arc::clone(known)),
                 None => due.push((name, VenueComparison { inputs, ..VenueComparison::default() })),

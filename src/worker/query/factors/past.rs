@@ -6,6 +6,7 @@ use super::{Factors, IMPORTED, Memberships, TRADING, add_liquidity};
 use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::candles::{CandleReader, SourceView};
+use crate::tiers::cold::versions::SourceChanges;
 use crate::tiers::hot::HotTier;
 use crate::tiers::sources::SourceSet;
 use crate::tiers::warm::store::late_changes::{LateChange, RecordTimes};
@@ -43,7 +44,7 @@ pub struct PastFactors {
 /// When the selected sources' stored data changed after its own time.
 #[derive(Default)]
 struct Revisions {
-    imports: Arc<BTreeMap<String, WallTime>>,
+    imports: Arc<BTreeMap<String, SourceChanges>>,
     late: BTreeMap<Source, Vec<LateChange>>,
 }
 
@@ -191,7 +192,7 @@ impl Revisions {
         // The warm tier has the only record of late trades.
         let has_expired = source.live.is_some() && as_of_us <= reader.expired_before_us;
         has_expired
-            || uses_imports && self.imports.get(name).is_some_and(|at| *at > row.as_of)
+            || uses_imports && self.imports.get(name).is_some_and(|it| it.revise(row.as_of))
             || late
                 .iter()
                 .take_while(|it| it.open_us >= window.start)

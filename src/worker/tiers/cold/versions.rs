@@ -8,7 +8,7 @@ mod recovery;
 mod regions;
 
 pub use files::{RetainedRange, TableFile};
-pub use import_ledger::{BreakDecisions, ImportRecord};
+pub use import_ledger::{BreakDecisions, ImportRecord, SourceChanges};
 pub use imports::{IMPORTED_MINUTES, IdsBySource, STALE_MINUTES};
 
 use crate::ingest::ids::IdSet;

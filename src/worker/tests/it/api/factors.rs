@@ -130,6 +130,24 @@ async fn past_rows_equal_the_live_ones_unless_they_are_revised() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fetched_candle_revises_only_the_rows_after_its_end() {
+    let market = Market::start().await;
+    market.fetch(9).await;
+    let (lab, hour) = (&market.lab, Interval::Hour.floor(LIVE_US));
+    lab.run(5 * 60, &[BTC]).await;
+    let early = timeless(&factors(lab).await);
+    lab.run(5 * 60, &[BTC]).await;
+    let late = factors(lab).await;
+    // It ends at 21:10, between the two rows.
+    let end = hour + 70 * MINUTE_US;
+    assert!((early.as_of.0 * 1000..=late.as_of.0 * 1000).contains(&end), "{early:?} {late:?}");
+    let group = market.group(Interval::FiveMinutes, end - 5 * MINUTE_US..end);
+    market.store(2, CandleOrigin::Venue, vec![group]).await;
+    assert_eq!(timeless(&row_as_of(lab, early.as_of).await), early);
+    assert!(row_as_of(lab, late.as_of).await.revised);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_range_has_rows_only_where_the_pair_has_data() {
     let market = Market::start().await;
     let day = Interval::Day.floor(LIVE_US) - 12 * 24 * HOUR_US;

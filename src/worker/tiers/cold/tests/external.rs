@@ -117,7 +117,10 @@ async fn a_revert_after_compaction_removes_only_the_rows_and_spans_of_its_import
         imports.iter().map(|it| (it.state.as_str(), it.candles, it.removed)).collect();
     assert_eq!(counts, [("stored", 107, 0), ("reverted", 39, 39)]);
     let changes = east.copier.versions.run_query_blocking(|it| it.import_changes()).unwrap();
-    assert_eq!((changes.len(), changes.get("kraken:BTC/USD").copied()), (33, imports[1].updated));
+    assert_eq!(
+        (changes.len(), changes.get("kraken:BTC/USD").map(|it| it.last)),
+        (33, imports[1].updated)
+    );
     let late = holder.run_job(ImportJob::Candles(candle_batch(1, vec![days(BTC, 60..61)]))).await;
     assert!(matches!(late, Err(BatchImportError::Reverted(_))), "{late:?}");
 }

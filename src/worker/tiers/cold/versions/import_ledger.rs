@@ -23,6 +23,7 @@ use std::sync::Arc;
 const PAGE_VERSIONS: usize = 64;
 /// The writer asks for the spans of the latest version, and readers for those of the latest replicated one.
 const CACHED_SPANS_MAX: usize = 2;
+const MINUTE_MS: u64 = 60_000;
 
 /// The state of one import, as recorded in the table versions.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +39,20 @@ pub struct ImportRecord {
     changed_minutes: BTreeMap<String, IdRange>,
 }
 
+/// The changes that imports and reverts have made to one source.
+#[derive(Clone, Debug, Default)]
+pub struct SourceChanges {
+    pub last: WallTime,
+    revised_ms: IdSet,
+}
+
+impl SourceChanges {
+    /// Returns whether data from before `time` was changed after it.
+    pub fn revise(&self, time: WallTime) -> bool {
+        self.revised_ms.contains(time.0)
+    }
+}
+
 /// The decisions about price breaks by source, oldest first, each with its user.
 pub type BreakDecisions = BTreeMap<String, Vec<(BreakDecision, String)>>;
 
@@ -49,7 +64,7 @@ pub(super) struct ImportLedger {
     trade_versions: u64,
     candle_versions: u64,
     records: BTreeMap<String, ImportRecord>,
-    changed_at: Arc<BTreeMap<String, WallTime>>,
+    changes: Arc<BTreeMap<String, SourceChanges>>,
     break_decisions: Arc<BreakDecisions>,
     spans: SpanHistory,
     /// Recent results of [`VersionStore::external_spans`], with their numbers of versions.
@@ -76,9 +91,9 @@ impl VersionStore {
         self.read_ledger(|ledger| ledger.spans.spans(ledger.candle_versions, Some(import)))
     }
 
-    /// Returns, by source, when an import or a revert last changed its rows or spans.
-    pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, WallTime>>, StoreError> {
-        self.read_ledger(|ledger| Arc::clone(&ledger.changed_at))
+    /// Returns, by source, how imports and reverts have changed its rows or spans.
+    pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, SourceChanges>>, StoreError> {
+        self.read_ledger(|ledger| Arc::clone(&ledger.changes))
     }
 
     pub fn break_decisions(&self) -> Result<Arc<BreakDecisions>, StoreError> {
@@ -156,6 +171,15 @@ impl VersionStore {
 }
 
 impl ImportLedger {
+    fn record_change(&mut self, source: String, from_minute: u64, at: WallTime) {
+        let changes = Arc::make_mut(&mut self.changes).entry(source).or_default();
+        changes.last = changes.last.max(at);
+        let (first, last) = (from_minute.saturating_mul(MINUTE_MS), at.0.saturating_sub(1));
+        if first <= last {
+            changes.revised_ms.insert_range(IdRange { first, last });
+        }
+    }
+
     fn add(&mut self, VersionEntry { table, version, .. }: &VersionEntry) {
         let Some(note) = &version.notes.import else { return };
         if let Some(decision) = &note.price_break {
@@ -164,13 +188,21 @@ impl ImportLedger {
             all.retain(|(earlier, _)| !earlier.is_about(decision.time.0.saturating_mul(1000)));
             all.push((decision.clone(), note.by.clone()));
             // Factors of earlier times change with the decision.
-            Arc::make_mut(&mut self.changed_at).insert(decision.source(), version.at);
+            self.record_change(decision.source(), 0, version.at);
             return;
         }
-        for key in version.ids.keys().chain(version.notes.released.keys()).chain(note.rows.keys()) {
-            let source = SpanKey::parse(key).map_or_else(|| key.clone(), |it| it.source);
-            let at = Arc::make_mut(&mut self.changed_at).entry(source).or_default();
-            *at = version.at.max(*at);
+        let spans = version.ids.iter().chain(&version.notes.released);
+        for (key, ranges) in spans.filter(|_| table == EXTERNAL) {
+            // A candle is an input only of the times from its end on.
+            if let Some((key, first)) =
+                SpanKey::parse(key).zip(ranges.iter().map(|it| it.first).min())
+            {
+                self.record_change(key.source, first + key.interval.minutes(), version.at);
+            }
+        }
+        for source in note.rows.keys().filter(|_| table != EXTERNAL) {
+            let stale = version.notes.stale.get(source).and_then(|it| it.first());
+            self.record_change(source.clone(), stale.map_or(0, |it| it.first), version.at);
         }
         let record = self.records.entry(note.id.clone()).or_default();
         let (status, rows) = (&mut record.status, note.rows.values().sum::<u64>());
