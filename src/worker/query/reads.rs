@@ -183,13 +183,16 @@ impl WorkerState {
         }
     }
 
-    /// Returns a source's trades above an id from the hot tier.
+    /// Returns a source's trades above an id from the hot tier. Trades that wait for their sync are left out, so that
+    /// a backup or a power failure after the response cannot lack one.
     pub(crate) fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Batches {
         let start = (Arc::clone(&self.hot), source, Some(after), selection.times.clone());
         let pages = stream::unfold(start, |(hot, source, after, times)| async move {
             let view = hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
             let next = view.trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.trade.id);
-            let selected = view.trades.iter().filter(|it| times.contains(&it.trade.at_us));
+            let durable_to = hot.last_durable_id(&source);
+            let durable = view.trades.iter().take_while(|it| it.trade.id <= durable_to);
+            let selected = durable.filter(|it| times.contains(&it.trade.at_us));
             let trades: Vec<TableTrade> = selected.map(|it| to_table_trade(&it.trade)).collect();
             Some((to_batch(&trades).map_err(QueryError::from), (hot, source, next, times)))
         });

@@ -292,6 +292,11 @@ impl EventLog {
         self.inner.stores_provenance.store(true, Ordering::Relaxed);
     }
 
+    /// Returns the highest id of a source's durable trades.
+    pub fn last_durable_id(&self, source: &Source) -> Option<u64> {
+        lock(&self.inner.summary).resume_points.get(source).map(|it| it.last.id)
+    }
+
     /// Returns the resume point of each of a venue's symbols that the log has ever seen.
     pub fn resume_points(&self, venue: VenueId) -> ResumePoints {
         let summary = lock(&self.inner.summary);

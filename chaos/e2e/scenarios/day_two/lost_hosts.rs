@@ -16,8 +16,6 @@ const RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-hosts.md");
 const LOST_COPY_RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
 /// The number of imported trades. No venue has them, so only the backup can restore them.
 const IMPORTED_TRADES: u64 = 500;
-/// Time between the export and the backup. An export includes trades that wait up to a second for their sync.
-const BEFORE_BACKUP: Duration = Duration::from_secs(3);
 /// Time between the backup and the loss. Trades from this period must be fetched from the venue again.
 const AFTER_BACKUP: Duration = Duration::from_secs(25);
 
@@ -32,7 +30,6 @@ pub async fn run(world: &World) -> Result {
     let file = world.write_trades_csv(IMPORTED_TRADES)?;
     world.run_cli(&["cold", "import", &file, "--source", "kraken:SOL/USD"], &[0]).await?;
     let saved = export_trades(world).await?;
-    sleep(BEFORE_BACKUP).await;
     book.follow(&["Back up a region"]).await?;
     let metrics = fetch_page(site.worker_health, "/metrics").await?;
     check("the backup's age is exported", metrics.contains("cryptorun_backup_age_seconds{"), "");

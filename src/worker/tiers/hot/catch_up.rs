@@ -84,6 +84,11 @@ impl HotTier {
         self.with_log(|log| log.retained_after_ids()).await
     }
 
+    /// Returns the id after which a source's trades still wait for their sync.
+    pub(crate) fn last_durable_id(&self, source: &Source) -> u64 {
+        self.log.as_ref().and_then(|log| log.last_durable_id(source)).unwrap_or(u64::MAX)
+    }
+
     /// Returns the ids that the feed knows to be missing and fetches by itself.
     pub(crate) fn gaps_of_feed(&self, source: &Source) -> IdSet {
         let points = self.log.as_ref().map(|log| log.resume_points(source.venue));
