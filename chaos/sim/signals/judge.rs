@@ -29,6 +29,9 @@ struct Limits {
 }
 
 const CANDLES: Limits = Limits { scope: "warm/global", target: secs(60), warning: secs(95) };
+/// The manual's limit for a copy without reports. The age of its pairs cannot stand in for it: a thin pair may be as
+/// old as the warning level when its worker dies.
+const NO_WORKER: Limits = Limits { scope: "warm/global", target: OUTAGE_MIN, warning: secs(70) };
 const HISTORY: Limits = Limits { scope: "cold/global", target: secs(300), warning: secs(630) };
 /// The time from the warning level to the page: 30 s of observation, a report and a delivery.
 const PAGE_DELAY_MAX: Duration = secs(40);
@@ -185,19 +188,23 @@ impl Judge {
     ) -> Result<(), Violation> {
         let pages = || self.open.values().filter(|(_, it)| is_incident(it));
         let delay = PAGE_DELAY_MAX + NO_QUORUM_DELAY_MAX * u32::from(self.has_lost_quorum);
+        let describe = |limits: &Limits, (age, place): &Oldest| {
+            format!("{} is {age:?} old at {place}", limits.scope)
+        };
         let history = self.readers.oldest_history();
-        for (limits, oldest, oldest_observable) in [
-            (CANDLES, self.readers.oldest_candles(), self.readers.oldest_observable_candles()),
-            (HISTORY, history.clone(), history),
-        ] {
-            let describe =
-                |(age, place): &Oldest| format!("{} is {age:?} old at {place}", limits.scope);
+        for (limits, oldest) in [(CANDLES, &self.readers.oldest_candles()), (HISTORY, &history)] {
             if let Some(text) =
                 resolved.as_ref().filter(|_| oldest.0 > limits.warning && pages().next().is_none())
             {
-                return Err(format!("resolved_on_evidence: {}: {text}", describe(&oldest)));
+                return Err(format!("resolved_on_evidence: {}: {text}", describe(&limits, oldest)));
             }
-            let (age, outage) = (oldest_observable.0, describe(&oldest_observable));
+        }
+        for (limits, oldest) in [
+            (CANDLES, self.readers.oldest_served_candles()),
+            (NO_WORKER, self.readers.longest_without_worker()),
+            (HISTORY, history),
+        ] {
+            let (age, outage) = (oldest.0, describe(&limits, &oldest));
             // Without a node, only Prometheus can page.
             if age <= limits.warning + delay || self.world.now() - self.all_down_at <= delay {
                 continue;

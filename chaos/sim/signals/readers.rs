@@ -26,6 +26,8 @@ pub(super) struct Readers {
     /// The time of the newest trade in each region's table.
     history_to_us: BTreeMap<u64, u64>,
     tables_read_at: Duration,
+    /// The last time at which each region's worker ran.
+    worker_seen_at: BTreeMap<u64, Duration>,
     /// The time of the newest trade that any region has received.
     trades_to_us: u64,
 }
@@ -40,6 +42,7 @@ impl Readers {
             candles_to_us,
             history_to_us,
             tables_read_at,
+            worker_seen_at: BTreeMap::new(),
             trades_to_us,
         }
     }
@@ -51,6 +54,7 @@ impl Readers {
             must_read_tables || world.now() > self.tables_read_at + TABLE_READ_INTERVAL;
         let time_of = |id: Option<u64>| id.map(|id| market::trade(&busiest, id).at_us);
         for (id, worker) in NODES.into_iter().filter_map(|id| Some((id, world.worker(id)?))) {
+            self.worker_seen_at.insert(id, world.now());
             for source in market::sources() {
                 if let Ok(Some(to_us)) =
                     tokio::time::timeout(READ_TIMEOUT, candles_to_us(&worker, &source)).await
@@ -72,14 +76,18 @@ impl Readers {
         self.candle_ages().map(|(_, age)| age).max().unwrap_or_default()
     }
 
-    /// Like [`Self::oldest_candles`], but a dead worker's copy counts by its freshest pair, as in its last report. No
-    /// node can see its other pairs grow old, and a thin pair may lag by a minute while all is well.
-    pub fn oldest_observable_candles(&self) -> Oldest {
-        let of_region = |id: u64| {
-            let pairs = self.candle_ages().filter(|(of, _)| *of == id).map(|(_, age)| age);
-            if self.world.worker(id).is_some() { pairs.max() } else { pairs.min() }
-        };
-        NODES.into_iter().filter_map(of_region).max().unwrap_or_default()
+    /// Returns the oldest candles that a running worker serves.
+    pub fn oldest_served_candles(&self) -> Oldest {
+        let served = self.candle_ages().filter(|(id, _)| self.world.worker(*id).is_some());
+        served.map(|(_, age)| age).max().unwrap_or_default()
+    }
+
+    /// Returns the longest time for which a region's readers have had no worker.
+    pub fn longest_without_worker(&self) -> Oldest {
+        let absences = self.worker_seen_at.iter().map(|(id, at)| {
+            (self.world.now() - *at, format!("{}, which has no worker", region(*id)))
+        });
+        absences.max().unwrap_or_default()
     }
 
     fn candle_ages(&self) -> impl Iterator<Item = (u64, Oldest)> {
