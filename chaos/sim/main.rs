@@ -8,7 +8,7 @@ use cryptorun_chaos::diagnosis::{self, ConfusionMatrix, Label};
 use cryptorun_chaos::stories::{self, Story};
 use cryptorun_chaos::{
     Batch, BatchOptions, Mutant, Options, Outcome, RunSummary, Signing, Theme, corrupt_input,
-    crash, explain, mutants, parallel_map, run, run_directed, run_seeds, tally,
+    crash, explain, marks, mutants, parallel_map, run, run_directed, run_seeds, tally,
 };
 use cryptorun_platform::settings::parse_duration;
 use std::path::PathBuf;
@@ -168,6 +168,9 @@ enum Verb {
         /// Print how often each fault and each rare state was reached
         #[arg(long)]
         table: bool,
+        /// Print the seeds that reach this fault, rare state or mark
+        #[arg(long, value_name = "NAME")]
+        reaching: Vec<String>,
     },
     /// Inject one fault of a known class per run, and check how it is diagnosed
     Detect {
@@ -290,14 +293,22 @@ fn parse_mutant(name: &str) -> Result<&'static Mutant, MutantError> {
 
 fn main() -> ExitCode {
     match Arguments::parse().verb {
-        Verb::Run { seeds, from, run_args, twice: run_twice, jobs, within: time_limit, table } => {
-            run_random_seeds(
-                from..from + seeds,
-                run_args,
-                BatchOptions { jobs, run_twice, time_limit },
-                table,
-            )
-        }
+        Verb::Run {
+            seeds,
+            from,
+            run_args,
+            twice: run_twice,
+            jobs,
+            within: time_limit,
+            table,
+            reaching,
+        } => run_random_seeds(
+            from..from + seeds,
+            run_args,
+            BatchOptions { jobs, run_twice, time_limit },
+            table,
+            &reaching,
+        ),
         Verb::Detect { seeds, directed } => exit_code(run_diagnosis_tests(seeds, &directed)),
         Verb::Boundaries { seeds, directed } => exit_code(run_boundaries(seeds, &directed)),
         Verb::Stories { seeds, directed } => exit_code(run_stories(seeds, &directed)),
@@ -309,11 +320,7 @@ fn main() -> ExitCode {
             exit_code(violations.is_empty())
         }
         Verb::Explain { seed, logs, run_args } => {
-            if logs {
-                let level = tracing::Level::DEBUG;
-                let lines = tracing_subscriber::fmt().with_max_level(level).without_time();
-                lines.with_writer(std::io::stderr).with_ansi(false).init();
-            }
+            marks::listen(logs);
             let outcome = run(seed, run_args.options(true));
             print!("{}", explain::render_run(&outcome));
             exit_code(outcome.violations.is_empty())
@@ -447,6 +454,7 @@ fn run_random_seeds(
     run_args: RunArgs,
     batch_options: BatchOptions,
     table: bool,
+    reaching: &[String],
 ) -> ExitCode {
     let begun = Instant::now();
     let (options, RunArgs { seconds, mutant, .. }) = (run_args.options(false), run_args);
@@ -454,6 +462,9 @@ fn run_random_seeds(
     let progress = Progress::new(requested);
     let batch = run_seeds(seeds, batch_options, options, |outcome: &Outcome| {
         progress.increment();
+        for name in reaching.iter().filter(|name| outcome.tally.get(name) > 0) {
+            println!("seed {} reaches {name}", outcome.seed);
+        }
         if outcome.violations.is_empty() {
             return;
         }
@@ -514,7 +525,9 @@ fn run_random_seeds(
 }
 
 fn print_table(tally: &tally::Tally) {
-    for (title, rows) in [("fault", tally::FAULTS), ("rare state", tally::RARE_STATES)] {
+    for (title, rows) in
+        [("fault", tally::FAULTS), ("rare state", tally::RARE_STATES), ("mark", marks::MARKS)]
+    {
         println!("| {title} | times | counts when |\n| --- | --- | --- |");
         for (what, when) in rows {
             println!("| `{what}` | {} | {when} |", tally.get(what));

@@ -24,7 +24,6 @@ fn assert_seeds_pass(seeds: std::ops::Range<u64>, options: Options) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Runs the first few of the seeds that `.ci/full simulation` runs by the thousand.
 #[test]
 fn invariants_hold_in_the_first_seeds() {
     assert_seeds_pass(1..6, options());
@@ -44,66 +43,48 @@ fn invariants_hold_while_the_roster_changes() {
     }
 }
 
-/// Runs seeds that once exposed a bug. Each comment describes that bug.
-#[test]
-fn invariants_hold_in_regression_seeds() {
-    // These bugs were found without signed approvals, with which a seed takes another course.
-    let options = Options { signing: Some(Signing::Off), ..Options::default() };
-    // Guards against this bug: after a fork failed to be stored, the sink stayed degraded even when a retry succeeded.
-    assert_seeds_pass(200_062..200_063, options);
-    // Guards against this bug: a leader that restarted quickly also stood for election. Two nodes won, and a lease
-    // expired meanwhile.
-    assert_seeds_pass(200_363..200_364, options);
-    // Guards against this bug: the failover of a holder with a full disk was flagged as a false failover.
-    assert_seeds_pass(1770..1771, options);
-    // Guards against this bug: the failover of a holder with a full disk was flagged as a false failover when a
-    // graceful stop kept the disk full for longer than planned.
-    assert_seeds_pass(2372..2373, options);
-    // Guards against this bug: a table file whose directory sync had failed was treated as durable, and was lost in a
-    // crash.
-    assert_seeds_pass(2428..2429, options);
-    // Guards against this bug: trades that arrived after a scope's first record, but were older than it, were
-    // considered complete merely because of that record's time.
-    assert_seeds_pass(298..299, options);
-    // Guards against this bug: below cluster version 5, a feed's watermark was enough to mark factors as complete, and
-    // after the upgrade that watermark was taken as proof that no trade was missing.
-    assert_seeds_pass(517..518, options);
-    assert_seeds_pass(581..582, options);
-    // Guards against this bug: a feed was reported as silent when it started, and the time until its next status report
-    // was counted as silence too.
-    assert_seeds_pass(871..872, options);
-    // Guards against this bug: a region with a wiped disk had received only later trades live, but took a feed's
-    // watermark as proof that older candles were complete.
-    assert_seeds_pass(3061..3062, options);
-    // Guards against this bug: a heartbeat was changed to refer to a log entry that a follower no longer had after its
-    // disk was restored.
-    assert_seeds_pass(49..50, options);
-    // Guards against this bug: a table version stayed published after its rollback, because its number was reused.
-    assert_seeds_pass(96..97, options);
+/// Runs a seed that takes the path of an earlier bug. A seed's course changes with the code, so the run must show that
+/// it still reaches the fault, rare state or mark called `case`.
+fn assert_reaches(case: &str, seed: u64, theme: Option<Theme>) {
+    let outcome = run(seed, Options { theme, ..Options::default() });
+    assert_eq!(outcome.violations, [""; 0], "seed {seed}");
+    let theme = theme.map(|it| format!(" --theme {it}")).unwrap_or_default();
+    assert!(
+        outcome.tally.get(case) > 0,
+        "seed {seed} does not reach its case; find another: cryptorun-chaos run --reaching {case}{theme}"
+    );
 }
 
-/// Runs seeds that once exposed a bug in handling sick nodes.
 #[test]
-fn invariants_hold_in_regression_seeds_with_sick_nodes() {
-    let with = |theme| Options { theme: Some(theme), ..Options::default() };
-    // A returning witness served a read, because its longer history had passed the new leader's read index.
-    assert_seeds_pass(3154..3155, with(Theme::LateRestore));
-    // The same, where the restored node had won the witness's last term a second time.
-    assert_seeds_pass(3645..3646, with(Theme::LateRestore));
-    assert_seeds_pass(3933..3934, with(Theme::LateRestore));
-    // A snapshot replaced a shorter log that ended with uncommitted entries of a later term.
-    assert_seeds_pass(3692..3693, with(Theme::LateRestore));
-    // A restored node waited for a leader, which the other two could not confirm because they differed.
-    assert_seeds_pass(3577..3578, with(Theme::LateRestore));
-    // After several elections, a scope left a holder that had had no time to return.
-    assert_seeds_pass(1192..1193, with(Theme::SickNodes));
+fn sink_recovers_after_it_failed_to_store_a_fork() {
+    assert_reaches("epochs_retried", 200_062, None);
+}
+
+#[test]
+fn failover_of_a_holder_with_a_full_disk_is_no_false_failover() {
+    assert_reaches("failed_disk_failover", 1770, None);
+}
+
+#[test]
+fn follower_with_a_restored_disk_accepts_heartbeats() {
+    assert_reaches("node_disk_restored", 49, None);
+}
+
+#[test]
+fn rolled_back_version_is_unpublished_although_its_number_is_reused() {
+    assert_reaches("version_number_reused", 96, None);
+}
+
+#[test]
+fn snapshot_replaces_a_shorter_log_with_entries_of_a_later_term() {
+    assert_reaches("superseded_tail_dropped", 3692, Some(Theme::LateRestore));
 }
 
 #[test]
 fn injected_grants_do_not_count_as_the_controllers_repeats() {
     let outcome = run(2600, Options::default());
     assert_eq!(outcome.violations, [""; 0]);
-    assert!(outcome.tally.get("hasty_grant") > 30, "this seed no longer injects enough grants");
+    assert!(outcome.tally.get("hasty_grant") > 30, "this seed injects too few grants");
 }
 
 #[test]

@@ -13,7 +13,7 @@ const REPEATS_MAX: usize = 30;
 #[derive(Default)]
 pub struct ControllerRests {
     recent: Vec<(Duration, Command)>,
-    /// What the fault injector has proposed in the controller's name, and no node has applied yet.
+    /// Commands that the fault injector proposed in the controller's name and that are not yet applied.
     injected: Vec<(Duration, Command)>,
 }
 

@@ -79,7 +79,10 @@ impl Invariant for NoFalseFailover {
                     {
                         Ok(())
                     }
-                    Command::RequestPromotion(_) if self.is_read_only(*worker, now, seen) => Ok(()),
+                    Command::RequestPromotion(_) if self.is_read_only(*worker, now, seen) => {
+                        context.tally.add("failed_disk_failover", 1);
+                        Ok(())
+                    }
                     // The controller requests a switchover only for an approved region drain, which the `people_agree`
                     // invariant checks.
                     Command::RequestPromotion(request) if request.kind == Kind::Switchover => {
