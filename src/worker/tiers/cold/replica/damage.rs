@@ -63,7 +63,7 @@ impl DamageLog {
         let known = state.files.get_mut(&(table.to_owned(), path.clone()));
         let is_repair = known.is_some_and(|(_, is_repaired)| !std::mem::replace(is_repaired, true));
         if is_repair {
-            tracing::info!(scope = %self.scope, table, file = path, "history file repaired from another region");
+            tracing::info!(scope = %self.scope, table, file = path, "history file repaired");
             state.totals.repaired += 1;
             self.changed.notify_one();
         }
