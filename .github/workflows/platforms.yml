@@ -22,14 +22,14 @@ jobs:
       - run: .ci/run programs demo tests
   macos:
     runs-on: macos-latest
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
       - run: rustup toolchain install 1.95 --profile minimal && rustup override set 1.95
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: cargo test --locked --package=cryptorun-{core,archive,client,view} --lib
+      - run: cargo test --locked --workspace
       - run: packaging/macos
       - name: Run the demo and a scan from the wheel
         run: |

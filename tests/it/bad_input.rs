@@ -68,6 +68,7 @@ fn excessive_rtt_is_rejected_with_the_calculation() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, to name the owner of a port")]
 fn busy_port_error_names_the_port_and_process() {
     let folder = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -109,6 +109,8 @@ fn only_the_platform_layer_knows_the_operating_system() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let is_specific = |file: &std::path::PathBuf| {
         let source = std::fs::read_to_string(file).unwrap();
+        // A test may say that it needs Linux.
+        let source = source.replace(r#"not(target_os = "linux"), ignore"#, "");
         source.contains("target_os") || source.contains("\"/proc")
     };
     let (inside, outside): (Vec<_>, Vec<_>) = source_files(&root)

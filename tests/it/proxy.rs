@@ -63,6 +63,10 @@ fn serve(
 }
 
 #[test]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "needs Linux, which has more than one loopback address"
+)]
 fn stream_and_rest_use_the_proxy_a_private_ca_and_tls_1_2() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();

@@ -80,6 +80,7 @@ fn deployment_that_has_grown_or_moved_is_not_started() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, to name the owner of a port")]
 fn invalid_options_and_a_used_port_change_nothing() {
     let ((_closed, port), used) = (closed_port(), TcpListener::bind("127.0.0.1:0").unwrap());
     let (folder, used) = (folder_with("main", LOCAL), used.local_addr().unwrap().port());

@@ -344,6 +344,7 @@ fn exposed_key_is_rejected_with_its_path_and_mode() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, to name the owner of a port")]
 async fn port_in_use_error_names_the_owning_process() {
     let pki = TestPki::new();
     let store = pki.store(IdentityClass::Node, "n1");

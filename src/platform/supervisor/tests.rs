@@ -51,9 +51,9 @@ fn is_running(pid: i32) -> bool {
 /// Waits until a process that is not this test's child has exited, which includes being an unreaped zombie.
 async fn wait_for_exit(pid: i32) {
     let dead = async {
-        while !std::fs::read_to_string(format!("/proc/{pid}/stat"))
-            .map_or(true, |stat| stat.contains(") Z") || stat.contains(") X"))
-        {
+        // Only Linux has this file. In a container, it may be that no process reaps an orphan.
+        let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        while is_running(pid) && !stat().contains(") Z") {
             tokio::task::yield_now().await;
         }
     };
