@@ -1,53 +1,29 @@
-# The long jobs that have no valid pass in .ci/record. Each uploads its log and its line of the record.
+# Runs the tier `nightly`, with the seeds of the day.
 name: nightly
 on:
   schedule:
     - cron: 17 2 * * *
   workflow_dispatch:
+  workflow_call:
 permissions:
   contents: read
-concurrency: nightly
 jobs:
-  due:
-    runs-on: ubuntu-latest
-    outputs:
-      list: ${{ steps.list.outputs.list }}
-    steps:
-      - uses: actions/checkout@v6
-      - id: list
-        run: |
-          list=$(.ci/full --due)
-          echo "list=$list" >>"$GITHUB_OUTPUT"
-  job:
-    needs: due
-    if: needs.due.outputs.list != '[]'
-    strategy:
-      fail-fast: false
-      matrix:
-        job: ${{ fromJSON(needs.due.outputs.list) }}
-    timeout-minutes: 180
+  nightly:
+    timeout-minutes: 300
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm
       # Scenarios make network namespaces and mount file systems.
       options: --init --privileged
-    env:
-      JOB: ${{ matrix.job }}
     steps:
       - uses: actions/checkout@v6
-        with:
-          # Some jobs build the released commits.
-          fetch-depth: 0
       - uses: ./.github/actions/prepare
         with:
-          cache: release
+          cache: nightly
       # The recordings of venues may not be committed.
-      - run: .ci/full --allow-skip recorded "$JOB"
+      - run: .ci/full --allow-skip recorded nightly
       - if: always()
         uses: actions/upload-artifact@v6
         with:
-          name: ${{ matrix.job }}
-          include-hidden-files: true
-          path: |
-            .ci/record
-            target/ci-logs/
+          name: logs-nightly
+          path: target/ci-logs/

@@ -126,7 +126,7 @@ impl PerfThreshold {
     }
 }
 
-/// The line that `.ci/record.py` and `beside_release.py` read.
+/// The line that `.ci/full` and `beside_release.py` read.
 impl fmt::Display for PerfThreshold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}: {:.3}", self.verdict(), self.text, self.reached)

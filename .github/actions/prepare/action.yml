@@ -2,8 +2,8 @@ name: Prepare
 description: Installs what the scripts need in the official Rust image, and restores the compiled dependencies.
 inputs:
   cache:
-    description: The name of the cache. Jobs that build with the same profile share one.
-    required: true
+    description: The name of the job's own cache. Without it, everything is built from its sources.
+    default: ""
 runs:
   using: composite
   steps:
@@ -12,11 +12,11 @@ runs:
     - uses: actions/setup-node@v6
       with:
         node-version: 22
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
         micromamba-binary-path: /usr/local/bin/micromamba
-    - uses: Swatinem/rust-cache@v2
+    - if: inputs.cache != ''
+      uses: Swatinem/rust-cache@v2
       with:
         shared-key: ${{ inputs.cache }}
-        cache-directories: target/released

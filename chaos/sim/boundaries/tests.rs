@@ -1,4 +1,4 @@
-//! Tests a few switchover boundaries and the reporting of unreached ones. `.ci/full boundaries` runs all boundaries.
+//! Tests a few switchover boundaries and the reporting of unreached ones. `.ci/full scripted` runs all boundaries.
 
 use super::*;
 use crate::{Options, Theme, run as run_seed};

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{Options, Theme, run as run_seed};
 
-/// Tests three fault classes. `.ci/full detection` tests all of them, 50 times each.
+/// Tests three fault classes. `.ci/full scripted` tests all of them, 50 times each.
 #[test]
 fn injected_faults_are_diagnosed_correctly() {
     let mut confusion = ConfusionMatrix::default();

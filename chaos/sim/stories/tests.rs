@@ -1,4 +1,4 @@
-//! Tests one complete story and the story summary. `.ci/full stories` runs every story.
+//! Tests one complete story and the story summary. `.ci/full scripted` runs every story.
 
 use super::forged_grant::Forgery;
 use super::*;

@@ -24,7 +24,7 @@ const SYSTEMD_UNITS: [&str; 2] = [
     include_str!("../../../packaging/cryptorun-node.service"),
     include_str!("../../../packaging/cryptorun-worker.service"),
 ];
-const ALERTING_RULES: &str = include_str!("../../../config/prometheus/alerts.yaml");
+pub(super) const ALERTING_RULES: &str = include_str!("../../../config/prometheus/alerts.yaml");
 const RECOMMENDED_RULES: &str = include_str!("../../../config/prometheus/recommended.yaml");
 /// The region written into the identity of a user who has no region. Such a user cannot read data that must stay in one
 /// region.
@@ -141,6 +141,8 @@ impl<'a> Bundles<'a> {
         text: &str,
         mode: u32,
     ) -> Result<(), DeployError> {
+        // Embedded files have the line ends of the checkout that the program was built from.
+        let text = &text.replace("\r\n", "\n");
         if std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
             return Ok(());
         }
@@ -284,7 +286,7 @@ impl<'a> Bundles<'a> {
         let takes_backups = users.any(|it| it.name == name && it.role == "backup");
         match (&self.deployment.certificates.own_ca, identity) {
             _ if takes_backups => format!(
-                "has no key; for a program, name it service:{name} in the deployment file; for a person, run: cryptorun user invite {name}"
+                "has no key; for a program, name it service:{name} in the deployment file; for a user, run: cryptorun user invite {name}"
             ),
             (Some(_), Some(Identity { id, .. })) => {
                 format!(

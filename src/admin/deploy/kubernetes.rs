@@ -22,11 +22,11 @@ macro_rules! chart_files {
     };
 }
 
-const CHART: [(&str, &str); 12] = chart_files![
+/// The chart's `alerts.yaml` is left out: it is a symbolic link, which not every checkout keeps.
+const CHART: [(&str, &str); 11] = chart_files![
     "Chart.yaml",
     "values.yaml",
     "values.schema.json",
-    "alerts.yaml",
     "templates/_helpers.tpl",
     "templates/backup.yaml",
     "templates/disruption-budget.yaml",
@@ -166,7 +166,7 @@ pub fn write_region(
 
 /// Writes the chart, and a Secret into the bundle of each service.
 pub fn write_chart_and_services(bundles: &mut Bundles<'_>) -> Result<(), DeployError> {
-    for (name, text) in CHART {
+    for (name, text) in CHART.into_iter().chain([("alerts.yaml", super::bundles::ALERTING_RULES)]) {
         bundles.write_public(bundles.out.join(CHART_FOLDER).join(name), text)?;
     }
     for identity in bundles.identities.clone() {
