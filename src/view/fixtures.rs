@@ -165,7 +165,7 @@ pub fn region_lost_status() -> Status {
             evidence: Vec::new(),
         },
     ];
-    status.todo = vec!["P-2 waits for 1 more person".to_owned()];
+    status.todo = vec!["P-2 waits for 1 more user".to_owned()];
     status.open = vec![PromotionId(2)];
     let warm = &mut status.scopes[1];
     warm.phase = Phase::Vacant;

@@ -149,7 +149,7 @@ fn invitation_commands_name_the_mistake() {
         ("user invite ben --deployment missing.yaml", 2, "--ca"),
         ("user invite ben --ca other", 2, "error"),
         ("user invite ben --wait", 2, "--fingerprint or --yes"),
-        ("user invite ben", 4, "no endpoint answered"),
+        ("user invite ben", 4, "no endpoint could serve the request"),
         ("user confirm ben --fingerprint SHA256:abc", 2, "43 characters"),
         ("user join deploy.yaml", 2, "holds no invitation"),
         ("user join /dev/zero", 2, "holds no invitation"),

@@ -405,7 +405,7 @@ mod tests {
     #[test]
     fn finds_the_rule_change_that_waits() {
         for (printed, prefix, id) in [
-            ("R-1 applied\nR-12 waits for 1 more person", "R-", Some("R-12")),
+            ("R-1 applied\nR-12 waits for 1 more user", "R-", Some("R-12")),
             ("run: cryptorun replication approve R-4\n", "R-", Some("R-4")),
             ("R-1 applied\nP-2 waits\napprove P-2", "R-", None),
             ("P-1 is void\nP-3 waits\napprove R-2", "P-", Some("P-3")),

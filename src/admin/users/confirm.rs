@@ -185,7 +185,7 @@ impl Comparison {
             Some(expected) if expected != actual => Err(refused(
                 format!("that key is not {expected}; nothing was changed"),
                 format!(
-                    "if that is {user}'s fingerprint, another person has used the invitation: tell all approvers, deny its rule change, and invite {user} again"
+                    "if that is {user}'s fingerprint, someone else has used the invitation: tell all approvers, deny its rule change, and invite {user} again"
                 ),
             )),
             Some(_) => Ok(true),

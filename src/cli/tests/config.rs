@@ -50,7 +50,7 @@ async fn file_is_diffed_dry_run_and_submitted() {
     let ran =
         run(&other, &format!("cryptorun config apply {file} --execute --reason nights")).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
-    assert_contains(&ran.out, "R-4 waits for 1 more person");
+    assert_contains(&ran.out, "R-4 waits for 1 more user");
 }
 
 #[tokio::test]

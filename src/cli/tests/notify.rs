@@ -40,7 +40,7 @@ fn status() -> NotifyStatus {
         ladder: vec![level(Millis::ZERO, "pager"), level(Millis::mins(5), "phone")],
         due: vec![CallDue {
             notice: notice(),
-            text: "P-3 switchover warm/global us-east-1 → us-west-2 waits for 1 more person".into(),
+            text: "P-3 switchover warm/global us-east-1 → us-west-2 waits for 1 more user".into(),
             driver: "phone".to_owned(),
             lasting: Millis::mins(5),
             failed: refused.failed.clone(),
@@ -63,7 +63,7 @@ async fn list_shows_drivers_due_notifications_and_deliveries() {
     pager   webhook  pager.example        at once      2026-01-02T14:02:31Z delivered
     phone   command  /usr/local/bin/page  after 300 s  2026-01-02T14:07:31Z failed: /usr/local/bin/page ended with 3: no modem
     due for 300 s: P-3/asked/600000 by phone: /usr/local/bin/page ended with 3: no modem
-      P-3 switchover warm/global us-east-1 → us-west-2 waits for 1 more person
+      P-3 switchover warm/global us-east-1 → us-west-2 waits for 1 more user
 
     WHEN                  DRIVER  ABOUT  NEWS   HOW
     2026-01-02T14:07:31Z  phone   P-3    asked  delivery failed: /usr/local/bin/page ended with 3: no modem
@@ -111,6 +111,6 @@ async fn history_shows_notifications_and_the_no_response_policy() {
     assert_snapshot!(lines.join("\n"), @r"
     notified  2026-01-02T14:02:31.900Z pager: asked
     notified  2026-01-02T14:07:31Z phone: asked, not taken: no modem
-    silence   one person is enough from 2026-01-02T14:12:31.900Z on, 10 min after the first notification
+    silence   one user is enough from 2026-01-02T14:12:31.900Z on, 10 min after the first notification
     ");
 }

@@ -97,7 +97,7 @@ async fn status_of_one_region_shows_age_behind_and_state() {
 async fn status_shows_a_lost_region() {
     assert_snapshot!(run_for_stdout(&cluster_with_status(region_lost_status()), "cryptorun replication status").await, @r"
     demo · leader us-east-1 · term 4 · index 10733 · 3/3 voters · read 2026-01-02T14:02:31Z, 0.1 s old, via us-east-1
-    LOST us-east-1 since 2026-01-02T13:59:31Z (180 s; us-west-2 and eu-west-1 agree; no data of it) · YOU: P-2 waits for 1 more person
+    LOST us-east-1 since 2026-01-02T13:59:31Z (180 s; us-west-2 and eu-west-1 agree; no data of it) · YOU: P-2 waits for 1 more user
     link_cut eu-west-1 ⇹ us-east-1 since 2026-01-02T14:02:11Z (20 s), relayed via us-west-2
     warm/global is vacant; warm/global in us-east-1 190 s CRIT
 
@@ -202,13 +202,13 @@ async fn explain_prints_the_next_command() {
     let router = Router::new().route("/v1/explain", serve(explanation()));
     let line = "cryptorun replication explain --tier warm --target us-west-2";
     assert_snapshot!(run_for_stdout(&MockCluster::of(router), line).await, @r"
-    warm/global → us-west-2: a failover would proceed with 1 more person
+    warm/global → us-west-2: a failover would proceed with 1 more user
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
-      ✗ people   1 of 2         needs 2       ben
+      ✗ users    1 of 2         needs 2       ben
     loss: at most 14 candles, over 9.0 s
-    to go: 1 more person
+    to go: 1 more user
     waiting: P-2
     do: cryptorun replication approve P-2
     ");
@@ -226,7 +226,7 @@ async fn dry_run_prints_the_execute_command() {
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
-      ✗ people   1 of 2         needs 2       ben
+      ✗ users    1 of 2         needs 2       ben
     to do it: cryptorun replication switchover --tier warm --to us-west-2 --plan b7993dee --execute
     ");
 }
@@ -242,14 +242,14 @@ async fn history_lists_promotions_and_shows_details() {
     ]);
     assert_snapshot!(run_for_stdout(&cluster, "cryptorun replication history").await, @r"
     ID   ASKED                 KIND        SCOPE        FROM       TO         BY   STATE                    WRITE PAUSE  LOST  REASON
-    P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  waits for 1 more person  –            –     kernel update
+    P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  waits for 1 more user  –            –     kernel update
     P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  done                     0.39 s       0     kernel update
     ");
     assert_snapshot!(run_for_stdout(&cluster, "cryptorun replication history P-3").await, @r"
     P-3 switchover warm/global us-east-1 → us-west-2
       asked by  ana, 2026-01-02T14:02:31Z: kernel update
       expires   2026-01-02T14:32:31Z
-      people    2 of 2: ana and ben
+      approvals 2 of 2: ana and ben
       plan      b7993dee · preflight · drain · reserve · seal · fetch_tail · grant · activate · invalidate_caches · redirect · validate · report
       sinks     2 of eu-west-1, us-east-1 and us-west-2
       loss      0, the approved maximum
@@ -345,7 +345,7 @@ async fn refusals_show_time_spans_and_unmet_conditions() {
     2026-01-02T14:00:01Z to 2026-01-02T14:01:01Z  us-west-2: an emergency would be refused
       region_lost us-east-1: us-west-2 and eu-west-1 agree
       ✗ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
-      to go: 1 more person
+      to go: 1 more user
       to go: wait for 12 s
     ");
     let ended = run(&answering(none), line).await;
@@ -372,11 +372,11 @@ async fn simulate_shows_each_decision_with_its_predicates() {
     assert_snapshot!(run_for_stdout(&MockCluster::of(router), SIMULATE_COMMAND).await, @r"
     warm/global eu-west-1 → us-east-1 · 90 reports replayed · 2025-01-01T00:00:00Z to 2025-01-01T00:01:00Z · decisions c54e065f
 
-    2025-01-01T00:01:01Z  a failover would proceed with 1 more person · P-2 was opened
+    2025-01-01T00:01:01Z  a failover would proceed with 1 more user · P-2 was opened
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
-      ✗ people   1 of 2         needs 2       ben
+      ✗ users    1 of 2         needs 2       ben
 
     asked for: nothing
     ");

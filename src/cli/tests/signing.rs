@@ -38,7 +38,7 @@ async fn enabling_shows_each_fingerprint_and_yields_a_verified_roster() {
     assert_contains(&cluster.expect("ana", "user list", Exit::Done).await.out, "key offered");
     for _ in 0..2 {
         let ran = cluster.expect("ana", "roster enable --reason audit", Exit::Pending).await;
-        assert_contains(&ran.out, "R-1 waits for 1 more person");
+        assert_contains(&ran.out, "R-1 waits for 1 more user");
     }
     let ran = cluster.expect("ben", "replication approve R-1 --yes", Exit::Done).await;
     assert_contains(&ran.err, &format!("+ key: ben {}", fingerprint(&cluster, "ben")));
@@ -92,7 +92,7 @@ async fn a_statement_that_changes_while_it_is_signed_is_checked_and_signed_again
             it.0 = it.0.replace("nonce: ", "nonce: 0");
         }
     }));
-    assert_contains(&cluster.expect("ana", SET_DELAY, Exit::Pending).await.out, "1 more person");
+    assert_contains(&cluster.expect("ana", SET_DELAY, Exit::Pending).await.out, "1 more user");
     assert_eq!(cluster.node().signatures, 4);
 }
 
@@ -167,7 +167,7 @@ async fn a_change_of_the_voters_is_requested_and_made_once_approved() {
     for _ in 0..2 {
         let ran = add().await;
         assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
-        assert_contains(&ran.out, "R-2 waits for 1 more person");
+        assert_contains(&ran.out, "R-2 waits for 1 more user");
     }
     cluster.expect("ben", "replication approve R-2 --yes --reason wiped", Exit::Done).await;
     assert_contains(&add().await.out, "node 4 has joined");

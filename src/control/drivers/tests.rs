@@ -29,7 +29,7 @@ pub(crate) fn notice(event: &str) -> NoticeSent {
         scope: Some("warm/global".to_owned()),
         at: WallTime(1_735_689_600_000),
         urgent: true,
-        text: "P-3 failover warm/global us-east-1 → us-west-2 waits for 1 more person".to_owned(),
+        text: "P-3 failover warm/global us-east-1 → us-west-2 waits for 1 more user".to_owned(),
         loss: Some("0".to_owned()),
         command: Some("cryptorun replication approve P-3".to_owned()),
         link: None,

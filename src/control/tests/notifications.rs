@@ -83,7 +83,7 @@ async fn unanswered_request_notifies_each_escalation_level_once() {
     assert_eq!(sent_approval_requests(&scenario), std::slice::from_ref(&pager));
     let notice = scenario.world.sent_notices()[0].1.clone();
     assert_eq!(notice.command.as_deref(), Some("cryptorun replication approve P-1"));
-    assert!(notice.text.contains("waits for 2 more people"), "{}", notice.text);
+    assert!(notice.text.contains("waits for 2 more users"), "{}", notice.text);
     let sent = scenario.world.sent_notices();
     let pages: Vec<_> = sent.iter().filter(|(_, it)| it.urgent).map(|(_, it)| &it.alert).collect();
     assert_eq!(pages, [&notice.alert], "the request belongs to the region's page");

@@ -247,7 +247,7 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     assert_eq!(
         subjects,
         [
-            "P-1 waits for 2 more people",
+            "P-1 waits for 2 more users",
             "hot/eu-west-1 has no holder",
             "hot/us-east-1 has no holder",
             "hot/us-west-2 has no holder",

@@ -57,8 +57,8 @@ impl fmt::Display for Silence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let after = self.after;
         let enough = match self.people {
-            1 => "one person is enough".to_owned(),
-            people => format!("{people} people are enough"),
+            1 => "one user is enough".to_owned(),
+            people => format!("{people} users are enough"),
         };
         match (&self.too_much, self.at) {
             (Some((Some(rows), most)), _) => {

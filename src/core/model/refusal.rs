@@ -229,8 +229,8 @@ pub enum Refusal {
     RuleWaits { rule: RuleId },
     /// The cluster was restored, and the restore is not approved yet.
     #[error(
-        "this cluster was restored and waits for {} before it grants anything: cryptorun replication approve {rule}",
-        format_missing_approvers(*missing)
+        "this cluster was restored and waits for {missing} more {} before it grants anything: cryptorun replication approve {rule}",
+        if *missing == 1 { "person" } else { "people" }
     )]
     Restoring {
         /// The rule change that waits for approval.
@@ -465,10 +465,10 @@ impl Refusal {
                 )
             }
             Self::SamePerson { operator, promotion } => {
-                format!("{operator} has already approved {promotion}; it needs another person")
+                format!("{operator} has already approved {promotion}; it needs another user")
             }
             Self::SamePersonRule { operator, rule } => {
-                format!("{operator} has already approved {rule}; it needs another person")
+                format!("{operator} has already approved {rule}; it needs another user")
             }
             Self::Budget { scope, acted } => {
                 format!(
@@ -514,6 +514,10 @@ impl Refusal {
             Self::NotAllowed { who, role } => {
                 format!("{who} lacks the role {role} for this operation; ask an admin for the role")
             }
+            Self::Restoring { rule, missing } => format!(
+                "this cluster was restored and waits for {} before it grants anything: cryptorun replication approve {rule}",
+                format_missing_approvers(*missing)
+            ),
             Self::Quiet { .. } => {
                 "the restored cluster grants no leases until those of the old cluster have expired"
                     .to_owned()

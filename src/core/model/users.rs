@@ -51,9 +51,9 @@ impl fmt::Display for OperatorId {
     }
 }
 
-/// Formats a number of missing approvers: `1 more person`, `2 more people`.
+/// Formats a number of missing approvers: `1 more user`, `2 more users`.
 pub fn format_missing_approvers(missing: u32) -> String {
-    format!("{missing} more {}", if missing == 1 { "person" } else { "people" })
+    format!("{missing} more {}", if missing == 1 { "user" } else { "users" })
 }
 
 /// A user's role. From `reader` to `admin`, each role includes the permissions of the roles listed before it.

@@ -208,8 +208,8 @@ fn promotions_had_two_approvals(evidence: &InvariantInputs) -> Invariant {
     let moved = evidence.promotions.iter().filter(needs_approval);
     let moved: Vec<_> = moved.filter(|p| p.promotion.is_past_grant()).collect();
     let lacking = moved.iter().filter(|p| p.promotion.approvals.len() < 2).map(|p| p.promotion.id);
-    let text = format!("{} moves that needed approval, each with two people", moved.len());
-    let all = no_violations("nothing moved without people", "without two people: ", lacking, text);
+    let text = format!("{} moves that needed approval, each by two users", moved.len());
+    let all = no_violations("nothing moved without approval", "without two users: ", lacking, text);
     Invariant { holds: all.holds && !moved.is_empty(), ..all }
 }
 

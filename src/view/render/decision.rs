@@ -1,25 +1,32 @@
 //! Renders the controller's decisions about moving a scope: each precondition (predicate), and the changes that would
 //! allow the move.
 
-use cryptorun_core::model::decision::{Choice, Decision, Predicate, Verdict};
+use cryptorun_core::model::decision::{Choice, Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::{Afterwards, DryRun, Explanation, Refusals, SimulatedAsk, Simulation};
+
+fn label(predicate: &Predicate) -> &'static str {
+    match predicate.name {
+        PredicateName::People => "users",
+        other => other.as_str(),
+    }
+}
 
 /// Renders one line per predicate, starting with its pass or fail symbol.
 pub fn predicates(predicates: &[Predicate]) -> String {
     let widest = |of: fn(&Predicate) -> String| {
         predicates.iter().map(|p| of(p).chars().count()).max().unwrap_or(0)
     };
-    let (names, values) = (widest(|p| p.name.to_string()), widest(format_predicate_value));
+    let (names, values) = (widest(|p| label(p).to_owned()), widest(format_predicate_value));
     let thresholds = widest(format_predicate_threshold);
     let mut text = String::new();
     for p in predicates {
         let line = format!(
             "  {} {:names$}  {:values$}  {:thresholds$}  {}",
             pass_fail_symbol(p),
-            p.name,
+            label(p),
             format_predicate_value(p),
             format_predicate_threshold(p),
             plain(&p.source)

@@ -198,7 +198,7 @@ pub fn format_approval_terms(status: &PromotionStatus) -> String {
     let mut field = |name: &str, value: String| text.push_str(&format!("  {name:<10}{value}\n"));
     field("asked by", format!("{}, {}: {}", p.requester, format_time(p.opened.wall), reason(p)));
     field("expires", format_time(p.expires_wall));
-    field("people", approval_progress(p));
+    field("approvals", approval_progress(p));
     field("plan", format!("{} · {}", p.bound.plan.short(), steps(p)));
     field("sinks", format!("{} of {}", p.plan.sinks_needed, list(&p.plan.sinks)));
     field("loss", format!("{}, the approved maximum", p.bound.loss_ceiling));

@@ -210,7 +210,7 @@ fn format_details(status: &RuleStatus) -> String {
     let approvers: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
     let approvers =
         if approvers.is_empty() { "nobody yet".to_owned() } else { approvers.join(", ") };
-    field("people", format!("{} of {}: {approvers}", rule.approvals.len(), rule.people_needed));
+    field("approvals", format!("{} of {}: {approvers}", rule.approvals.len(), rule.people_needed));
     field("state", format_state(status));
     text
 }
