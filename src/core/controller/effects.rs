@@ -160,10 +160,12 @@ impl<'m> Meter<'m, '_> {
         Effect { scope: self.scope, kind, lasting, is_past_limit, is_unknown: false }
     }
 
-    /// Builds an effect whose measure is unknown. However long it has been observed, the worker first gets time to
-    /// report again, so that a restart pages no one.
+    /// Builds an effect whose measure is unknown. During an outage that has paged, the effect may have been observed for
+    /// long, so the worker gets time to report again, as after a restart.
     fn unknown(&self, kind: EffectKind, lasting: Millis, limit: Millis) -> Effect<'m> {
-        let may_report = self.timers.get(self.scope, kind.clone()).unknown < CATCH_UP_TIME;
+        let mut open = self.machine.incidents().values().filter(|it| it.ended.is_none());
+        let may_report = open.any(|it| it.opening.scopes.contains(&self.scope.id))
+            && self.timers.get(self.scope, kind.clone()).unknown < CATCH_UP_TIME;
         Effect { is_unknown: true, ..self.effect(kind, lasting, (!may_report).then_some(limit)) }
     }
 
