@@ -10,7 +10,7 @@ use axum::{Json, Router};
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::command::{CommandResult, Outcome};
 use cryptorun_core::model::promotion::PromotionId;
-use cryptorun_core::types::time::{Millis, Profile};
+use cryptorun_core::types::time::{Millis, Profile, Timing};
 use cryptorun_core::wire::Accepted;
 use cryptorun_core::wire::RosterStatus;
 use cryptorun_view::exit::Exit;
@@ -95,20 +95,19 @@ async fn endpoints_are_tried_in_order_and_each_failure_is_listed() {
 /// Returns a follower that reaches no leader until `after` has passed.
 fn electing(router: Router, after: Duration) -> TestNode {
     let elected_at = tokio::time::Instant::now() + after;
-    let guard = async move |request: axum::extract::Request, next: axum::middleware::Next| match (
-        tokio::time::Instant::now() < elected_at,
-        request.method().as_str(),
-    ) {
-        (true, "GET") => problem_response(503, "no_quorum", "no quorum confirmed the read"),
-        (true, _) => problem_response(503, "no_leader", "no leader is known to this node"),
-        (false, _) => next.run(request).await,
+    let guard = move |request: axum::extract::Request, next: axum::middleware::Next| async move {
+        match (tokio::time::Instant::now() < elected_at, request.method() == "GET") {
+            (true, true) => problem_response(503, "no_quorum", "no quorum confirmed the read"),
+            (true, false) => problem_response(503, "no_leader", "no leader is known to this node"),
+            (false, _) => next.run(request).await,
+        }
     };
     TestNode::Up(router.layer(axum::middleware::from_fn(guard)))
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_outlast_the_longest_election_but_do_not_wait_for_a_cluster_that_is_down() {
-    let longest = Profile::Wan.timing().raft_failover(Millis(300)).to_duration();
+    let longest = Timing::of(Profile::Wan).raft_failover(Millis(300)).to_duration();
     let cluster = |router| {
         MockCluster::default().node("a:1", TestNode::Down).node("b:1", electing(router, longest))
     };

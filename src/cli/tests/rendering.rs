@@ -241,9 +241,9 @@ async fn history_lists_promotions_and_shows_details() {
         ("/v1/promotions/P-3", serve(promotion_status(completed_promotion()))),
     ]);
     assert_snapshot!(run_for_stdout(&cluster, "cryptorun replication history").await, @r"
-    ID   ASKED                 KIND        SCOPE        FROM       TO         BY   STATE                    WRITE PAUSE  LOST  REASON
+    ID   ASKED                 KIND        SCOPE        FROM       TO         BY   STATE                  WRITE PAUSE  LOST  REASON
     P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  waits for 1 more user  –            –     kernel update
-    P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  done                     0.39 s       0     kernel update
+    P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  done                   0.39 s       0     kernel update
     ");
     assert_snapshot!(run_for_stdout(&cluster, "cryptorun replication history P-3").await, @r"
     P-3 switchover warm/global us-east-1 → us-west-2

@@ -142,7 +142,7 @@ async fn unknown_wait_index_is_400_or_503_without_quorum() {
     world.log.lose_quorum(Some(Millis::secs(9)));
     let path = "/v1/regions?wait_index=99&consistency=stale";
     let (status, problem): (u16, Problem) = world.json(&person("ana"), "GET", path, "").await;
-    assert_eq!((status, problem.name()), (503, "no_quorum"));
+    assert_eq!((status, problem.name()), (503, "not_ready"));
 }
 
 #[tokio::test(start_paused = true)]
