@@ -218,6 +218,19 @@ pub fn compare_stored(own: Option<&TableCandle>, venue: Option<&TableCandle>) ->
     }
 }
 
+/// Returns whether two candles of one time differ only as much as rounding explains.
+pub fn are_equal_but_for_rounding(a: &TableCandle, b: &TableCandle) -> bool {
+    let is_near = |a: i128, b: i128, tolerance: f64| {
+        (to_f64(a) - to_f64(b)).abs() <= tolerance * to_f64(a.max(b))
+    };
+    let prices = [(a.open, b.open), (a.high, b.high), (a.low, b.low), (a.close, b.close)];
+    let optional = [a.quote_volume.zip(b.quote_volume), a.taker_buy_volume.zip(b.taker_buy_volume)];
+    let mut volumes = optional.into_iter().flatten().chain([(a.volume, b.volume)]);
+    prices.into_iter().all(|(a, b)| is_near(a, b, PRICE_TOLERANCE))
+        && volumes.all(|(a, b)| is_near(a, b, VOLUME_TOLERANCE))
+        && a.trades == b.trades
+}
+
 /// Returns the value of the last decimal place that any of the numbers uses, and at most 1.
 fn last_place(numbers: impl Iterator<Item = i128>) -> f64 {
     let mut unit = 10_i128.pow(18);

@@ -153,7 +153,7 @@ impl CandleCollector {
                 kept.push(entry);
                 continue;
             };
-            if earlier.row.candle == row.candle {
+            if crate::agreement::are_equal_but_for_rounding(&earlier.row.candle, &row.candle) {
                 *self.repeated_rows.entry(row.candle.source()).or_default() +=
                     u64::from(row.state == CandleState::Traded);
             } else if self.skips_conflicts {

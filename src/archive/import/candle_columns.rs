@@ -82,7 +82,11 @@ pub(super) fn known_layout(
 ) -> Result<BTreeMap<ColumnRole, usize>, ImportError> {
     let digits_in = |column: usize, lengths: &[usize]| {
         let fits = |cell: &&String| {
-            lengths.contains(&cell.len()) && cell.bytes().all(|it| it.is_ascii_digit())
+            // A data frame with a missing value saves whole numbers as floats.
+            let (whole, fraction) = cell.split_once('.').unwrap_or((cell, ""));
+            lengths.contains(&whole.len())
+                && whole.bytes().all(|it| it.is_ascii_digit())
+                && fraction.bytes().all(|it| it == b'0')
         };
         rows.iter().filter_map(|row| row.get(column)).filter(fits).count() * 10 >= rows.len() * 9
     };
@@ -111,8 +115,9 @@ pub(super) fn known_layout(
                 "it has no header, and nothing says which of its {width} columns is the volume"
             );
             let hint = format!(
-                "name the columns, with - for those to ignore: --columns time,{},-,volume",
-                in_order(order)
+                "name the columns, where each ? is volume, quote_volume, trades, or - to ignore it: --columns time,{}{}",
+                in_order(order),
+                ",?".repeat(width.saturating_sub(5))
             );
             return Err(ImportError::for_whole_file(reason).hint(hint));
         }

@@ -246,9 +246,10 @@ pub struct Columns {
     pub has_individual_fills: bool,
 }
 
-const TRADE_COLUMNS_HINT: &str = "name the columns, with - for those to ignore: --columns time,price,quantity,- for \
-    trades, or --columns time,open,high,low,close,volume for candles";
-const CANDLE_COLUMNS_HINT: &str = "name the columns: --columns time,open,high,low,close,-,volume by position, or --columns volume=NAME";
+const TRADE_COLUMNS_HINT: &str = "name the columns with --columns, as ROLE=NAME or in the file's order with - for those to \
+    ignore; trades need time, price and quantity, and candles need time, open, high, low, close and volume";
+const CANDLE_COLUMNS_HINT: &str = "name the columns with --columns, as ROLE=NAME or in the file's order with - for those to \
+    ignore; candles need time, open, high, low, close and volume";
 
 impl Columns {
     /// Detects the columns of a table with a header. `rows` are its first data rows, and `pair_of` returns the pair

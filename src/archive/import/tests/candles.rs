@@ -234,7 +234,7 @@ fn doubtful_files_are_refused_with_an_option_that_resolves_the_doubt() {
             "BTCUSD.csv",
             hours("{s},{ohlc},101.2,2,7"),
             "which of its 8 columns",
-            "--columns time,open,high,low,close,-,volume",
+            "--columns time,open,high,low,close,?,?,?",
         ),
         (
             "BTCUSD.csv",
@@ -250,6 +250,8 @@ fn doubtful_files_are_refused_with_an_option_that_resolves_the_doubt() {
             "{error:?}"
         );
         let (mut options, value) = (kraken(), option.split_once(' ').unwrap().1.trim_matches('\''));
+        // Where the file does not say what a column is, the user must.
+        let value = value.replace("?,?,?", "-,volume");
         (options.columns, options.interval) = (value.parse().ok(), value.parse().ok());
         let first = import(name, &text, &options).unwrap().rows().remove(0);
         assert_eq!(
@@ -440,6 +442,23 @@ fn repeated_times_are_merged_or_refused() {
         (found.rows().len(), found.covers(HOUR), found.omissions.contradictory),
         (8, vec![(0, 7), (8, 9)], 2)
     );
+}
+
+#[test]
+fn repeated_times_may_differ_by_rounding() {
+    let pages =
+        rows("{s}000,{ohlc},2194.598589", HOUR, 0..6) + &rows("{s}000,{ohlc},2194.6", HOUR, 4..9);
+    let found = import("BTCUSD.csv", &pages, &kraken()).unwrap();
+    assert_eq!((found.rows().len(), found.omissions.contradictory), (9, 0));
+}
+
+#[test]
+fn trade_counts_may_be_written_as_floats() {
+    let read = |row: &str| import("XBTUSD_60.csv", &rows(row, HOUR, 0..9), &kraken());
+    let (floats, whole) =
+        (read("{s},{ohlc},12.5,400.0").unwrap(), read("{s},{ohlc},12.5,400").unwrap());
+    assert_eq!((floats.rows(), floats.rows()[0].trades), (whole.rows(), Some(400)));
+    assert!(read("{s},{ohlc},12.5,400.5").is_err());
 }
 
 #[test]
