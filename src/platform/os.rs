@@ -18,8 +18,8 @@ compile_error!("cryptorun needs Linux or macOS; on Windows, use WSL 2");
 
 pub use system::{
     PreciseTimer, adopt_orphans, all_processes, boot_id, describe_port_owner, host_name,
-    kill_when_parent_dies, oscillator_time, running_program, start_writeback, time_since_boot,
-    tune_process,
+    is_ignored, kill_when_parent_dies, oscillator_time, running_program, start_writeback,
+    time_since_boot, tune_process,
 };
 
 use rustix::process::Pid;

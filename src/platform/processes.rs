@@ -10,7 +10,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub type Signals = SelectAll<BoxStream<'static, Signal>>;
 
-/// Handles the signals from now on, and returns the stream of those that arrive.
+/// Handles the signals from now on, and returns the stream of those that arrive. A signal that is ignored, as SIGHUP is
+/// under `nohup`, stays so: a handler would restore its default action in every program that this process starts.
 pub fn listen_for_signals(wanted: impl IntoIterator<Item = Signal>) -> io::Result<Signals> {
     let listen = |wanted: Signal| {
         let mut listener = signal(SignalKind::from_raw(wanted.as_raw()))?;
@@ -18,7 +19,11 @@ pub fn listen_for_signals(wanted: impl IntoIterator<Item = Signal>) -> io::Resul
             .map(move |()| wanted)
             .boxed())
     };
-    wanted.into_iter().map(listen).collect()
+    wanted
+        .into_iter()
+        .filter(|it| *it == Signal::CHILD || !crate::os::is_ignored(*it))
+        .map(listen)
+        .collect()
 }
 
 /// Returns a command that runs this program again with the same arguments.

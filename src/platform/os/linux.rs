@@ -74,3 +74,11 @@ pub fn all_processes() -> Vec<ProcessIds> {
     };
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
 }
+
+/// Returns whether this process ignores a signal, as it does SIGHUP under `nohup`.
+pub fn is_ignored(signal: Signal) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|it| u64::from_str_radix(it.trim(), 16).ok());
+    mask.is_some_and(|it| it >> (signal.as_raw() - 1) & 1 == 1)
+}

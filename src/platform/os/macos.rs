@@ -66,6 +66,10 @@ pub fn adopt_orphans() -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+pub fn is_ignored(_: Signal) -> bool {
+    false
+}
+
 pub fn all_processes() -> Vec<ProcessIds> {
     Vec::new()
 }

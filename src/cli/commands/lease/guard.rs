@@ -8,7 +8,7 @@
 use super::{map_io_error, processes};
 use clap::Args;
 use cryptorun_platform::clock::{BootTime, Clock, Slew, SlewMeter, SystemClock};
-use cryptorun_platform::processes::{exit_code, exit_code_of_signal, reap};
+use cryptorun_platform::processes::{exit_code, exit_code_of_signal, listen_for_signals, reap};
 use cryptorun_view::failure::Failure;
 use rustix::process::{Pid, Signal, WaitStatus, kill_process_group};
 use serde::{Deserialize, Serialize};
@@ -147,13 +147,7 @@ pub async fn serve(args: GuardArgs) -> Result<u8, Failure> {
 async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<ProgramExit> {
     cryptorun_platform::os::adopt_orphans()?;
     // Ignore stop signals: a service manager sends them to all processes, and the `lease run` process handles them.
-    let _ignored = [
-        SignalKind::terminate(),
-        SignalKind::interrupt(),
-        SignalKind::hangup(),
-        SignalKind::quit(),
-    ]
-    .map(signal);
+    let _ignored = listen_for_signals([Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT])?;
     let mut exits = signal(SignalKind::child())?;
     let (mut deadline, grace) = (BootTime(args.deadline_ns), Duration::from_millis(args.grace_ms));
     let mut meter = SlewMeter::default();
