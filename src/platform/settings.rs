@@ -134,9 +134,8 @@ impl From<SettingsProblems> for SettingsError {
 /// Reads a secret, such as a token or a secret URL, from a one-line file. Longer files are rejected, so that a
 /// notification driver whose secret path points at a private key, by mistake or on purpose, cannot leak the key.
 pub fn read_secret(path: &str) -> Result<String, SecretError> {
-    let text =
-        std::fs::read_to_string(path).map_err(|e| SecretError::Unreadable(path.into(), e))?;
-    match text.trim() {
+    let file = std::fs::read(path).map_err(|e| SecretError::Unreadable(path.into(), e))?;
+    match crate::pem::decode_text(&file).trim() {
         line if line.is_empty() || line.contains('\n') => Err(SecretError::NotOneLine(path.into())),
         line => Ok(line.to_owned()),
     }

@@ -114,13 +114,14 @@ impl Deployment {
                 (r.string("profile").default("wan".to_owned()), read_mapping(r, "symbol_maps"));
             let (overrides, certificates) =
                 (overrides(r), certificates(&r.map("certificates"), path));
+            let signed_approvals = r.bool("signed_approvals").default(false);
             Some(Self {
                 path: path.to_owned(),
                 cluster: cluster?,
                 profile,
                 read_hosts: hosts,
                 read_users: users,
-                signed_approvals: r.bool("signed_approvals").default(false),
+                signed_approvals,
                 listing,
                 scope_defaults: mapping_of_present(defaults),
                 read_scopes: scopes,

@@ -179,7 +179,7 @@ fn format_outcome(report: &PromotionAudit) -> String {
 }
 
 fn append_field(text: &mut String, name: &str, value: impl Display) {
-    text.push_str(&format!("  {name:<10}{value}\n"));
+    text.push_str(&format!("  {name:<10}{}\n", one_line(&value.to_string())));
 }
 
 /// Renders the output of `audit verify FILE`.

@@ -3,7 +3,7 @@
 use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::wire::{DriverTried, NotifyStatus};
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{format_time, list};
+use cryptorun_view::render::text::{format_time, list, one_line};
 use cryptorun_view::terminal::TerminalInfo;
 
 /// Renders the output of `notify list`.
@@ -30,7 +30,10 @@ pub fn status(status: &NotifyStatus, terminal: &TerminalInfo) -> String {
         let why = call.failed.as_deref().unwrap_or("being notified");
         text.push_str(&format!(
             "due for {}: {} by {}: {why}\n  {}\n",
-            call.lasting, call.notice, call.driver, call.text
+            call.lasting,
+            call.notice,
+            call.driver,
+            one_line(&call.text)
         ));
     }
     if !status.receipts.is_empty() {

@@ -10,6 +10,7 @@ use crate::control::ControlServer;
 use crate::protocol::{LinkStatus, ProcessStatus};
 use crate::supervisor::PARENT_VARIABLE;
 use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_view::args::shell_quote;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -66,9 +67,9 @@ pub async fn serve_until_shutdown(lab: &Lab, options: &DemoOptions, shutdown: &S
             println!("\nconsole, as {}: {address}", USERS[0]);
         }
         println!("\nheld until Ctrl-C; in another terminal:");
-        println!("  . {}", lab.folder.join("demo.env").display());
-        println!("  {} replication status", options.program.display());
-        println!("  {} warm scan", options.program.display());
+        let [env, program] = [&lab.folder.join("demo.env"), &options.program]
+            .map(|path| shell_quote(&path.display().to_string()));
+        println!("  . {env}\n  {program} replication status\n  {program} warm scan");
     }
     shutdown.draining().await;
     if let Some(mut console) = console {
@@ -133,14 +134,17 @@ fn env_file_text(lab: &Lab, identity: &str, endpoints: &[String]) -> String {
     let workers: Vec<String> =
         lab.sites.iter().map(|site| format!("{}={}", site.name, site.worker_api)).collect();
     let folder = lab.identity_folder(identity);
-    let folder = folder.display();
-    format!(
-        "export CRYPTORUN_ENDPOINTS={}\nexport CRYPTORUN_WORKERS={}\n\
-         export CRYPTORUN_CA={folder}/ca.pem\nexport CRYPTORUN_CERT={folder}/cert.pem\n\
-         export CRYPTORUN_KEY={folder}/key.pem\nexport CRYPTORUN_CRL={folder}/crl.pem\n\
-         export CRYPTORUN_LAB={}\n",
-        endpoints.join(","),
-        workers.join(","),
-        lab.control,
-    )
+    let file = |name: &str| folder.join(name).display().to_string();
+    let variables = [
+        ("ENDPOINTS", endpoints.join(",")),
+        ("WORKERS", workers.join(",")),
+        ("CA", file("ca.pem")),
+        ("CERT", file("cert.pem")),
+        ("KEY", file("key.pem")),
+        ("CRL", file("crl.pem")),
+        ("LAB", lab.control.to_string()),
+    ];
+    variables
+        .map(|(name, value)| format!("export CRYPTORUN_{name}={}\n", shell_quote(&value)))
+        .concat()
 }

@@ -128,7 +128,7 @@ impl Lab {
              programs: [/]\n",
             site.node,
             site.name,
-            self.folder.join(site.node_process_name()).display(),
+            yaml_path(&self.folder.join(site.node_process_name())),
             tls_yaml(&tls),
             site.node_api,
             site.node_raft,
@@ -208,7 +208,7 @@ impl Lab {
              control:\n{control}peers:\n{peers}{venues}scopes:\n  \
              warm/global: {{ {pairs} }}\n{eu}{cold}{feeds}{times}log: info\n",
             site.name,
-            self.folder.join(site.worker_process_name()).display(),
+            yaml_path(&self.folder.join(site.worker_process_name())),
             tls_yaml(&self.identity_folder(&site.worker_process_name())),
             site.worker_api,
             site.worker_data,
@@ -218,8 +218,11 @@ impl Lab {
 }
 
 fn tls_yaml(folder: &Path) -> String {
-    format!(
-        "tls:\n  cert: {0}/cert.pem\n  key: {0}/key.pem\n  ca: {0}/ca.pem\n  crl: {0}/crl.pem\n",
-        folder.display()
-    )
+    let line = |key: &str| format!("  {key}: {}\n", yaml_path(&folder.join(format!("{key}.pem"))));
+    format!("tls:\n{}", ["cert", "key", "ca", "crl"].map(line).concat())
+}
+
+fn yaml_path(path: &Path) -> String {
+    // Serializing a string cannot fail.
+    serde_yaml_ng::to_string(&path.to_string_lossy()).unwrap_or_default().trim_end().to_owned()
 }
