@@ -11,9 +11,10 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::tls::{TlsStore, error_chain};
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::failure::Failure;
+use cryptorun_worker::app::assignment::KnownAssignment;
 use cryptorun_worker::app::backup::{
-    BackupAccess, BackupRequest, Backups, CLUSTER_STATE, Catalog, DefaultBackup, Destination,
-    Manifest,
+    BackupAccess, BackupOwner, BackupRequest, Backups, CLUSTER_STATE, Catalog, DefaultBackup,
+    Destination, Manifest,
 };
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
 use std::os::unix::fs::MetadataExt;
@@ -113,9 +114,28 @@ impl<'a> BackupCommand<'a> {
         }
         let tls =
             TlsStore::load(settings.tls.clone()).map_err(|it| Failure::usage(error_chain(&it)))?;
-        let backups = Backups::open(&settings.data, &destination, &tls.id(), access)
+        let platform = Platform::real(settings.data.clone());
+        let (known, region) = (KnownAssignment::load(&*platform.disk), &settings.region);
+        if access == BackupAccess::Create
+            && settings.may_have_resident_rows(known.as_ref())
+            && !destination.is_in(region)
+        {
+            return Err(Failure::usage_hint(
+                format!(
+                    "this worker has rows that must stay in {region}, and backup.s3 is not declared to be there"
+                ),
+                format!(
+                    "give this worker a bucket in {region} and set backup.s3.region, or a folder"
+                ),
+            ));
+        }
+        let owner = BackupOwner {
+            cluster: known.map(|it| it.assignment.cluster),
+            authorities: tls.credentials().trusts.into_iter().map(|it| it.authority).collect(),
+        };
+        let backups = Backups::open(&settings.data, &destination, &tls.id(), owner, access)
             .map_err(Failure::check)?;
-        let now = Platform::real(settings.data.clone()).clock.wall();
+        let now = platform.clock.wall();
         Ok(Self { args, settings, backups, now, screen: Screen::of_process() })
     }
 
@@ -159,16 +179,16 @@ impl<'a> BackupCommand<'a> {
         show(self.args.client.output, &mut self.screen, &all, |all, _| {
             all.iter().map(|it| it.to_line() + "\n" + &it.contents()).collect()
         })?;
-        self.warn_of_unreadable(&catalog);
+        self.warn_of_unusable(&catalog);
         match all.is_empty() {
-            true => Err(Failure::check("no backup is readable")),
+            true => Err(no_own_backup(&catalog)),
             false => Ok(()),
         }
     }
 
     fn verify(&mut self, name: Option<&str>) -> Result<(), Failure> {
         let catalog = self.catalog()?;
-        self.warn_of_unreadable(&catalog);
+        self.warn_of_unusable(&catalog);
         let manifest =
             self.manifest(&catalog, name.or(catalog.newest().map(|it| it.0.as_str())))?;
         let damaged = self.backups.verify(&manifest, &mut progress_reporter(&mut self.screen));
@@ -203,7 +223,7 @@ impl<'a> BackupCommand<'a> {
 
     fn restore(&mut self, name: Option<&str>, replace: bool) -> Result<(), Failure> {
         let catalog = self.catalog()?;
-        self.warn_of_unreadable(&catalog);
+        self.warn_of_unusable(&catalog);
         let name = match (name, catalog.default_backup()) {
             (Some(name), _) => Some(name.to_owned()),
             (None, DefaultBackup::Is(name)) => Some(name),
@@ -224,9 +244,18 @@ impl<'a> BackupCommand<'a> {
             self.now,
             &mut progress_reporter(&mut self.screen),
         );
-        let summary = RestoredSummary::of(&manifest, restored.map_err(Failure::check)?);
-        let state = self.settings.data.join(CLUSTER_STATE);
-        show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text(&state))
+        let restored = restored.map_err(Failure::check)?;
+        let is_whole = restored.is_whole(&manifest);
+        let (summary, state) =
+            (RestoredSummary::of(&manifest, restored), self.settings.data.join(CLUSTER_STATE));
+        show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text(&state))?;
+        match is_whole {
+            true => Ok(()),
+            false => Err(Failure::check_hint(
+                format!("backup {} is restored only in part", manifest.name()),
+                "start the worker, which repairs what other regions or the venues still have",
+            )),
+        }
     }
 
     fn catalog(&self) -> Result<Catalog, Failure> {
@@ -240,8 +269,7 @@ impl<'a> BackupCommand<'a> {
     }
 
     fn manifest(&self, catalog: &Catalog, name: Option<&str>) -> Result<Manifest, Failure> {
-        let (name, names) =
-            (name.ok_or_else(|| Failure::check("no backup is readable"))?, catalog.names());
+        let (name, names) = (name.ok_or_else(|| no_own_backup(catalog))?, catalog.names());
         if !names.contains(name) {
             let hint = format!("choose from {}", Vec::from_iter(names).join(", "));
             return Err(Failure::usage_hint("there is no such backup", hint));
@@ -249,10 +277,24 @@ impl<'a> BackupCommand<'a> {
         self.backups.manifest(name).map_err(Failure::check)
     }
 
-    fn warn_of_unreadable(&mut self, catalog: &Catalog) {
+    fn warn_of_unusable(&mut self, catalog: &Catalog) {
         for error in catalog.unreadable.values() {
             self.screen.print_stderr(format_args!("warning: {error}"));
         }
+        for name in catalog.foreign.keys() {
+            self.screen
+                .print_stderr(format_args!("warning: backup {name} belongs to another cluster"));
+        }
+    }
+}
+
+fn no_own_backup(catalog: &Catalog) -> Failure {
+    match catalog.foreign.keys().next_back() {
+        Some(name) => Failure::check_hint(
+            "these backups belong to another cluster, which has another id and another CA",
+            format!("if they are yours, name one: cryptorun backup restore {name}"),
+        ),
+        None => Failure::check("no backup is readable"),
     }
 }
 

@@ -23,6 +23,7 @@ mod warm;
 use crate::ingest::model::{Source, Symbol, VenueId};
 use crate::query::worker_state::WorkerState;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
+use crate::tiers::hot::HotTier;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use axum::extract::State;
 use axum::http::{HeaderName, HeaderValue, Uri};
@@ -218,12 +219,17 @@ fn with_headers<const N: usize>(
     response
 }
 
-fn parse_source(venue: Option<&str>, symbol: &str) -> ApiResult<Source> {
+/// Returns the source that a request names. Without a venue, that is the first venue at which the symbol is followed.
+fn parse_source(hot: &HotTier, venue: Option<&str>, symbol: &str) -> ApiResult<Source> {
     let symbol =
         symbol.parse::<Symbol>().map_err(|error| problem(400, "malformed_symbol", error))?;
-    let venue = venue.map_or(Ok(VenueId::Kraken), str::parse::<VenueId>);
-    let venue = venue.map_err(|error| problem(400, "unknown_venue", error))?;
-    Ok(Source { venue, symbol })
+    let venue = venue.map(str::parse::<VenueId>).transpose();
+    let venue = venue.map_err(|error| problem(400, "unknown_venue", error))?.or_else(|| {
+        let followed = hot.sources();
+        let found = hot.sources_called(&symbol).find(|it| followed.contains(it));
+        found.or(followed.first().cloned()).map(|it| it.venue)
+    });
+    Ok(hot.resolve(Source { venue: venue.unwrap_or(VenueId::Kraken), symbol }))
 }
 
 #[cfg(test)]

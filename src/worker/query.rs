@@ -18,6 +18,8 @@ pub mod service_levels;
 pub mod timelines;
 pub mod worker_state;
 
+use crate::ingest::model::Source;
+use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::store::StoreError;
 use cryptorun_archive::file::FileError;
 
@@ -29,6 +31,10 @@ pub enum QueryError {
         "cannot read a history file: {0}; read from another region, and run: cryptorun cold verify"
     )]
     File(#[from] FileError),
+    #[error("{}; read from another region", cryptorun_platform::tls::error_chain(.0))]
+    EventLog(#[from] EventLogError),
+    #[error("cannot find trade {id} of {of} in the event log; read from another region")]
+    MissingTrade { of: Source, id: u64 },
     #[error("the tables can be read as of {0} at the earliest")]
     Expired(cryptorun_core::types::time::WallTime),
     #[error("the worker is stopping")]

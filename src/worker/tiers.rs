@@ -10,6 +10,8 @@ pub mod hot_scope;
 pub mod ledger;
 pub mod prover;
 pub mod quality;
+pub mod residents;
+mod source_map;
 pub mod sources;
 pub mod store;
 pub mod symbol_map;

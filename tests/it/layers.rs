@@ -12,6 +12,8 @@ const WORKER_LAYERS: &[&str] =
     &["run_blocking", "ingest", "storage", "replication", "scope", "tiers", "query", "api", "app"];
 const TIER_LAYERS: &[&str] = &[
     "symbol_map",
+    "source_map",
+    "residents",
     "sources",
     "venues",
     "quality",

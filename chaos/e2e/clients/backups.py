@@ -199,6 +199,8 @@ class Trial:
         check(
             "the last complete backup is restored", restored.get("name") == self.last["name"], done.stdout + done.stderr
         )
+        is_partial = bool(restored["damaged"] or restored["from_earlier_backups"])
+        check("only a partial restore fails", done.returncode == int(is_partial), done.stderr)
         check("only damaged files are left out", set(restored["damaged"]) <= self.damaged, restored["damaged"])
         self.restore_cluster()
         if self.prefix:

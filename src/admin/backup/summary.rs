@@ -21,6 +21,7 @@ pub(super) struct Summary {
     complete: bool,
     problems: Vec<String>,
     host: Option<String>,
+    cluster: Option<String>,
     verified_at: Option<WallTime>,
     scopes: BTreeMap<ScopeId, ScopeExtent>,
 }
@@ -37,6 +38,7 @@ impl Summary {
             complete: entry.is_complete(),
             problems: entry.problems.clone(),
             host: manifest.host.clone(),
+            cluster: manifest.cluster().map(|it| it.to_string()),
             verified_at: manifest.verified_at(),
             scopes: manifest.scopes.clone(),
         }
@@ -59,7 +61,8 @@ impl Summary {
             false => format!("NOT COMPLETE: {}", self.problems.join("; ")),
         };
         let host = self.host.as_ref().map(|it| format!("from {it}, ")).unwrap_or_default();
-        let mut text = format!("  {}\n", one_line(&(host + &state)));
+        let cluster = self.cluster.as_ref().map(|it| format!("cluster {it}, ")).unwrap_or_default();
+        let mut text = format!("  {}\n", one_line(&(host + &cluster + &state)));
         for (scope, ScopeExtent { position, from, to }) in &self.scopes {
             let second = |at: WallTime| WallTime(at.0 - at.0 % 1000);
             let range =

@@ -17,7 +17,7 @@ use parquet::arrow::arrow_reader::{
 use parquet::file::metadata::RowGroupMetaData;
 use parquet::file::reader::ChunkReader;
 use parquet::file::statistics::Statistics;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// The most rows per batch. A batch of trades then fits a core's cache.
@@ -28,18 +28,32 @@ const BATCH_ROWS: usize = 32_768;
 pub struct Selection {
     pub venues: BTreeSet<String>,
     pub symbols: BTreeSet<Symbol>,
+    /// Those of `symbols` that are selected only at these venues, because they are the venues' names of other symbols.
+    pub aliases: BTreeMap<Symbol, BTreeSet<String>>,
     /// The selected time range, in microseconds since 1970.
     pub times: Range<u64>,
 }
 
 impl Selection {
     pub fn everything() -> Self {
-        Self { venues: BTreeSet::new(), symbols: BTreeSet::new(), times: 0..u64::MAX }
+        let (venues, symbols, aliases) = Default::default();
+        Self { venues, symbols, aliases, times: 0..u64::MAX }
     }
 
     pub fn has_source(&self, venue: &str, symbol: &Symbol) -> bool {
         (self.venues.is_empty() || self.venues.contains(venue))
             && (self.symbols.is_empty() || self.symbols.contains(symbol))
+            && self.aliases.get(symbol).is_none_or(|venues| venues.contains(venue))
+    }
+
+    /// Returns whether a response depends on a selected source of `symbol` that is no longer recorded: the symbol is
+    /// named, and so are the venues, or none of the `recorded` sources has that symbol.
+    pub fn needs<'a>(
+        &self,
+        symbol: &Symbol,
+        mut recorded: impl Iterator<Item = &'a Symbol>,
+    ) -> bool {
+        !self.symbols.is_empty() && (!self.venues.is_empty() || !recorded.any(|it| it == symbol))
     }
 
     /// Selects the sources with names such as `kraken:BTC/USD`, and all other combinations of their venues and symbols.
@@ -65,12 +79,20 @@ impl Selection {
         let symbols = rows.labels("symbol", |it| {
             Some(self.symbols.is_empty() || self.symbols.contains(&Symbol::parse_exact(it).ok()?))
         })?;
+        // For each row, the index of the alias that is its symbol, and which aliases apply at its venue.
+        let aliases = || self.aliases.iter();
+        let alias =
+            rows.labels("symbol", |it| Some(aliases().position(|(of, _)| of.as_str() == it)))?;
+        let at_venue = rows.labels("venue", |it| {
+            Some(aliases().map(|(_, venues)| venues.contains(it)).collect::<Vec<_>>())
+        })?;
         let intervals =
             interval.map(|wanted| rows.labels("interval", |it| Some(it == wanted.as_str())));
         let (intervals, times_us) = (intervals.transpose()?, rows.times()?);
         let is_selected = |row: usize| {
             symbols[row]
                 && venues[row]
+                && alias[row].is_none_or(|index| at_venue[row][index])
                 && self.times.contains(&times_us[row].cast_unsigned())
                 && intervals.as_ref().is_none_or(|it| it[row])
         };
@@ -93,6 +115,7 @@ impl Selection {
             _ => Overlap::Some,
         };
         times
+            .min(if self.aliases.is_empty() { Overlap::All } else { Overlap::Some })
             .min(text_overlap(group, "venue", self.venues.iter().map(String::as_str)))
             .min(text_overlap(group, "symbol", self.symbols.iter().map(Symbol::as_str)))
             .min(text_overlap(group, "interval", interval.map(Interval::as_str).into_iter()))

@@ -9,6 +9,7 @@ use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::config::market::Market;
 use cryptorun_core::model::config::{ClusterConfig, Limits, RETENTION_MIN, RegionConfig};
 use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
+use cryptorun_core::model::universe::residency_overlaps;
 use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::{RegionName, SHIPPED_ALIASES};
 use cryptorun_core::types::time::{Millis, Profile, Timing};
@@ -101,6 +102,9 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
     };
     for line in config.unmovable_scopes() {
         r.problem("people", line, "ben: {roles: [approver]}");
+    }
+    for line in residency_overlaps(&config) {
+        r.problem("scopes", line, "");
     }
     if let Some(sources) = sources {
         for line in sources.disagreements(&config) {

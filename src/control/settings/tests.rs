@@ -79,6 +79,17 @@ fn residency_forbids_members_in_other_regions() {
 }
 
 #[test]
+fn resident_pair_may_be_in_no_scope_without_that_residency() {
+    let cold = "cold/global: { symbols: [BTC/USD, ETH/USD]";
+    let text = CLUSTER.replace(cold, "cold/global: { symbols: [BTC/USD, BTC/EUR]");
+    let overlap = "cold/global names BTC/EUR, which warm/eu keeps in eu-west-1";
+    assert!(problems(&text).contains(overlap));
+    assert!(problems(&text.replace("symbols: [BTC/EUR]", "symbols: ['*/EUR']")).contains(overlap));
+    let by_rule = CLUSTER.replace(cold, "cold/global: { symbols: ['*/EUR']");
+    read_cluster_text("cluster.yaml", &by_rule, None).expect("a rule skips resident pairs");
+}
+
+#[test]
 fn cluster_file_overrides_detection_time_from_data_sources() {
     let sources = SOURCES.replace("unhealthy_timeout: \"60s\"", "unhealthy_timeout: \"7s\"");
     let sources = read_sources_text("data_sources.yaml", &sources).unwrap();

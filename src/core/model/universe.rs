@@ -2,7 +2,7 @@
 
 mod filter;
 
-pub use filter::UniverseFilter;
+pub use filter::{UniverseFilter, residency_overlaps};
 
 use crate::model::scope::ScopeId;
 use crate::types::amount::Amount;

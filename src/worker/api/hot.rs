@@ -6,6 +6,7 @@ use super::{
 };
 use crate::ingest::decimal::render;
 use crate::ingest::model::{BookLevel, IdRange, Source, Symbol, UnknownVenue, VenueId};
+use crate::query::QueryError;
 use crate::tiers::coverage::to_id_span;
 use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
@@ -35,11 +36,15 @@ pub(super) async fn trades(
     ApiCall { api, peer }: ApiCall,
     Params(q): Params<TradesQuery>,
 ) -> ApiResult<Json<HotStream>> {
-    let source = api.hot.resolve(parse_source(q.venue.as_deref(), &q.symbol)?);
+    let source = parse_source(&api.hot, q.venue.as_deref(), &q.symbol)?;
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
     let mut view = readable_stream(&api, &peer, source, limit)?;
     if let Some(after) = q.after {
-        view = api.hot.read_with_evicted(&view.source, after, limit).await.unwrap_or(view);
+        view = api
+            .hot
+            .read_with_evicted(&view.source, after, limit)
+            .await
+            .map_err(QueryError::from)?;
     }
     Ok(Json(describe_stream(&api, view)))
 }
@@ -67,9 +72,13 @@ fn readable_streams(api: &WorkerApi, peer: &Peer) -> Vec<StreamView> {
 
 fn unknown_source_error(api: &WorkerApi, peer: &Peer, source: &Source) -> ErrorResponse {
     let streams = readable_streams(api, peer);
-    let symbols: Vec<&str> = streams.iter().map(|view| view.source.symbol.as_str()).collect();
-    let (region, symbol, symbols) = (&api.region, &source.symbol, symbols.join(", "));
-    let text = format!("{region} follows no trades of {symbol}; it follows: {symbols}");
+    let name = |it: &Source| match it.venue == source.venue {
+        true => it.symbol.to_string(),
+        false => it.to_string(),
+    };
+    let names: Vec<String> = streams.iter().map(|view| name(&view.source)).collect();
+    let (region, Source { venue, symbol }, names) = (&api.region, source, names.join(", "));
+    let text = format!("{region} follows no trades of {symbol} at {venue}; it follows: {names}");
     problem(400, "unknown_symbol", text)
 }
 
@@ -205,10 +214,10 @@ pub(super) fn requested_books(
         sources.retain(|source| source.venue == venue);
     }
     let Some(symbol) = &q.symbol else { return Ok(sources) };
-    let asked = parse_source(q.venue.as_deref(), symbol)?;
-    sources.retain(|source| {
-        *source == api.hot.resolve(Source { venue: source.venue, symbol: asked.symbol.clone() })
-    });
+    let asked = parse_source(&api.hot, q.venue.as_deref(), symbol)?;
+    let called: Vec<Source> =
+        symbol.parse::<Symbol>().iter().flat_map(|it| api.hot.sources_called(it)).collect();
+    sources.retain(|source| called.contains(source));
     if sources.is_empty() {
         sources.push(readable_stream(api, peer, asked, 0)?.source);
     }

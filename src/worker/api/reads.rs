@@ -50,7 +50,7 @@ pub(super) async fn candles(
     let (interval, at) =
         (parameters::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
-    let mut selection = q.selection(now)?;
+    let mut selection = q.selection(&api.hot, now)?;
     let limit = match (q.limit, &q.since) {
         (Some(rows), Some(_)) => RowLimit::First(rows),
         (Some(rows), None) => RowLimit::Last(rows),
@@ -83,7 +83,7 @@ pub(super) async fn candles(
         }
         origin.warnings.extend(warnings::before_history(&reader, interval, &selection));
     }
-    ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
+    api.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
     let mut chunks = api
         .run_on_read_pool(move || CandleChunks::new(reader, interval, &selection, limit))
         .await?;
@@ -104,13 +104,13 @@ pub(super) async fn trades(
     }
     let (scopes, at) =
         (api.readable_group_scopes(&peer, q.group.as_deref(), false)?, time(q.at.as_deref(), now)?);
-    let mut selection = q.selection(now)?;
+    let mut selection = q.selection(&api.hot, now)?;
     if q.since.is_none() {
         let end_us = selection.times.end.min(at.unwrap_or(now).0 * 1000);
         selection.times.start = end_us.saturating_sub(Interval::Hour.micros());
     }
     let history = api.history(&scopes, at).await?.ok_or(QueryError::Stopped)?;
-    ensure_stored(&scopes, &selection, &[], Some(&history))?;
+    api.ensure_stored(&scopes, &selection, &[], Some(&history))?;
     let watermark = api.provenance(&scopes.main).watermark;
     // Only trades from around the time of the table's last version or later can be missing from the table, so the event
     // log is read only for such times.
@@ -163,23 +163,25 @@ impl WorkerApi {
             (Some(Err(refusal)), _) | (None, Err(refusal)) => Err(refusal),
         }
     }
-}
 
-/// Refuses a source that the group neither follows nor stores.
-fn ensure_stored(
-    scopes: &ReadableScopes,
-    selection: &Selection,
-    live: &[LiveSource],
-    history: Option<&TableSnapshot>,
-) -> ApiResult<()> {
-    let followed = scopes.main.sources.current();
-    let live = followed.iter().chain(live.iter().map(|it| &it.source)).map(ToString::to_string);
-    let stored = history.into_iter().flat_map(|it| it.source_names().cloned());
-    match parameters::ensure_known(selection, live.chain(stored)) {
-        Err(_) if history.is_some_and(|it| it.is_hidden) => {
-            let text = "the history tables are not loaded yet; retry, or read from another region";
-            Err(problem(503, "not_ready", text))
+    /// Refuses a source that the group neither follows nor stores.
+    fn ensure_stored(
+        &self,
+        scopes: &ReadableScopes,
+        selection: &Selection,
+        live: &[LiveSource],
+        history: Option<&TableSnapshot>,
+    ) -> ApiResult<()> {
+        let followed = scopes.main.sources.current();
+        let live = followed.iter().chain(live.iter().map(|it| &it.source)).map(ToString::to_string);
+        let stored = history.into_iter().flat_map(|it| it.source_names().cloned());
+        match parameters::ensure_known(&self.hot, selection, live.chain(stored)) {
+            Err(_) if history.is_some_and(|it| it.is_hidden) => {
+                let text =
+                    "the history tables are not loaded yet; retry, or read from another region";
+                Err(problem(503, "not_ready", text))
+            }
+            result => result,
         }
-        result => result,
     }
 }

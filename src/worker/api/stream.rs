@@ -40,12 +40,8 @@ pub(super) async fn stream(
     headers: HeaderMap,
     Params(q): Params<TradesQuery>,
 ) -> ApiResult<Response> {
-    let view = readable_stream(
-        &api,
-        &peer,
-        api.hot.resolve(parse_source(q.venue.as_deref(), &q.symbol)?),
-        0,
-    )?;
+    let view =
+        readable_stream(&api, &peer, parse_source(&api.hot, q.venue.as_deref(), &q.symbol)?, 0)?;
     // A reconnecting browser sends the id of the last event that it received.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
@@ -97,7 +93,9 @@ impl Subscription {
     async fn replay(&mut self) -> Option<Vec<Event>> {
         let end = self.api.hot.offset_after(&self.source, None);
         let after = self.last_trade_id.unwrap_or(0);
-        let view = self.api.hot.read_with_evicted(&self.source, after, REPLAY_PAGE_TRADES).await?;
+        // After an error the stream ends, and the client resumes it, if need be in another region.
+        let view = self.api.hot.read_with_evicted(&self.source, after, REPLAY_PAGE_TRADES).await;
+        let view = view.ok().filter(|_| self.api.hot.read(&self.source, None, 0).is_some())?;
         self.next_offset = end.filter(|_| view.trades.len() < REPLAY_PAGE_TRADES);
         self.replayed_ids = IdSet::new();
         let mut events = Vec::new();

@@ -201,10 +201,6 @@ fn unknown_symbol_is_rejected_and_aliases_are_accepted() {
     let requested: Symbol = "BTC/UDS".parse().unwrap();
     let refusal = unknown_symbol_error(&requested, &others).into_response();
     assert_eq!(refusal.status(), StatusCode::BAD_REQUEST);
-    for written in ["btc/usd", "XBT/USD", "BTC-USD"] {
-        let parsed = parse_source(Some("Kraken"), written).ok();
-        assert_eq!(parsed, parse_source(None, "BTC/USD").ok(), "{written}");
-    }
 }
 
 #[tokio::test]

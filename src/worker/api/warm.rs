@@ -46,7 +46,7 @@ pub(super) async fn candles(
 ) -> ApiResult<Response> {
     let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
     let candles = handle.candles()?;
-    let source = api.hot.resolve(parse_source(q.venue.as_deref(), &q.symbol)?);
+    let source = parse_source(&api.hot, q.venue.as_deref(), &q.symbol)?;
     let at = |text: &Option<String>, default: u64| match text {
         None => Ok(default),
         Some(text) => text

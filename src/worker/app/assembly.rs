@@ -459,7 +459,7 @@ fn tier_settings(settings: &WorkerSettings) -> TierSettings {
         replaced_file_retention: settings.replaced_file_retention,
         copy_rate: settings.copy_rate,
         csv: settings.writes_csv,
-        bucket_region: settings.bucket.as_ref().map(|bucket| bucket.region.clone()),
+        bucket_region: settings.bucket.as_ref().map(|bucket| bucket.location().to_owned()),
     }
 }
 

@@ -7,6 +7,7 @@
 use crate::app::settings::WorkerSettings;
 use crate::query::worker_state::WorkerState;
 use crate::storage::save_json;
+use crate::tiers::residents::Residents;
 use crate::tiers::sources::SourceChanges;
 use cryptorun_core::model::config::market::{Assignment, Listing};
 use cryptorun_core::model::scope::ScopeId;
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -38,6 +40,8 @@ pub struct KnownAssignment {
     pub earlier: BTreeMap<ScopeId, Listing>,
     #[serde(default)]
     pub changes: BTreeMap<ScopeId, SourceChanges>,
+    #[serde(default)]
+    pub residents: Residents,
 }
 
 impl KnownAssignment {
@@ -51,7 +55,8 @@ impl KnownAssignment {
         let earlier = lists.filter(|(id, _)| is_needed(id));
         let earlier = earlier.map(|(id, it)| (id.clone(), it.clone())).collect();
         let changes = before.map(|it| it.changes.clone()).unwrap_or_default();
-        Self { assignment, earlier, changes }
+        let residents = before.map(|it| it.residents.clone()).unwrap_or_default();
+        Self { assignment, earlier, changes, residents }
     }
 
     /// Reads the saved assignment. Returns `None` if it is missing or unreadable; the cluster sends it again.
@@ -98,6 +103,7 @@ impl AssignmentFollower {
                 self.accept(assignment);
                 is_saved = false;
             }
+            is_saved &= !self.record_residents();
             // Apply first: a full disk must not keep this region on other pairs than the rest.
             let next_stage_in = self.apply();
             if !is_saved {
@@ -140,6 +146,18 @@ impl AssignmentFollower {
         }
         self.settings = self.settings.assigned(Some(&next));
         self.known = Some(next);
+    }
+
+    /// Returns whether the resident sources have changed.
+    fn record_residents(&mut self) -> bool {
+        let Some(known) = &mut self.known else { return false };
+        let current = self.settings.resident_sources(&known.assignment);
+        known.residents.record(current, self.worker.session.cluster_time());
+        let has_changed = known.residents != *self.settings.residents;
+        if has_changed {
+            self.settings.residents = Arc::new(known.residents.clone());
+        }
+        has_changed
     }
 
     /// Passes the sources to the scopes and the feeds. Returns the time until a removed source reaches its next stage.

@@ -13,6 +13,7 @@ mod chunk_writer;
 mod create;
 mod extent;
 mod manifest;
+mod readable;
 mod record;
 mod repository;
 mod restore;
@@ -24,7 +25,7 @@ pub use catalog::{Catalog, CatalogEntry, DefaultBackup};
 pub use chunk_writer::ChunkTotals;
 pub use create::{BackupRequest, Created};
 pub use extent::ScopeExtent;
-pub use manifest::Manifest;
+pub use manifest::{BackupOwner, Manifest};
 pub(crate) use record::{backup_states, export_backup_metrics};
 pub use restore::Restored;
 pub use verify::DamagedFile;
@@ -32,6 +33,7 @@ pub use verify::DamagedFile;
 use crate::app::run::owner_tag;
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::cold::storage::{DiskStorage, host_disk};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::disk::{DiskLock, private};
 use cryptorun_platform::identity::SpiffeId;
 use repository::Repository;
@@ -78,7 +80,18 @@ pub enum BackupAccess {
 pub struct Backups {
     data_folder: PathBuf,
     repository: Repository,
+    owner: BackupOwner,
     _lock: Option<Box<dyn DiskLock>>,
+}
+
+impl Destination {
+    /// Returns whether the backups are known to stay in the worker's region. A folder is on the worker's host.
+    pub fn is_in(&self, region: &RegionName) -> bool {
+        match self {
+            Self::Folder(_) => true,
+            Self::Bucket(bucket) => bucket.location() == region.as_str(),
+        }
+    }
 }
 
 impl Backups {
@@ -90,6 +103,7 @@ impl Backups {
         data: &Path,
         destination: &Destination,
         id: &SpiffeId,
+        owner: BackupOwner,
         access: BackupAccess,
     ) -> io::Result<Self> {
         let (work, name) =
@@ -123,11 +137,11 @@ impl Backups {
                 Repository::new(Box::new(DiskStorage::new(host_disk(), root)), staged)
             }
             Destination::Bucket(bucket) => {
-                let owner = is_writer.then(|| owner_tag(&id.cluster, &id.id));
-                Repository::new(bucket.open(Path::new(&name), owner)?, work.join("staged"))
+                let writer = is_writer.then(|| owner_tag(&id.cluster, &id.id));
+                Repository::new(bucket.open(Path::new(&name), writer)?, work.join("staged"))
             }
         };
-        Ok(Self { data_folder: data.to_owned(), repository, _lock: lock })
+        Ok(Self { data_folder: data.to_owned(), repository, owner, _lock: lock })
     }
 
     /// Returns the folder or bucket address of these backups.
@@ -137,7 +151,8 @@ impl Backups {
 
     /// Reads all manifests, without their lists of files.
     pub fn catalog(&self) -> io::Result<Catalog> {
-        Catalog::read(&self.repository)
+        let last = record::last_backup(&self.data_folder);
+        Ok(Catalog::read(&self.repository)?.of(&self.owner, last))
     }
 
     /// Reads a backup's manifest. Fails if there is no such backup or the manifest is damaged.

@@ -16,6 +16,7 @@ use crate::storage::event_log;
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::fanout::Fanout;
 use crate::tiers::hot::COMPARE_EVERY;
+use crate::tiers::residents::Residents;
 use crate::tiers::symbol_map::SymbolMap;
 use cryptorun_core::model::config::market::SymbolMaps;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -85,6 +86,7 @@ pub struct WorkerSettings {
     /// The venues that `scopes` list, each with its current symbols.
     pub venues: Vec<VenueSettings>,
     pub symbol_map: Arc<SymbolMap>,
+    pub residents: Arc<Residents>,
     /// Interval between warm tier batches.
     pub seal_every: Duration,
     /// Interval between versions of a cold table.
@@ -249,9 +251,10 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let bucket = cold.optional_map("s3").and_then(|s3| bucket(&cold, &s3, base, region.as_ref()));
     for (id, scope) in declared_scopes.iter().flatten().filter(|(id, _)| id.tier == Tier::Cold) {
         if let Some((home, bucket)) = scope.residency.as_ref().zip(bucket.as_ref())
-            && home.as_str() != bucket.region
+            && home.as_str() != bucket.location()
         {
-            let reason = format!("is a bucket in {}, and {id} must stay in {home}", bucket.region);
+            let reason =
+                format!("is a bucket in {}, and {id} must stay in {home}", bucket.location());
             cold.problem("s3", reason, "");
         }
     }
@@ -261,7 +264,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let event_log_bytes_max = queue.size("bytes").example("8GiB").default(event_log::BYTES_MAX);
     let event_log_retention =
         queue.duration("keep").optional().unwrap_or(event_log::DEFAULT_RETENTION);
-    let fanout = fanout(r, base, region.as_ref());
+    let fanout = fanout(r, base);
 
     let settings = WorkerSettings {
         region: region?,
@@ -280,6 +283,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         scopes: BTreeMap::new(),
         venues: Vec::new(),
         symbol_map: Arc::default(),
+        residents: Arc::default(),
         seal_every,
         commit_every,
         replaced_file_retention,

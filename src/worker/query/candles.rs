@@ -195,7 +195,7 @@ impl CandleReader {
                 verdict
             }
         });
-        let summary = timelines::summarize(live, interval, times, history, others.collect());
+        let summary = timelines::summarize(live, interval, selection, history, others.collect());
         QualitySummary {
             proven_to: summary.proven_to.filter(|_| self.has_completeness_proofs),
             ..summary
@@ -543,7 +543,12 @@ pub(super) fn selection_of<'a>(
 ) -> Selection {
     let (venues, symbols): (BTreeSet<&str>, _) =
         sources.into_iter().map(|it| (it.venue, it.symbol.clone())).unzip();
-    Selection { venues: venues.into_iter().map(str::to_owned).collect(), symbols, times }
+    Selection {
+        venues: venues.into_iter().map(str::to_owned).collect(),
+        symbols,
+        times,
+        ..Selection::everything()
+    }
 }
 
 /// Returns the selected sources of the tables that are not in `live`, in the tables' order.

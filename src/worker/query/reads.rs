@@ -1,7 +1,8 @@
 //! Opens the readers of candles and trades for a request, and runs them on a bounded number of blocking threads.
 
 use super::worker_state::WorkerState;
-use crate::ingest::model::Source;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source, Trade};
 use crate::query::QueryError;
 use crate::query::cache::FileCache;
 use crate::query::candles::{CandleReader, is_source_selected};
@@ -11,9 +12,10 @@ use crate::run_blocking;
 use crate::tiers::cold::last_replicated_seq;
 use crate::tiers::cold::writer::to_table_trade;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
+use crate::tiers::hot::HotTier;
 use cryptorun_archive::RecordBatch;
 use cryptorun_archive::export::{ExportRow, to_batch};
-use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::file::scan::{Selection, parse_source};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::tables::trades::TableTrade;
@@ -136,20 +138,45 @@ impl WorkerState {
             .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))
             .collect();
         let names: BTreeSet<String> = live.iter().map(|(source, _)| source.to_string()).collect();
-        let has_others =
-            history.ids.keys().any(|it| selection.has_named_source(it) && !names.contains(it));
+        let others = history.ids.keys().filter(|it| !names.contains(*it));
+        let (mut verdicts, mut ended) = (Vec::new(), None::<WallTime>);
+        for name in others.filter(|it| selection.has_named_source(it)) {
+            let followed = live.iter().map(|(source, _)| &source.symbol);
+            let is_named = parse_source(name).is_some_and(|it| selection.needs(&it.1, followed));
+            let end = is_named.then(|| self.end_of_trades(scopes, history, name));
+            let end = end.filter(|end| *end < now && end.0 * 1000 < selection.times.end);
+            let reason = end.map_or(UnprovenReason::Imported, |_| UnprovenReason::NotRecorded);
+            verdicts.push(reason.into());
+            ended = ended.into_iter().chain(end).min();
+        }
         let timelines = live.iter().map(|(source, timeline)| (*source, timeline));
-        let summary = timelines::summarize(
-            timelines,
-            Interval::Minute,
-            &selection.times,
-            Some(history),
-            Vec::from_iter(has_others.then_some(UnprovenReason::Imported.into())),
-        );
+        let mut summary =
+            timelines::summarize(timelines, Interval::Minute, selection, Some(history), verdicts);
+        summary.proven_to = summary.proven_to.into_iter().chain(ended).min();
         QualitySummary {
             proven_to: summary.proven_to.filter(|_| with_log || history.proofs.newest().is_some()),
             ..summary
         }
+    }
+
+    /// Returns the time up to which the tables may have trades of a source that the scope does not follow.
+    fn end_of_trades(
+        &self,
+        scopes: &ReadableScopes,
+        history: &TableSnapshot,
+        name: &str,
+    ) -> WallTime {
+        let imported = history.imported_minutes.get(name).and_then(IdSet::last);
+        let imported =
+            imported.map(|minute| WallTime((minute + 1) * Interval::Minute.micros() / 1000));
+        let recorded = parse_source(name).and_then(|(venue, symbol)| {
+            let source = Source { venue: venue.parse().ok()?, symbol };
+            let last = history.ids.get(name)?.last()?;
+            let times = self.hot.ledger().times_around(&source, IdRange { first: last, last });
+            let removed = scopes.main.sources.snapshot().changes.ends.get(&source).copied();
+            Some(removed.unwrap_or(WallTime(times.start() / 1000)))
+        });
+        imported.max(recorded).unwrap_or_default()
     }
 
     /// Builds the metadata that describes a response's data. If `summary` has no time up to which the data is complete,
@@ -183,18 +210,15 @@ impl WorkerState {
         }
     }
 
-    /// Returns a source's trades above an id from the hot tier. Trades that wait for their sync are left out, so that
-    /// a backup or a power failure after the response cannot lack one.
+    /// Returns a source's trades above an id from the hot tier.
     pub(crate) fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Batches {
         let start = (Arc::clone(&self.hot), source, Some(after), selection.times.clone());
-        let pages = stream::unfold(start, |(hot, source, after, times)| async move {
-            let view = hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
-            let next = view.trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.trade.id);
-            let durable_to = hot.last_durable_id(&source);
-            let durable = view.trades.iter().take_while(|it| it.trade.id <= durable_to);
-            let selected = durable.filter(|it| times.contains(&it.trade.at_us));
-            let trades: Vec<TableTrade> = selected.map(|it| to_table_trade(&it.trade)).collect();
-            Some((to_batch(&trades).map_err(QueryError::from), (hot, source, next, times)))
+        let pages = stream::try_unfold(start, |(hot, source, after, times)| async move {
+            let Some(after) = after else { return Ok(None) };
+            let (mut trades, next) = read_live_page(&hot, &source, after).await?;
+            trades.retain(|it| times.contains(&it.at_us));
+            let trades: Vec<TableTrade> = trades.iter().map(to_table_trade).collect();
+            Ok(Some((to_batch(&trades)?, (hot, source, next, times))))
         });
         pages.boxed()
     }
@@ -246,5 +270,28 @@ impl WorkerState {
         mut next: impl FnMut() -> Result<Option<Vec<R>>, QueryError> + Send + 'static,
     ) -> Batches {
         self.batches(move || Ok(next()?.as_deref().map(to_batch).transpose()?))
+    }
+}
+
+/// Returns the next trades after an id, and the id after which to continue. Trades that wait for their sync are left
+/// out, so that a backup or a power failure after the response cannot lack one.
+///
+/// # Errors
+/// Fails if the page lacks a trade that the ledger has, because a response's quality rests on the ledger.
+async fn read_live_page(
+    hot: &HotTier,
+    source: &Source,
+    after: u64,
+) -> Result<(Vec<Trade>, Option<u64>), QueryError> {
+    let (promised, durable_to) = (hot.ledger().retained(source), hot.last_durable_id(source));
+    let view = hot.read_with_evicted(source, after, LIVE_PAGE_TRADES).await?;
+    let all = view.trades.into_iter().map(|it| it.trade);
+    let trades: Vec<Trade> = all.take_while(|it| it.id <= durable_to).collect();
+    let next = trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.id);
+    let mut missing = promised.within(&IdSet::span(after + 1, next.unwrap_or(durable_to)));
+    trades.iter().for_each(|it| _ = missing.remove(it.id));
+    match missing.first() {
+        Some(id) => Err(QueryError::MissingTrade { of: source.clone(), id }),
+        None => Ok((trades, next)),
     }
 }

@@ -8,6 +8,7 @@ use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Bridge, ExternalCover, Hole, Timeline};
 use crate::tiers::warm::extent::Extent;
+use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::WithheldMinute;
 use cryptorun_archive::tables::candles::CandleOrigin;
@@ -153,20 +154,27 @@ pub fn of_history(history: &TableSnapshot, source: &str) -> Timeline {
         .with_external(history.external.get(source))
 }
 
-/// Combines the data quality of a response's live sources during `times`, for a reader of `interval`.
+/// Combines the data quality of a response's live sources during the selected times, for a reader of `interval`.
 /// `verdicts` has those of its sources that exist only in the cold tables.
 pub fn summarize<'a>(
     timelines: impl Iterator<Item = (&'a Source, &'a Timeline)> + Clone,
     interval: Interval,
-    times: &Range<u64>,
+    selection: &Selection,
     history: Option<&TableSnapshot>,
     mut verdicts: Vec<DataVerdict>,
 ) -> QualitySummary {
-    // Use only the sources that are still being recorded, if there are any. A source that is no longer recorded would
-    // make every response for all symbols look stale.
-    let followed = timelines.clone().filter_map(|(_, it)| it.proof_time_for(interval, times)).min();
+    let times = &selection.times;
+    let followed = timelines.clone().filter(|(_, it)| it.proof.is_some());
+    // A source that is no longer recorded counts only if it is named, or if there is no other. Otherwise it would make
+    // every response for all symbols look stale.
+    let ended = timelines.clone().filter(|(_, it)| it.proof.is_none());
+    let named = ended.clone().filter(|(source, _)| {
+        selection.needs(&source.symbol, followed.clone().map(|(source, _)| &source.symbol))
+    });
+    let named = named.filter_map(|(_, it)| it.proven_to()).filter(|end| end.0 * 1000 < times.end);
+    let proofs = followed.clone().filter_map(|(_, it)| it.proof_time_for(interval, times));
     let proven_to =
-        followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
+        proofs.chain(named).min().or_else(|| ended.filter_map(|(_, it)| it.proven_to()).min());
     let mut withheld = Vec::new();
     for (source, timeline) in timelines {
         let before_live = IdRange {

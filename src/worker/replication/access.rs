@@ -31,6 +31,9 @@ use tokio_util::sync::CancellationToken;
 const USER_TABLE_FILE: &str = "people.json";
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Stands for the region of a destination whose settings name none. No resident row may go there.
+pub const UNDECLARED_REGION: &str = "an undeclared region";
+
 /// Decides which clients may access this worker's data.
 pub struct Access {
     session: Arc<SessionState>,

@@ -120,6 +120,8 @@ pub enum EventLogError {
     Failed(#[source] io::Error),
     #[error("the event log has deleted the requested events")]
     SegmentDeleted,
+    #[error("the event log is closed")]
+    Closed,
     #[error("a consumer's name is 1 to 255 bytes long")]
     InvalidConsumerName,
 }

@@ -43,7 +43,7 @@ pub use venue_ranking::UNCERTAIN_CLOCK_ERROR_US;
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
 use crate::ingest::history::TradeHistory;
-use crate::ingest::model::{IdRange, Source, Trade, VenueId};
+use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
 use crate::replication::access::Access;
@@ -316,13 +316,13 @@ impl HotTier {
         source: &Source,
         after: u64,
         limit: usize,
-    ) -> Option<StreamView> {
-        let mut view = self.read(source, Some(after), limit)?;
-        view.trades.extend(self.read_evicted(source, after, limit).await);
+    ) -> Result<StreamView, EventLogError> {
+        let mut view = self.view(source, Some(after), limit);
+        view.trades.extend(self.read_evicted(source, after, limit).await?);
         view.trades.sort_by_key(|received| received.trade.id);
         view.trades.dedup_by_key(|received| received.trade.id);
         view.trades.truncate(limit);
-        Some(view)
+        Ok(view)
     }
 
     /// Returns a source's trades from an offset on, in order of arrival, and the offset to continue at. `None` if
@@ -524,6 +524,11 @@ impl HotTier {
     pub fn resolve(&self, requested: Source) -> Source {
         let is_followed = self.sources().contains(&requested);
         if is_followed { requested } else { self.symbol_map().resolve(requested) }
+    }
+
+    /// Returns the source that a reader's symbol means at each venue, in the venues' usual order.
+    pub fn sources_called(&self, symbol: &Symbol) -> impl Iterator<Item = Source> {
+        VenueId::ALL.into_iter().map(|venue| self.resolve(Source { venue, symbol: symbol.clone() }))
     }
 
     /// Returns the state of each feed that has pairs.

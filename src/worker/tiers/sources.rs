@@ -8,6 +8,7 @@
 //! A removed source has an end: the next full minute. The scope records exactly its trades before that end, however
 //! late a writer reads them from the event log.
 
+use super::residents::Residents;
 use super::symbol_map::SymbolMap;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::Source;
@@ -50,16 +51,18 @@ pub struct SourceSet {
     pub is_from_cluster: bool,
     pub spans: Arc<Vec<UniverseSpan>>,
     pub symbol_map: Arc<SymbolMap>,
+    /// The worker's resident sources, also those of other scopes and of scopes that it has lost.
+    pub residents: Arc<Residents>,
 }
 
 /// When this worker learned of each addition and removal of a scope's sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceChanges {
     /// When each current source was added. Sources that the scope had from the worker's first start have no entry.
-    #[serde(with = "as_list")]
+    #[serde(with = "super::source_map")]
     pub added: BTreeMap<Source, WallTime>,
     /// The end of each removed source's recording.
-    #[serde(with = "as_list")]
+    #[serde(with = "super::source_map")]
     pub ends: BTreeMap<Source, WallTime>,
 }
 
@@ -164,21 +167,5 @@ impl SourceChanges {
     pub fn next_stage_at(&self, now: WallTime) -> Option<WallTime> {
         let stages = |end: &WallTime| [*end + STREAMED_AFTER_END, *end + SETTLED_AFTER_END];
         self.ends.values().flat_map(stages).filter(|at| *at > now).min()
-    }
-}
-
-/// Serializes a map as a list, because JSON keys must be strings.
-mod as_list {
-    use super::{BTreeMap, Deserialize, Source, WallTime};
-    use serde::{Deserializer, Serializer};
-
-    type Times = BTreeMap<Source, WallTime>;
-
-    pub fn serialize<S: Serializer>(times: &Times, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(times)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Times, D::Error> {
-        Ok(Vec::deserialize(from)?.into_iter().collect())
     }
 }

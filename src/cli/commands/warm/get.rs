@@ -28,7 +28,7 @@ pub struct Get {
     /// Symbols, such as BTC/USD,ETH/USD
     #[arg(long, alias = "symbols", required = true, value_delimiter = ',', value_parser = Symbol::from_str)]
     symbol: Vec<Symbol>,
-    /// Venue [default: kraken]
+    /// Venue [default: kraken, or the scope's venues if it has no such data]
     #[arg(long)]
     venue: Option<String>,
     /// Candle interval: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w; includes fetched and imported history
@@ -64,14 +64,25 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
         if args.min_position.is_some() {
             return Err(Failure::usage("--min-position needs a single symbol"));
         }
-        let venues = vec![args.venue.unwrap_or("kraken".to_owned())];
-        let sources = SourceArgs { symbols: args.symbol, venues }.query();
         let is_unlimited = args.limit.is_none() && args.since.is_some();
         let limit = if is_unlimited { String::new() } else { format!("&limit={limit}") };
         let interval = args.interval.unwrap_or(Interval::Minute).as_str();
-        let path = format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
-        let candles: DataCandles =
-            super::fetch_rows(&worker, &path, "use: cryptorun cold export --interval").await?;
+        let read = async |venues: Vec<String>| {
+            let sources = SourceArgs { symbols: args.symbol.clone(), venues }.query();
+            let path =
+                format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
+            super::fetch_rows(&worker, &path, "use: cryptorun cold export --interval").await
+        };
+        let venue = args.venue.clone().unwrap_or("kraken".to_owned());
+        let candles: DataCandles = match read(vec![venue]).await {
+            Err(Failure::Refused(problem))
+                if args.venue.is_none()
+                    && matches!(problem.name(), "unknown_venue" | "unknown_symbol") =>
+            {
+                read(Vec::new()).await?
+            }
+            other => other?,
+        };
         print_warnings(&candles.origin, context);
         let age = candles.origin.staleness;
         if let Some(max) = args.max_staleness.map(Millis::from).filter(|max| age > *max) {

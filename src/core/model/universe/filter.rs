@@ -21,6 +21,31 @@ pub struct UniverseFilter {
     pub resident_rules: Vec<UniverseRule>,
 }
 
+/// Returns a message for each pair that a resident scope has, and that a scope without that residency names.
+pub fn residency_overlaps(config: &ClusterConfig) -> Vec<String> {
+    let listed = || {
+        config
+            .scopes
+            .iter()
+            .filter_map(|(id, it)| Some((id, &it.residency, config.market.scopes.get(id)?)))
+    };
+    let mut found = Vec::new();
+    for (id, home, own) in listed().filter_map(|(id, home, it)| Some((id, home.as_ref()?, it))) {
+        for (other, _, theirs) in listed().filter(|(_, of, _)| of.as_ref() != Some(home)) {
+            let is_resident = |symbol: &&Symbol| {
+                own.venues.intersection(&theirs.venues).any(|venue| {
+                    own.symbols.contains(symbol)
+                        || UniverseFilter::of(config, id, venue).is_some_and(|it| it.admits(symbol))
+                })
+            };
+            found.extend(theirs.symbols.iter().find(is_resident).map(|symbol| {
+                format!("{other} names {symbol}, which {id} keeps in {home}: remove it from {other}, or give {other} that residency")
+            }));
+        }
+    }
+    found
+}
+
 impl UniverseFilter {
     /// Returns a scope's filter at a venue, or `None` if the scope has no rule for that venue.
     pub fn of(config: &ClusterConfig, scope: &ScopeId, venue: &str) -> Option<Self> {

@@ -29,10 +29,10 @@ pub(in crate::api) async fn breaks(
     let now = api.session.reader_time();
     let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), true)?;
     let since = parameters::time(q.since.as_deref(), now)?.unwrap_or(now - DEFAULT_SPAN);
-    let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let selection = parameters::parse_sources(&api.hot, q.venues.as_deref(), q.symbols.as_deref())?;
     let selection = selection.during(since.0.saturating_mul(1000)..u64::MAX);
     let (reader, history) = api.candle_reader(&scopes, &selection, None).await?;
-    super::ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
+    api.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
     let sources = scopes.main.sources.snapshot();
     let list = move || BreakFinder::new(&reader, &Memberships::new(&sources)).list(&selection);
     Ok(Json(api.run_on_read_pool(list).await?))

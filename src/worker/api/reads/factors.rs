@@ -6,10 +6,7 @@ mod latest;
 pub(in crate::api) use latest::FactorTasks;
 
 use super::response::{export_options, respond_at_once};
-use super::{
-    ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, ensure_stored, parameters, problem,
-    warnings,
-};
+use super::{ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem, warnings};
 use crate::query::factors::TRADING;
 use crate::query::factors::past::PastFactors;
 use axum::http::HeaderMap;
@@ -69,7 +66,7 @@ pub(in crate::api) async fn factors(
 ) -> ApiResult<Response> {
     api.scope_for_rows(&peer, None, q.group.as_deref())?;
     let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), true)?;
-    let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let selection = parameters::parse_sources(&api.hot, q.venues.as_deref(), q.symbols.as_deref())?;
     let options = export_options(q.format, q.numbers, &headers);
     let mut read = FactorsRead { scopes, selection, filter: RowFilter::new(&q)?, options };
     let now = api.session.reader_time();
@@ -116,7 +113,7 @@ impl WorkerApi {
     ) -> ApiResult<Response> {
         let FactorsRead { scopes, selection, filter, options } = read;
         if selection != Selection::everything() {
-            ensure_stored(
+            self.ensure_stored(
                 &scopes,
                 &selection,
                 &snapshot.reader.live_sources,
@@ -148,7 +145,7 @@ impl WorkerApi {
     ) -> ApiResult<Response> {
         let FactorsRead { scopes, selection, filter, options } = read;
         let (reader, history) = self.candle_reader(&scopes, &selection, None).await?;
-        ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
+        self.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
         if let Some(every) = every {
             let times = &selection.times;
             let rows = |first_us: u64| {

@@ -43,7 +43,7 @@ pub(in crate::api) async fn stream(
     headers: HeaderMap,
     Params(q): Params<StreamQuery>,
 ) -> ApiResult<Response> {
-    let selection = parameters::parse_sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let selection = parameters::parse_sources(&api.hot, q.venues.as_deref(), q.symbols.as_deref())?;
     let interval = parameters::interval(q.interval.as_deref())?;
     let wanted: BTreeSet<&str> =
         parameters::split_list(q.events.as_deref().or(Some("trades,candles"))).collect();
@@ -82,7 +82,7 @@ pub(in crate::api) async fn stream(
     }
     let streamed = api.hot.sources();
     let streamed = streamed.iter().filter(|it| api.may_send(it, &peer)).map(ToString::to_string);
-    parameters::ensure_known(&selection, streamed)?;
+    parameters::ensure_known(&api.hot, &selection, streamed)?;
     // End the response as soon as either the trade stream or the candle stream ends, so that neither stops without the
     // client noticing.
     let parts = parts.into_iter().map(|part| part.map(Some).chain(stream::iter([None])));

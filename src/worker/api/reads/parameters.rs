@@ -1,6 +1,8 @@
 //! Parsing and validation of the read API's query parameters.
 
 use super::{ApiResult, ErrorResponse, problem};
+use crate::ingest::model::Source;
+use crate::tiers::hot::HotTier;
 use cryptorun_archive::export::{ExportFormat, Numbers};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::source::VenueName;
@@ -31,7 +33,7 @@ pub struct RowsQuery {
 }
 
 impl RowsQuery {
-    pub(super) fn selection(&self, now: WallTime) -> ApiResult<Selection> {
+    pub(super) fn selection(&self, hot: &HotTier, now: WallTime) -> ApiResult<Selection> {
         let micros = |text: &Option<String>| {
             Ok::<_, ErrorResponse>(time(text.as_deref(), now)?.map(|at| at.0.saturating_mul(1000)))
         };
@@ -39,12 +41,17 @@ impl RowsQuery {
         if times.start > times.end {
             return Err(problem(400, "malformed_time", "since is later than until"));
         }
-        Ok(parse_sources(self.venues.as_deref(), self.symbols.as_deref())?.during(times))
+        Ok(parse_sources(hot, self.venues.as_deref(), self.symbols.as_deref())?.during(times))
     }
 }
 
-/// Parses comma-separated lists of venues and symbols. An absent list selects all.
-pub(super) fn parse_sources(venues: Option<&str>, symbols: Option<&str>) -> ApiResult<Selection> {
+/// Parses comma-separated lists of venues and symbols. An absent list selects all. A symbol also selects the pair
+/// that a venue's symbol map gives it.
+pub(super) fn parse_sources(
+    hot: &HotTier,
+    venues: Option<&str>,
+    symbols: Option<&str>,
+) -> ApiResult<Selection> {
     let venue = |name| match VenueName::parse_in_query(name) {
         Ok(venue) => Ok(venue.to_string()),
         Err(error) => Err(problem(400, "unknown_venue", error)),
@@ -52,11 +59,19 @@ pub(super) fn parse_sources(venues: Option<&str>, symbols: Option<&str>) -> ApiR
     let symbol = |name: &str| {
         name.parse::<Symbol>().map_err(|error| problem(400, "malformed_symbol", error))
     };
-    Ok(Selection {
+    let mut selection = Selection {
         venues: split_list(venues).map(venue).collect::<Result<_, _>>()?,
         symbols: split_list(symbols).map(symbol).collect::<Result<_, _>>()?,
         ..Selection::everything()
-    })
+    };
+    let named = selection.symbols.clone();
+    for source in named.iter().flat_map(|symbol| hot.sources_called(symbol)) {
+        if !named.contains(&source.symbol) {
+            selection.symbols.insert(source.symbol.clone());
+            selection.aliases.entry(source.symbol).or_default().insert(source.venue.to_string());
+        }
+    }
+    Ok(selection)
 }
 
 pub(super) fn split_list(text: Option<&str>) -> impl Iterator<Item = &str> {
@@ -76,6 +91,7 @@ pub(super) fn time(text: Option<&str>, now: WallTime) -> ApiResult<Option<WallTi
 /// Rejects an unknown venue, and a symbol that none of the selected venues has, because an empty response would look like
 /// a quiet market.
 pub(super) fn ensure_known(
+    hot: &HotTier,
     selection: &Selection,
     sources: impl Iterator<Item = String>,
 ) -> ApiResult<()> {
@@ -85,9 +101,15 @@ pub(super) fn ensure_known(
     let venues: BTreeSet<&str> = sources.clone().map(|it| it.0).collect();
     let selected =
         sources.filter(|it| selection.venues.is_empty() || selection.venues.contains(it.0));
-    let symbols: BTreeSet<&str> = selected.map(|it| it.1).collect();
+    let symbols: BTreeSet<&str> = selected.clone().map(|it| it.1).collect();
     let venue = selection.venues.iter().map(String::as_str).find(|it| !venues.contains(it));
-    let symbol = selection.symbols.iter().map(Symbol::as_str).find(|it| !symbols.contains(it));
+    let is_known = |symbol: &Symbol| {
+        let has =
+            |it: Source| selected.clone().any(|of| of == (it.venue.as_str(), it.symbol.as_str()));
+        symbols.contains(symbol.as_str()) || hot.sources_called(symbol).any(has)
+    };
+    let mut named = selection.symbols.iter().filter(|it| !selection.aliases.contains_key(*it));
+    let symbol = named.find(|it| !is_known(it)).map(Symbol::as_str);
     let (kind, name, known) = match (venue, symbol) {
         (Some(venue), _) => ("unknown_venue", venue.to_owned(), venues),
         (None, Some(symbol)) if !selection.venues.is_empty() => (

@@ -127,7 +127,7 @@ fn parameter(spec: &str) -> Value {
         "symbols" => (text("BTC/USD,ETH/USD"), "comma-separated; default: all"),
         "venues" => (text("kraken"), "comma-separated; default: all"),
         "symbol" => (text("BTC/USD"), "a pair"),
-        "venue" => (text("kraken"), "default: `kraken`"),
+        "venue" => (text("kraken"), "default: the first venue at which the symbol is recorded"),
         "interval" => (choice(&Interval::ALL.map(Interval::as_str)), "default: `1m`"),
         "every" => (
             choice(&Interval::ALL.map(Interval::as_str)),

@@ -10,6 +10,7 @@ use super::catalog::Catalog;
 use super::chunk_writer::ChunkWriter;
 use super::extent::{Continuity, Extents, ScopeExtent, current_table_files, scope_of};
 use super::manifest::{Manifest, StoredFile, table_file};
+use super::readable::Readable;
 use super::{CLUSTER_STATE, EVENT_LOG, LAST_BACKUP, Progress, WORK_FOLDER, with_path};
 use crate::storage::fenced_log::sqlite::Snapshot;
 use crate::tiers::cold::storage::none_if_not_found;
@@ -157,7 +158,8 @@ impl Capture<'_, '_> {
     fn capture_scope(&mut self, folder: &str) -> io::Result<()> {
         let (files, folders) = self.list(folder)?;
         let store = files.iter().find(|it| it.ends_with(".sqlite"));
-        let pinned = store.map(|path| PinnedStore::open(&self.data.join(path))).transpose()?;
+        let pinned =
+            store.and_then(|path| self.readable(path, PinnedStore::open(&self.data.join(path))));
         let log = format!("{folder}/log");
         self.capture_log(&log, Some(&format!("{log}.start")))?;
         let mut listed = Vec::new();
@@ -167,7 +169,7 @@ impl Capture<'_, '_> {
                 listed = current_table_files(&pinned.transaction);
             }
             self.put(&format!("{path}-wal"), pinned.wal.as_slice())?;
-            self.put(path, &pinned.file)?;
+            self.put_readable(path, &pinned.file, u64::MAX)?;
         }
         for path in files.iter().filter(|it| !it.contains(".sqlite") && !it.ends_with("log.start"))
         {
@@ -185,12 +187,16 @@ impl Capture<'_, '_> {
         // lengths before copying, newest segment first, because an older segment is complete once a newer one has data.
         let mut segments = Vec::new();
         for path in self.list(folder)?.0.into_iter().filter(|it| it.ends_with(".seg")).rev() {
-            let Some(file) = self.open(&path)? else { break };
-            segments.push((path, written_bytes(&file)?, file));
+            let opened = none_if_not_found(File::open(self.data.join(&path)));
+            match self.readable(&path, opened) {
+                Some(Some(file)) => segments.push((path, written_bytes(&file)?, file)),
+                Some(None) => break,
+                None => {}
+            }
         }
         start.map_or(Ok(()), |path| self.capture_file(path))?;
         for (path, written, file) in segments {
-            self.put(&path, (&file).take(written))?.bytes = file.metadata()?.len();
+            self.put_readable(&path, &file, written)?.bytes = file.metadata()?.len();
         }
         Ok(())
     }
@@ -209,23 +215,34 @@ impl Capture<'_, '_> {
         if in_table.is_some() && self.reuse(path) {
             return Ok(());
         }
-        let Some(file) = self.open(path)? else { return Ok(()) };
+        let opened = none_if_not_found(File::open(self.data.join(path)));
+        let Some(Some(file)) = self.readable(path, opened) else { return Ok(()) };
         (self.progress)(path);
-        let (stored, hash) = self.chunks.put(path, file)?;
-        self.found.files.extend(in_table.is_none_or(|it| it.hash == hash).then_some(stored));
+        let mut contents = Readable::new(&file);
+        let (stored, hash) = self.chunks.put(path, &mut contents)?;
+        let stored = self.readable(path, contents.error.map_or(Ok(stored), Err));
+        self.found.files.extend(stored.filter(|_| in_table.is_none_or(|it| it.hash == hash)));
         Ok(())
     }
 
-    fn put(&mut self, path: &str, contents: impl Read) -> io::Result<&mut StoredFile> {
-        (self.progress)(path);
-        let index = self.found.files.len();
-        self.found.files.push(self.chunks.put(path, contents)?.0);
+    /// Stores up to `max` bytes of a log or a store. The worker finds and repairs the zeros in place of a bad sector.
+    fn put_readable(&mut self, path: &str, file: &File, max: u64) -> io::Result<&mut StoredFile> {
+        let (mut contents, index) = (Readable::new(file), self.found.files.len());
+        self.put(path, contents.by_ref().take(max))?;
+        self.readable(path, contents.error.map_or(Ok(()), Err));
         Ok(&mut self.found.files[index])
     }
 
-    fn open(&self, path: &str) -> io::Result<Option<File>> {
-        let path = self.data.join(path);
-        none_if_not_found(File::open(&path)).map_err(with_path(&path))
+    /// Returns the result of reading a file. An error makes the backup incomplete, and does not stop it.
+    fn readable<T>(&mut self, path: &str, read: io::Result<T>) -> Option<T> {
+        let note = |error| self.found.problems.push(format!("cannot read {path}: {error}"));
+        read.map_err(note).ok()
+    }
+
+    fn put(&mut self, path: &str, contents: impl Read) -> io::Result<()> {
+        (self.progress)(path);
+        self.found.files.push(self.chunks.put(path, contents)?.0);
+        Ok(())
     }
 
     /// Returns a folder's files and subfolders, sorted, excluding locks and temporary or damaged files.
@@ -265,8 +282,7 @@ struct PinnedStore {
 
 impl PinnedStore {
     fn open(path: &Path) -> io::Result<Self> {
-        let transaction =
-            Snapshot::of(path).map_err(|error| with_path(path)(io::Error::other(error)))?;
+        let transaction = Snapshot::of(path).map_err(io::Error::other)?;
         let (file, wal_path) = (File::open(path)?, path.with_extension("sqlite-wal"));
         let Some(mut log) = none_if_not_found(File::open(&wal_path))? else {
             return Ok(Self { transaction, file, wal: Vec::new() });
@@ -292,7 +308,9 @@ fn written_bytes(file: &File) -> io::Result<u64> {
     while end > 0 {
         let start = end.saturating_sub(BLOCK_BYTES);
         let mut block = vec![0; (end - start) as usize];
-        file.read_exact_at(&mut block, start)?;
+        if file.read_exact_at(&mut block, start).is_err() {
+            return Ok(end); // The copy finds and reports the bad sector.
+        }
         if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as u64 + 1);
         }

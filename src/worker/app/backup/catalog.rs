@@ -1,7 +1,7 @@
 //! The backups in one place, and the decisions that depend on all of them: which to restore and which to delete.
 
 use super::extent::Extents;
-use super::manifest::{Manifest, table_file};
+use super::manifest::{BackupOwner, Manifest, table_file};
 use super::repository::{MANIFESTS, Repository, backup_name, chunk_hash, manifest_name};
 use crate::tiers::cold::storage::ObjectInfo;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -31,6 +31,8 @@ pub struct Catalog {
     pub backups: BTreeMap<String, CatalogEntry>,
     /// The other backups, each with the reason why its manifest cannot be used.
     pub unreadable: BTreeMap<String, io::Error>,
+    /// The backups of other clusters with the same names. They are used only if the user names one.
+    pub foreign: BTreeMap<String, CatalogEntry>,
 }
 
 /// The backup to use if the user names none.
@@ -81,6 +83,13 @@ impl CatalogEntry {
 
     /// Describes rows that this backup has and that `other` lacks, as far as their time ranges show.
     fn rows_missing_in(&self, other: &Self) -> Option<String> {
+        // Two clusters may have one CA.
+        if let Some((own, theirs)) = self.manifest.cluster().zip(other.manifest.cluster())
+            && own != theirs
+            && self.is_complete()
+        {
+            return Some(format!("the data of cluster {own}"));
+        }
         let scopes = &other.manifest.scopes;
         if !other.manifest.has_extents() {
             return (self.has_rows && !other.has_rows).then(|| "data".to_owned());
@@ -125,8 +134,24 @@ impl Catalog {
         Ok(catalog)
     }
 
+    /// Sets apart the backups that are related neither to `owner` nor to its data folder's `last` backup.
+    pub(super) fn of(mut self, owner: &BackupOwner, last: Option<WallTime>) -> Self {
+        let last = self.backups.values().find(|it| Some(it.manifest.at) == last);
+        let earlier = last.and_then(|it| it.manifest.owner.clone());
+        let is_own =
+            |of: &BackupOwner| earlier.iter().chain([owner]).any(|it| it.is_related_to(of));
+        (self.backups, self.foreign) = (self.backups.into_iter())
+            .partition(|(_, it)| it.manifest.owner.as_ref().is_none_or(is_own));
+        self
+    }
+
     pub fn names(&self) -> BTreeSet<&str> {
-        self.backups.keys().chain(self.unreadable.keys()).map(String::as_str).collect()
+        self.backups
+            .keys()
+            .chain(self.unreadable.keys())
+            .chain(self.foreign.keys())
+            .map(String::as_str)
+            .collect()
     }
 
     /// Returns the time, and so the name, of a backup that begins `now`. The name of a pruned backup is not used again

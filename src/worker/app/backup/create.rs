@@ -54,13 +54,19 @@ impl Backups {
     /// Writes a backup.
     ///
     /// # Errors
-    /// Fails if a file is unreadable, or the destination cannot be written.
+    /// Fails if the destination cannot be written, or has backups of another cluster.
     pub fn create(
         &self,
         BackupRequest { at, mut problems, has_bucket }: BackupRequest,
         progress: Progress<'_>,
     ) -> io::Result<Created> {
         let catalog = self.catalog()?;
+        if let Some(name) = catalog.foreign.keys().next_back() {
+            return Err(io::Error::other(format!(
+                "{} has backup {name} of another cluster with the same name; give each cluster its own folder or prefix",
+                self.address()
+            )));
+        }
         let now = catalog.time_for_new_backup(at);
         let previous = match catalog.newest() {
             Some((name, entry)) => Some((entry, self.manifest(name)?)),
@@ -97,6 +103,7 @@ impl Backups {
             format: FORMAT,
             at: now,
             host: cryptorun_platform::os::host_name(),
+            owner: Some(self.owner.clone()),
             problems: Some(problems),
             scopes,
             supersedes,

@@ -3,6 +3,7 @@
 use super::extent::Extents;
 use super::{CLUSTER_STATE, EVENT_LOG};
 use cryptorun_archive::delta::version::DataFile;
+use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,9 @@ pub struct Manifest {
     pub at: WallTime,
     #[serde(default)]
     pub host: Option<String>,
+    /// Absent in backups of releases up to 0.5.0.
+    #[serde(default)]
+    pub owner: Option<BackupOwner>,
     /// Why the backup is not complete; empty if it is.
     #[serde(default)]
     pub(super) problems: Option<Vec<String>>,
@@ -34,6 +38,22 @@ pub struct Manifest {
     pub files: Vec<StoredFile>,
 }
 
+/// Identifies the cluster that a backup belongs to. Names do not, because many installations are called `prod`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupOwner {
+    /// `None` if the worker has never joined a cluster with this disk.
+    pub cluster: Option<ClusterId>,
+    /// The key ids of the CAs that the worker trusts. They identify the cluster after a restore, which changes its id.
+    pub authorities: BTreeSet<String>,
+}
+
+impl BackupOwner {
+    pub(super) fn is_related_to(&self, other: &Self) -> bool {
+        self.cluster.is_some() && self.cluster == other.cluster
+            || !self.authorities.is_disjoint(&other.authorities)
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredFile {
     /// Path relative to the data folder.
@@ -47,6 +67,10 @@ impl Manifest {
     /// Returns the backup's name, such as `20260110T030000Z`.
     pub fn name(&self) -> String {
         WallTime(self.at.0 - self.at.0 % 1000).to_string().replace(['-', ':'], "")
+    }
+
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.owner.as_ref()?.cluster
     }
 
     pub fn bytes(&self) -> u64 {

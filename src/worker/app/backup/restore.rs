@@ -32,6 +32,15 @@ pub struct Restored {
     pub has_cluster_state: bool,
 }
 
+impl Restored {
+    /// Returns whether the data folder has everything that the worker had when it took the backup.
+    pub fn is_whole(&self, manifest: &Manifest) -> bool {
+        self.damaged.is_empty()
+            && self.substituted.is_empty()
+            && manifest.problems.as_ref().is_none_or(Vec::is_empty)
+    }
+}
+
 impl Backups {
     /// Restores a backup. The data folder changes only after every readable file has been fetched and verified.
     ///

@@ -7,6 +7,7 @@ use crate::tiers::cold::versions::{VersionEntry, VersionStore};
 use crate::tiers::warm::batch::tests::{batch, row};
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_archive::delta::version::{DataFile, Version};
+use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -86,10 +87,15 @@ impl Host {
     }
 
     fn backups(&self, data: &str) -> Backups {
+        self.backups_of(data, owner(Some(1), "ca"))
+    }
+
+    fn backups_of(&self, data: &str, owner: BackupOwner) -> Backups {
         let id = SpiffeId::new("test.example", "trial", IdentityClass::Worker, "us-east-1", "w")
             .unwrap();
         let vault = Destination::Folder(self.root.path().join("vault"));
-        Backups::open(&self.root.path().join(data), &vault, &id, BackupAccess::Create).unwrap()
+        Backups::open(&self.root.path().join(data), &vault, &id, owner, BackupAccess::Create)
+            .unwrap()
     }
 
     fn back_up(&self, second: u64, keep: usize) -> Created {
@@ -422,4 +428,56 @@ fn seeded_faults_lose_only_what_was_damaged() {
             }
         }
     }
+}
+
+fn owner(cluster: Option<u128>, authority: &str) -> BackupOwner {
+    BackupOwner { cluster: cluster.map(ClusterId), authorities: [authority.to_owned()].into() }
+}
+
+#[test]
+fn backups_of_another_cluster_are_neither_joined_nor_chosen() {
+    let host = Host::new();
+    let name = host.back_up(1, 7).manifest.name();
+    let default_of = |owner| host.backups_of("empty", owner).catalog().unwrap().default_backup();
+    // A wiped disk has no id, and a restore changes it. The CA changes in a rotation.
+    for own in [owner(None, "ca"), owner(Some(2), "ca"), owner(Some(1), "next")] {
+        assert_eq!(default_of(own), DefaultBackup::Is(name.clone()));
+    }
+    for other in [owner(None, "other"), owner(Some(2), "other")] {
+        assert_eq!(default_of(other.clone()), DefaultBackup::None);
+        let refused = host.backups_of("empty", other).create(request(2), &mut |_| {});
+        assert!(refused.is_err_and(|it| it.to_string().contains("of another cluster")));
+    }
+    // The data folder remembers its last backup through both changes.
+    let continued = host.backups_of("data", owner(Some(2), "next")).catalog().unwrap();
+    assert!(continued.foreign.is_empty());
+}
+
+#[test]
+fn user_must_choose_between_two_clusters_with_one_authority() {
+    let host = Host::new();
+    host.add_table_file(b"first", 5);
+    host.back_up(10, 7);
+    host.wipe();
+    host.add_table_file(b"second", 4);
+    host.add_table_file(b"later", 15);
+    let twin = host.backups_of("data", owner(Some(2), "ca"));
+    assert!(twin.create(request(20), &mut |_| {}).unwrap().manifest.problems().is_empty());
+    let chosen = twin.catalog().unwrap().default_backup();
+    assert!(
+        matches!(&chosen, DefaultBackup::Unclear { why, .. } if why.contains("cluster")),
+        "{chosen:?}"
+    );
+}
+
+#[test]
+fn unreadable_file_costs_only_itself() {
+    let host = Host::new();
+    let table_file = host.add_table_file(b"rows", 5);
+    // Even root cannot open a link to itself.
+    std::os::unix::fs::symlink("people.json", host.path("people.json")).unwrap();
+    let Created { manifest, .. } = host.back_up(10, 7);
+    assert!(matches!(&manifest.problems()[..], [only] if only.contains("cannot read people.json")));
+    assert!(!host.restore(&manifest, "new", false).unwrap().is_whole(&manifest));
+    assert_eq!(fs::read(host.root.path().join("new").join(table_file)).unwrap(), b"rows");
 }

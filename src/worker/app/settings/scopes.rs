@@ -6,7 +6,7 @@ use crate::ingest::model::{Source, VenueId};
 use crate::ingest::settings::VenueSettings;
 use crate::tiers::sources::{SourceChanges, SourceSet};
 use crate::tiers::symbol_map::SymbolMap;
-use cryptorun_core::model::config::market::Listing;
+use cryptorun_core::model::config::market::{Assignment, Listing};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::universe::UniverseSpan;
 use cryptorun_core::types::region::RegionName;
@@ -46,6 +46,7 @@ impl WorkerSettings {
             is_from_cluster: scope.has_sources_from_cluster,
             spans: Arc::clone(&scope.spans),
             symbol_map: Arc::clone(&self.symbol_map),
+            residents: Arc::clone(&self.residents),
             ..SourceSet::new(scope.sources.clone(), scope.changes.clone(), now)
         }
     }
@@ -60,10 +61,10 @@ impl WorkerSettings {
         let mut wanted = self.declared_scopes.clone().unwrap_or_else(of_region);
         wanted.retain(|id, _| assignment.is_none_or(|it| !it.retired.contains(id)));
         let foreign_bucket =
-            self.bucket.as_ref().filter(|bucket| bucket.region != self.region.as_str());
+            self.bucket.as_ref().filter(|bucket| bucket.location() != self.region.as_str());
         for id in assignment.iter().flat_map(|it| &it.resident).filter(|id| id.tier == Tier::Cold) {
             if let Some(bucket) = foreign_bucket.filter(|_| wanted.remove(id).is_some()) {
-                tracing::error!(scope = %id, bucket_region = bucket.region, "scope not served: its data may not leave this region, and `cold.s3` is in another");
+                tracing::error!(scope = %id, bucket_region = bucket.location(), "scope not served: its data may not leave this region, and `cold.s3` is in another");
             }
         }
         let mut maps = self.declared_symbol_maps.clone();
@@ -106,7 +107,30 @@ impl WorkerSettings {
             listings.any(|listing| listing.venues.contains(it.venue.as_str()))
         };
         let venues = self.all_venues.iter().filter(is_listed).map(with_symbols).collect();
-        Self { scopes, venues, symbol_map: Arc::new(symbol_map), ..self.clone() }
+        let residents = Arc::new(known.map(|it| it.residents.clone()).unwrap_or_default());
+        Self { scopes, venues, symbol_map: Arc::new(symbol_map), residents, ..self.clone() }
+    }
+
+    /// Returns the sources that only resident scopes have, each with one of those scopes.
+    pub(crate) fn resident_sources(&self, assignment: &Assignment) -> BTreeMap<Source, ScopeId> {
+        let (resident, others): (Vec<_>, Vec<_>) = (self.scopes.iter())
+            .partition(|(id, it)| it.residency.is_some() || assignment.resident.contains(*id));
+        let all = resident
+            .into_iter()
+            .flat_map(|(id, it)| it.sources.iter().map(move |source| (source, id)));
+        let only =
+            all.filter(|(source, _)| others.iter().all(|(_, it)| !it.sources.contains(*source)));
+        only.map(|(source, id)| (source.clone(), id.clone())).collect()
+    }
+
+    /// Returns whether the data folder may have resident rows. They stay there after their scope has been retired.
+    pub fn may_have_resident_rows(&self, known: Option<&KnownAssignment>) -> bool {
+        let mut declared = self.declared_scopes.iter().flatten();
+        declared.any(|(_, it)| it.residency.is_some())
+            || known.is_some_and(|it| {
+                !it.residents.is_empty()
+                    || it.assignment.resident.iter().any(|id| !id.is_application())
+            })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Parses the settings of external services: S3 buckets, backups and message brokers.
 
 use crate::app::backup::{BackupSettings, Destination};
+use crate::replication::access::UNDECLARED_REGION;
 use crate::tiers::cold::bucket::{BucketCredentials, BucketSettings, HAS_S3};
 use crate::tiers::fanout::Fanout;
 use cryptorun_core::types::region::RegionName;
@@ -56,6 +57,7 @@ pub(super) fn bucket(
     Some(BucketSettings {
         bucket: bucket.required()?,
         prefix: prefix.default(String::new()),
+        is_region_declared: region.is_some(),
         region: region.or_else(|| own.map(ToString::to_string))?,
         endpoint,
         ca: ca.map(|path| base.join(path)),
@@ -79,7 +81,7 @@ pub(super) fn backup(r: &Reader, base: &Path, own: Option<&RegionName>) -> Backu
     }
 }
 
-pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<Fanout> {
+pub(super) fn fanout(r: &Reader, base: &Path) -> Vec<Fanout> {
     let to = |key: &str, is_built_in: bool, read: fn(&Reader, &Path) -> Option<BrokerTarget>| {
         if !r.has(key) {
             return None;
@@ -90,7 +92,7 @@ pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<F
         let broker = r.map(key);
         let region = broker.string("region").example("us-east-1").optional().map(RegionName::from);
         let to = read(&broker, base);
-        Some(Fanout { broker: to?, region: region.or_else(|| own.cloned())? })
+        Some(Fanout { broker: to?, region: region.unwrap_or(UNDECLARED_REGION.into()) })
     };
     [to("nats", HAS_NATS, nats), to("kafka", HAS_KAFKA, kafka)].into_iter().flatten().collect()
 }

@@ -10,6 +10,7 @@ use cryptorun_worker::ingest::feed::{Fact, FeedEvent};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::IdRange;
 use cryptorun_worker::query::minutes::{self, ServedMinutes};
+use cryptorun_worker::replication::access::UNDECLARED_REGION;
 use cryptorun_worker::testkit::{
     EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
 };
@@ -268,6 +269,25 @@ async fn only_a_removed_or_added_scope_asks_for_a_reload() {
     worker.shared.session.set_assignment(assignment);
     lab.run(1, &[]).await;
     assert_eq!(*worker.reload_after.borrow(), Some(RELOAD_STAGGER));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pair_stays_resident_after_its_scopes_have_dropped_it() {
+    let lab = start(BTC).await;
+    assign(&lab, EU, &BOTH);
+    let mut assignment = lab.site(EU).shared.session.watch_assignment().borrow().clone().unwrap();
+    (assignment.version, assignment.resident) = (assignment.version + 1, assignment.scopes.clone());
+    lab.site(EU).shared.session.set_assignment(assignment);
+    lab.run(10, &BOTH).await;
+    let may_go = |to| lab.site(EU).shared.hot.check_residency(&source(SOL), to).is_ok();
+    // The pair leaves the scopes, and later returns to scopes without a residency.
+    for symbols in [&[BTC][..], &BOTH] {
+        assign(&lab, EU, symbols);
+        lab.run(200, &BOTH).await;
+        assert_eq!([EU, EAST, UNDECLARED_REGION].map(may_go), [true, false, false], "{symbols:?}");
+        lab.restart(EU, BTC, |_| {}).await;
+        assert_eq!([EAST, UNDECLARED_REGION].map(may_go), [false; 2], "{symbols:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

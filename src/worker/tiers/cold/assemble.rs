@@ -92,7 +92,7 @@ fn make_bucket_residency_check(
         let bucket = bucket.as_ref()?;
         let home = session.directive(&id)?.residency.filter(|home| home.as_str() != bucket)?;
         Some(format!(
-            "{id} must stay in {home}, and cold.s3.region is {bucket}: use a bucket in {home}"
+            "{id} must stay in {home}, and the bucket is in {bucket}: use one in {home}, and set cold.s3.region"
         ))
     }
 }

@@ -21,6 +21,8 @@ pub struct BucketSettings {
     pub prefix: String,
     /// The bucket's region, as the object store names it.
     pub region: String,
+    /// Whether the settings name `region`. Otherwise it is the worker's.
+    pub is_region_declared: bool,
     /// The object store's URL; defaults to Amazon S3.
     pub endpoint: Option<String>,
     /// A file with CA certificates to trust in addition to the system's.
@@ -45,6 +47,13 @@ pub enum BucketCredentials {
 }
 
 impl BucketSettings {
+    /// Returns the region in which the objects are known to be. Amazon refuses a request that names a wrong region,
+    /// whereas another store may accept any.
+    pub fn location(&self) -> &str {
+        let is_known = self.is_region_declared || self.endpoint.is_none();
+        if is_known { &self.region } else { crate::replication::access::UNDECLARED_REGION }
+    }
+
     /// Returns the `s3://` URL of a scope's folder.
     pub fn address(&self, folder: &Path) -> String {
         let parts = [self.bucket.as_str(), &self.prefix, &folder.display().to_string()];

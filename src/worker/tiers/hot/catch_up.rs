@@ -35,7 +35,7 @@ impl HotTier {
         &self,
         cursor: CatchUpCursor,
     ) -> Option<(Vec<Trade>, Option<CatchUpCursor>)> {
-        let (events, next) = self.with_log(move |log| log.read(cursor.at)).await?;
+        let (events, next) = self.with_log(move |log| log.read(cursor.at)).await.ok()?;
         let trade = |event| match event {
             FeedEvent::Trade(trade, _) => Some(trade),
             _ => None,
@@ -51,13 +51,13 @@ impl HotTier {
         source: &Source,
         after: u64,
         limit: usize,
-    ) -> Vec<ReceivedTrade> {
+    ) -> Result<Vec<ReceivedTrade>, EventLogError> {
         let ids = self.recent().evicted_after(source, after).filter(|_| limit > 0);
-        let Some(ids) = ids else { return Vec::new() };
+        let Some(ids) = ids.filter(|_| self.log.is_some()) else { return Ok(Vec::new()) };
         let (source, now) = (source.clone(), self.now());
-        let found = self.with_log(move |log| find_trades(log, &source, &ids, limit)).await;
+        let found = self.with_log(move |log| find_trades(log, &source, &ids, limit)).await?;
         let to_received = |(trade, via)| ReceivedTrade { trade, via, at: now };
-        found.unwrap_or_default().into_iter().map(to_received).collect()
+        Ok(found.into_iter().map(to_received).collect())
     }
 
     /// Reads the next part of the log that may hold `wanted` trades. Returns all its trades and the position to
@@ -81,7 +81,7 @@ impl HotTier {
         if self.first_segment.swap(first, Ordering::Relaxed) == first {
             return None;
         }
-        self.with_log(|log| log.retained_after_ids()).await
+        self.with_log(|log| log.retained_after_ids()).await.ok()
     }
 
     /// Returns the id after which a source's trades still wait for their sync.
@@ -99,14 +99,14 @@ impl HotTier {
     pub(super) async fn with_log<T: Send + 'static>(
         &self,
         read: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
-    ) -> Option<T> {
-        let log = self.log.clone()?;
-        let found = run_blocking(&*self.config.platform.spawn, move || read(&log)).await?;
+    ) -> Result<T, EventLogError> {
+        let log = self.log.clone().ok_or(EventLogError::Closed)?;
+        let found = run_blocking(&*self.config.platform.spawn, move || read(&log)).await;
         let warn = |error: &EventLogError| {
             let error = error as &dyn std::error::Error;
             tracing::warn!(error, "cannot read trades from the event log");
         };
-        found.inspect_err(warn).ok()
+        found.ok_or(EventLogError::Closed)?.inspect_err(warn)
     }
 }
 

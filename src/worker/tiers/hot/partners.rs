@@ -1,8 +1,9 @@
 //! Determines which workers this worker shares trades with, and which sources may leave its region.
 
 use super::HotTier;
-use crate::ingest::model::Source;
+use crate::ingest::model::{IdRange, Source};
 use crate::replication::access::Denied;
+use crate::tiers::residents::Resident;
 use crate::tiers::sources::ScopeSources;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
@@ -17,6 +18,15 @@ impl HotTier {
     /// Checks that residency allows a source's trades in region `to`. One scope that has the source and allows it is
     /// enough.
     pub fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
+        if let Some(scope) =
+            self.former_resident_scope(source).filter(|_| to != self.config.region.as_str())
+        {
+            return Err(Denied::Residency {
+                scope,
+                home: self.config.region.clone(),
+                from: to.to_owned(),
+            });
+        }
         let mut result = Ok(());
         for scope in self.scopes_deciding_residency(source) {
             match self.config.access.check_residency(scope, to) {
@@ -66,6 +76,20 @@ impl HotTier {
         let mut members = directives.flat_map(|directive| directive.members);
         self.knows_residencies()
             && members.all(|it| it == self.config.region || known.contains(&it))
+    }
+
+    /// Returns the resident scope that recorded a source, unless another follows it now and the event log has no trade
+    /// from the earlier time.
+    fn former_resident_scope(&self, source: &Source) -> Option<ScopeId> {
+        let any = self.config.scopes.values().next()?.snapshot();
+        let Resident { scope, until } = any.residents.get(source)?;
+        let is_free = until.is_some_and(|until| {
+            let oldest =
+                self.ledger.retained(source).first().map(|id| IdRange { first: id, last: id });
+            let is_later = |ids| *self.ledger.times_around(source, ids).start() >= until.0 * 1000;
+            self.current_sources().contains(source) && oldest.is_some_and(is_later)
+        });
+        (!is_free).then(|| scope.clone())
     }
 
     fn data_scopes(&self) -> impl Iterator<Item = &ScopeId> {

@@ -191,7 +191,7 @@ impl HotTier {
         region: &RegionName,
         settled: Duration,
     ) -> Option<Vec<(Source, IdRange)>> {
-        let deleted = self.with_log(|log| log.retained_after_ids()).await?;
+        let deleted = self.with_log(|log| log.retained_after_ids()).await.ok()?;
         let then = BootTime(self.now().0.saturating_sub(settled.as_nanos() as u64));
         let sources = self.current_sources();
         let recent = self.recent();

@@ -360,15 +360,29 @@ async fn resident_trades_are_not_replicated() {
 
 /// Returns an event log of `count` trades, in small segments so that opening it loads only a few into memory.
 async fn log_of(count: u64) -> EventLog {
+    log_on(Arc::new(SimDisk::new()), count).await
+}
+
+async fn log_on(disk: Arc<SimDisk>, count: u64) -> EventLog {
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 4096, ..usual };
     let clock = new_clock();
     let driver: MakeWriterMode = Arc::new(|| WriterMode::Thread);
-    let event_log = EventLog::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
+    let event_log = EventLog::open(clock, disk, settings, driver).unwrap();
     for id in 1..=count {
         event_log.append(&[FeedEvent::Trade(trade(id), Via::Feed)]).await.unwrap();
     }
     event_log
+}
+
+#[tokio::test]
+async fn unreadable_event_log_fails_a_read_of_evicted_trades() {
+    let disk = Arc::new(SimDisk::new());
+    let log = log_on(disk.clone(), 600).await;
+    let east = site(&new_clock(), "us-east-1", None, Some(&log));
+    disk.crash(cryptorun_platform::disk::CrashSurvival::Everything);
+    assert!(east.hot.read_with_evicted(&source(), 0, 600).await.is_err());
+    assert_eq!(east.hot.read_with_evicted(&source(), 598, 5).await.unwrap().trades.len(), 2);
 }
 
 #[tokio::test]

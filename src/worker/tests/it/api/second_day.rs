@@ -47,6 +47,51 @@ async fn pair_of_another_venue_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn named_pair_that_has_left_counts_in_age_and_quality() {
+    let lab = start_workers(5, &[BTC]).await;
+    assign_all(&lab, &[BTC, SOL]);
+    lab.run(200, &[BTC, SOL]).await;
+    assign_all(&lab, &[BTC]);
+    lab.run(400, &[BTC, SOL]).await;
+    let origin = async |route: &str, symbols: &str| {
+        let path = format!("/v1/data/{route}?since=2m&{symbols}");
+        get::<serde_json::Value>(&lab, WEST, &path).await
+    };
+    for route in ["candles", "trades"] {
+        for symbols in ["symbols=BTC/USD,SOL/USD", "symbols=SOL/USD"] {
+            let found = origin(route, symbols).await;
+            assert!(found["staleness"].as_u64() > Some(300_000), "{route} {symbols}: {found}");
+            assert_eq!(found["quality"], "unknown", "{route} {symbols}");
+        }
+        for symbols in ["symbols=BTC/USD", ""] {
+            let found = origin(route, symbols).await;
+            assert!(found["staleness"].as_u64().unwrap() < 90_000, "{route} {symbols}: {found}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_route_follows_the_symbol_map() {
+    let lab = TestWorkers::new();
+    lab.state().opens_sessions = true;
+    lab.state().yaml = "venues: { kraken: { map: { USD: USDC } } }\n".to_owned();
+    [EAST, WEST].into_iter().for_each(|region| lab.start(region, "BTC/USD, SOL/USD"));
+    [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
+    lab.run(200, &["BTC/USDC", "SOL/USDC"]).await;
+    for route in ["candles", "trades", "factors"] {
+        for venues in ["", "&venues=kraken"] {
+            let path = format!("/v1/data/{route}?symbols=btc-usd{venues}");
+            let found = get::<serde_json::Value>(&lab, WEST, &path).await;
+            let rows = found["rows"].as_array().unwrap();
+            assert!(
+                !rows.is_empty() && rows.iter().all(|it| it["symbol"] == "BTC/USDC"),
+                "{found}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn pair_that_has_left_is_not_ranked() {
     let lab = start_workers(5, &[BTC]).await;
     assign_all(&lab, &[BTC, SOL]);

@@ -11,7 +11,9 @@ use super::{BucketCredentials, BucketSettings};
 use crate::tiers::cold::storage::{ObjectInfo, PART_BYTES, Storage, none_if_not_found};
 use async_trait::async_trait;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::pem::{PemBlocks, decode_text};
 use cryptorun_platform::segments::Owner;
+use cryptorun_platform::tls::error_chain;
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::path::Path as Key;
@@ -171,7 +173,7 @@ impl Bucket {
             runtime.spawn(bounded);
         }
         match result_rx.recv() {
-            Ok(Some(Ok(answer))) => Ok(answer?),
+            Ok(Some(Ok(answer))) => answer.map_err(with_causes),
             Ok(Some(Err(_))) => {
                 let text = format!("{} did not respond within {time_limit:?}", self.address);
                 Err(io::Error::new(io::ErrorKind::TimedOut, text))
@@ -328,8 +330,16 @@ impl Storage for Bucket {
 /// Lists the top level of the worker's prefix, which tests the credentials without writing.
 pub async fn check(settings: &BucketSettings) -> io::Result<()> {
     let (store, prefix) = (build_client(settings)?, Key::from(settings.prefix.as_str()));
-    tokio::time::timeout(STARTUP_TIMEOUT, store.list_with_delimiter(Some(&prefix))).await??;
+    tokio::time::timeout(STARTUP_TIMEOUT, store.list_with_delimiter(Some(&prefix)))
+        .await?
+        .map_err(with_causes)?;
     Ok(())
+}
+
+/// The library's text ends before the cause, such as a refused connection or an unknown CA.
+fn with_causes(error: Error) -> io::Error {
+    let text = error_chain(&error);
+    io::Error::new(io::Error::from(error).kind(), text)
 }
 
 fn upload_time(bytes: usize) -> Duration {
@@ -352,9 +362,15 @@ fn build_client(settings: &BucketSettings) -> io::Result<AmazonS3> {
         // `Bucket::run_request` sets each request's timeout according to its size.
         .with_timeout_disabled();
     if let Some(path) = &settings.ca {
-        let read = fs::read(path).map_err(|error| error_with_path(path, error))?;
-        for authority in Certificate::from_pem_bundle(&read)? {
-            options = options.with_root_certificate(authority);
+        let read = PemBlocks::read(path).map_err(|error| io::Error::other(error_chain(&error)))?;
+        if read.certificates.is_empty() {
+            return Err(error_with_path(
+                path,
+                io::Error::other("it has no certificate in PEM format"),
+            ));
+        }
+        for authority in &read.certificates {
+            options = options.with_root_certificate(Certificate::from_der(authority)?);
         }
     }
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
@@ -426,7 +442,8 @@ struct KeyFile(PathBuf);
 
 impl KeyFile {
     fn read(&self) -> io::Result<AwsCredential> {
-        let text = fs::read_to_string(&self.0).map_err(|error| error_with_path(&self.0, error))?;
+        let text =
+            decode_text(&fs::read(&self.0).map_err(|error| error_with_path(&self.0, error))?);
         let profile = text.lines().map(str::trim).skip_while(|line| *line != "[default]").skip(1);
         let lines: Vec<(&str, &str)> = profile
             .take_while(|line| !line.starts_with('['))
@@ -481,6 +498,7 @@ mod tests {
             bucket: "history".to_owned(),
             prefix: "east".to_owned(),
             region: "us-east-1".to_owned(),
+            is_region_declared: true,
             endpoint: None,
             ca: None,
             credentials: BucketCredentials::Instance,

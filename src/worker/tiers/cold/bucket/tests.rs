@@ -62,6 +62,7 @@ fn settings(dir: &Path, port: u16) -> BucketSettings {
         bucket: BUCKET.to_owned(),
         prefix: "trial/east".to_owned(),
         region: "us-east-1".to_owned(),
+        is_region_declared: true,
         endpoint: Some(format!("http://127.0.0.1:{port}")),
         ca: None,
         credentials: BucketCredentials::File(keys),

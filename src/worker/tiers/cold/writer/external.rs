@@ -266,7 +266,7 @@ fn selections_of(groups: &[CandleGroup]) -> BTreeMap<Interval, Selection> {
     for group in groups {
         let times = || group.rows.iter().map(|it| it.open_us);
         let Some((first, last)) = times().min().zip(times().max()) else { continue };
-        let Selection { venues, symbols, times } = all
+        let Selection { venues, symbols, times, .. } = all
             .entry(group.interval)
             .or_insert_with(|| Selection::everything().during(first..last));
         venues.insert(group.venue.clone());

@@ -230,6 +230,7 @@ fn selection_of(groups: &[Group]) -> Selection {
         symbols: groups.iter().map(|group| group.symbol.clone()).collect(),
         times: times().min().unwrap_or(0).saturating_sub(MARGIN_US)
             ..times().max().unwrap_or(0) + MARGIN_US,
+        ..Selection::everything()
     }
 }
 
