@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn dry_run_returns_the_real_response_and_changes_nothing() {
-        let mut world = World::at_latest_version(Mode::Approve);
+        let mut world = World::running(Mode::Approve);
         let to = "us-west-2";
         let request = || promotion_request(Kind::Switchover, to, None);
         let at = |span| {

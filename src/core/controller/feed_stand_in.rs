@@ -191,7 +191,6 @@ mod tests {
     #[test]
     fn scope_returns_to_a_lost_region_despite_the_cooldown_of_its_failover() {
         let mut world = world(Mode::Auto);
-        world.upgrade();
         let reason =
             |world: &World| hand_back_blocker(&world.machine, world.scope()).map(|(_, why)| why);
         for _ in 0..5 {

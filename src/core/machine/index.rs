@@ -478,7 +478,7 @@ mod tests {
 
     #[test]
     fn only_decided_reviews_are_pruned() {
-        let mut world = World::at_latest_version(Mode::Approve);
+        let mut world = World::running(Mode::Approve);
         let first = OpenReview { scope: warm(), what: "the first".to_owned() };
         apply(&mut world, Actor::Controller, Command::OpenReview(first));
         add_decided_reviews(&mut world, MAX_REVIEWS_KEPT + 10);
@@ -486,7 +486,7 @@ mod tests {
         let open: Vec<&str> = world.machine.open_reviews().map(|review| &*review.what).collect();
         assert_eq!(open, ["the first", "the last"]);
 
-        let mut older = World::running(Mode::Approve);
+        let mut older = World::running_at_version(1, Mode::Approve);
         add_decided_reviews(&mut older, MAX_REVIEWS_KEPT + 10);
         let kept = older.machine.reviews().len();
         assert_eq!(kept, MAX_REVIEWS_KEPT + 11, "older cluster versions do not prune reviews");

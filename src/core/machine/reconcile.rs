@@ -168,7 +168,7 @@ mod tests {
 
     /// Returns a world with a fork in the west and an open review, and the digest of the forks.
     fn world() -> (World, Hash) {
-        let mut world = World::at_latest_version(Mode::Approve);
+        let mut world = World::running(Mode::Approve);
         world.worker_report_overrides.insert(WEST.into(), add_fork);
         world.advance(Millis::secs(10));
         let open = OpenReview { scope: warm(), what: "3 rows".into() };

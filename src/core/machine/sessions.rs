@@ -497,7 +497,7 @@ mod tests {
 
     #[test]
     fn same_id_in_another_region_cannot_use_the_session() {
-        let mut world = World::at_latest_version(Mode::Approve);
+        let mut world = World::running(Mode::Approve);
         let id = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.worker.to_string();
         let west = worker_name(WEST, &id);
         let (session, barred) = open_session_with_same_id(&mut world, &west);
@@ -530,7 +530,7 @@ mod tests {
 
     #[test]
     fn id_alone_identifies_a_worker_before_the_upgrade() {
-        let mut world = World::running(Mode::Approve);
+        let mut world = World::running_at_version(1, Mode::Approve);
         let id = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.worker.to_string();
         assert!(open_session_with_same_id(&mut world, &id).1);
     }

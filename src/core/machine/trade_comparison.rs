@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn worker_reports_comparisons_only_for_its_own_session() {
-        let mut world = World::at_latest_version(Mode::Approve);
+        let mut world = World::running(Mode::Approve);
         let key = world.machine.sink_of(&"us-east-1".into(), &warm()).unwrap().0.key.clone();
         let report_as = |world: &mut World, who: &str, found: ComparedTrades| {
             let command = Command::CompareTrades(CompareTrades { session: key.clone(), found });

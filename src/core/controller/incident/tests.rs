@@ -15,7 +15,7 @@ use crate::types::region::Link;
 use super::*;
 
 fn world() -> World {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let driver = webhook_driver("http://p");
     let ladder = vec![EscalationLevel { after: Millis::ZERO, ring: vec!["pager".into()] }];
     let notify = Notify { drivers: [("pager".into(), driver)].into(), ladder };

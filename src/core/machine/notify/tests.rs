@@ -6,7 +6,6 @@ use super::due::due_deliveries;
 use super::firing::firing_alerts;
 use crate::machine::tests::world::{EAST, EU, World, approve_command, command_driver, warm};
 use crate::model::command::{Command, CommandResult, NotificationResult, PauseScope};
-use crate::model::config::CLUSTER_VERSION;
 use crate::model::notify::{
     CallKey, EscalationLevel, NoticeEvent, NoticeKey, Notify, OnSilence, PendingDelivery,
 };
@@ -35,9 +34,7 @@ fn notify() -> Notify {
 /// Returns a healthy world with an escalation ladder and the given `on_silence` policy.
 fn world(on_silence: Option<OnSilence>) -> World {
     let mut world = World::running(Mode::Approve);
-    let cluster = world.machine.cluster.as_mut().unwrap();
-    cluster.config.notify = notify();
-    cluster.version = CLUSTER_VERSION;
+    world.machine.cluster.as_mut().unwrap().config.notify = notify();
     world.machine.scopes.get_mut(&warm()).unwrap().policy.on_silence = on_silence;
     world
 }

@@ -39,7 +39,7 @@ fn prefer_leader_command(regions: &[&str]) -> Command {
 
 #[test]
 fn upgrade_needs_two_users_before_new_commands_are_accepted() {
-    let mut world = World::new(Mode::Approve);
+    let mut world = World::at_version(1, Mode::Approve);
     let early = world.propose_as("root", prefer_leader_command(&["eu-west-1"]));
     assert_eq!(early, Err(Refusal::Version { needs: 2, has: 1 }));
     let response = world.propose_as("ana", upgrade(1, 2));
@@ -61,28 +61,28 @@ fn upgrade_needs_two_users_before_new_commands_are_accepted() {
 
 #[test]
 fn rule_change_can_be_denied_cancelled_or_expire() {
-    let mut world = World::new(Mode::Approve);
-    let (from, to) = (1, 2);
-    world.propose_as("root", upgrade(from, to)).unwrap();
+    let mut world = World::running(Mode::Approve);
+    let drain = || RuleDiff::Drain { region: WEST.into(), span: Millis::mins(60) };
+    world.propose_rule("root", drain()).unwrap();
     let deny = |reason: &str| Command::DenyRules(DenyRules { rule: R1, reason: reason.to_owned() });
     assert!(matches!(world.propose_as("ben", deny(" ")), Err(Refusal::ReasonMissing { .. })));
     world.propose_as("ben", deny("not on a Friday")).unwrap();
 
     let second = RuleId(2);
-    world.propose_as("root", upgrade(from, to)).unwrap();
-    let waits = world.propose_as("root", upgrade(from, to));
+    world.propose_rule("root", drain()).unwrap();
+    let waits = world.propose_rule("root", drain());
     assert_eq!(waits, Err(Refusal::RuleWaits { rule: second }));
     let cancel = Command::CancelRules(CancelRules { rule: second });
     world.propose_as("root", cancel).unwrap();
 
     let third = RuleId(3);
-    world.propose_as("root", upgrade(from, to)).unwrap();
+    world.propose_rule("root", drain()).unwrap();
     world.now = world.now + world.machine.limits().approval;
     let response = world.propose_as("ben", approval(third));
     assert!(matches!(response, Err(Refusal::RuleEnded { .. })));
     world.run_round();
     assert_eq!(world.machine.rules()[&third].state, RuleState::Ended(rules::RuleOutcome::Expired));
-    assert_eq!(world.machine.cluster().unwrap().version, from);
+    assert!(world.machine.drains().is_empty());
 }
 
 #[test]
@@ -297,8 +297,6 @@ fn invalid_part_changes_nothing_and_a_restore_can_restart() {
 #[test]
 fn repeated_access_denial_is_audited_once_and_changes_nothing_else() {
     let mut world = World::new(Mode::Approve);
-    world.propose_as("root", upgrade(1, 2)).unwrap();
-    world.propose_as("ben", approval(R1)).unwrap();
     let eve = Actor::Person("eve".into());
     let denial = |why: &str| Command::TurnedAway(TurnedAway::new(eve.clone(), "P-3", why));
     let denial_entries = |world: &World| {

@@ -25,7 +25,7 @@ fn review(world: &mut World, who: &str, promotion: PromotionId) -> CommandResult
 
 #[test]
 fn break_glass_moves_a_lost_scope_and_needs_a_review() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let id = world.lose_holder_region();
     assert!(break_glass(&mut world, "guest", id, "me").is_err());
     assert!(break_glass(&mut world, "ana", id, " ").unwrap_err().to_string().contains("reason"));
@@ -61,7 +61,7 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
 
 #[test]
 fn ordinary_promotion_needs_no_review() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let id = world.lose_holder_region();
     let refusal = review(&mut world, "ben", id).unwrap_err();
     assert!(world.machine.with_cause(refusal).explanation().contains("did not use break-glass"));
@@ -69,7 +69,7 @@ fn ordinary_promotion_needs_no_review() {
 
 #[test]
 fn break_glass_is_refused_for_a_switchover() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let id = world.switchover("us-west-2");
     assert_refused(break_glass(&mut world, "ana", id, "now"), "a switchover can wait");
 }

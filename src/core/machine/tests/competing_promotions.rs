@@ -18,7 +18,7 @@ fn complete_first_of_two_switchovers(world: &mut World) -> (PromotionId, Promoti
 
 #[test]
 fn competing_promotion_is_superseded_and_neither_notifies_nor_blocks() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let (first, second) = complete_first_of_two_switchovers(&mut world);
     let rival = &world.machine.promotions()[&second];
     assert_eq!(rival.state, State::Ended(PromotionOutcome::Superseded { by: first }));
@@ -39,7 +39,7 @@ fn competing_promotion_is_superseded_and_neither_notifies_nor_blocks() {
 
 #[test]
 fn failed_promotion_does_not_end_its_competitor() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let (first, second) = (world.switchover(WEST), world.switchover(EU));
     world.workers.get_mut(WEST).unwrap().up = false;
     let _ = world.approve("ben", first);
@@ -50,7 +50,7 @@ fn failed_promotion_does_not_end_its_competitor() {
 
 #[test]
 fn competing_promotion_keeps_waiting_before_the_upgrade() {
-    let mut world = World::running(Mode::Approve);
+    let mut world = World::running_at_version(1, Mode::Approve);
     let (_, second) = complete_first_of_two_switchovers(&mut world);
     assert_eq!(world.machine.promotions()[&second].state, State::Waiting);
 }

@@ -42,7 +42,7 @@ fn void_fields(world: &World, id: PromotionId) -> Vec<String> {
 
 #[test]
 fn adding_a_user_needs_two_approvals_and_keeps_waiting_promotions() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let waiting = world.switchover("us-west-2");
     let newcomer =
         edits(&world, |config| drop(config.people.insert("newcomer".into(), approver())));
@@ -64,7 +64,7 @@ fn adding_a_user_needs_two_approvals_and_keeps_waiting_promotions() {
 
 #[test]
 fn removing_an_approver_voids_their_promotion() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let waiting = world.switchover("us-west-2");
     let gone = edits(&world, |config| drop(config.people.remove(&"ana".into())));
     propose_edits(&mut world, "root", gone).unwrap();
@@ -78,7 +78,7 @@ fn removing_an_approver_voids_their_promotion() {
 
 #[test]
 fn policy_change_voids_a_waiting_promotion() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let waiting = world.switchover("us-west-2");
     let strict = edits(&world, |config| {
         let policy = config.scopes.get_mut(&warm()).unwrap();
@@ -98,7 +98,7 @@ fn policy_change_voids_a_waiting_promotion() {
 
 #[test]
 fn edit_of_an_outdated_value_is_refused() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let longer =
         |span| move |config: &mut ClusterConfig| config.limits.detection = Millis::secs(span);
     let (first, second) = (edits(&world, longer(30)), edits(&world, longer(90)));
@@ -116,7 +116,7 @@ fn edit_of_an_outdated_value_is_refused() {
 
 #[test]
 fn edits_cannot_lock_users_out_or_break_residency() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let mut refused = |change: fn(&mut ClusterConfig)| {
         let edits = edits(&world, change);
         propose_edits(&mut world, "root", edits).unwrap_err().to_string()
@@ -141,7 +141,7 @@ fn edits_cannot_lock_users_out_or_break_residency() {
 
 #[test]
 fn removing_the_requester_voids_their_rule_change() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let second = edits(&world, |config| drop(config.people.insert("max".into(), approver())));
     propose_edits(&mut world, "root", second).unwrap();
     world.approve_rule("ben", 1).unwrap();
@@ -157,7 +157,7 @@ fn removing_the_requester_voids_their_rule_change() {
 
 #[test]
 fn audit_log_masks_secrets_in_addresses() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let driver = webhook_driver("https://hooks.example/s3cret");
     let edits = edits(&world, |config| drop(config.traffic.insert("balancer".into(), driver)));
     propose_edits(&mut world, "root", edits).unwrap();
@@ -170,7 +170,7 @@ fn audit_log_masks_secrets_in_addresses() {
 
 #[test]
 fn a_scope_is_added_while_the_cluster_runs() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let cold = ScopeId::new(Tier::Cold, "global");
     let new = |config: &mut ClusterConfig| {
         let policy = config.scopes.values().next().unwrap().clone();

@@ -21,7 +21,7 @@ fn checks_value(decision: &Decision) -> &str {
 
 #[test]
 fn switchover_is_refused_if_the_target_lacks_a_symbol() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
     world.advance(Millis::secs(5));
     let refused = world.decide(Kind::Switchover, WEST, Some("ana"));
@@ -38,7 +38,7 @@ fn switchover_is_refused_if_the_target_lacks_a_symbol() {
 
 #[test]
 fn failover_is_allowed_if_the_target_lacks_a_symbol() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
     world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
@@ -50,7 +50,7 @@ fn failover_is_allowed_if_the_target_lacks_a_symbol() {
 
 #[test]
 fn missing_symbol_blocks_nothing_before_the_upgrade() {
-    let mut world = World::running(Mode::Approve);
+    let mut world = World::running_at_version(1, Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
     world.advance(Millis::secs(5));
     assert_ne!(world.decide(Kind::Switchover, WEST, Some("ana")).choice, Choice::Refuse);

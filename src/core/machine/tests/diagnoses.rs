@@ -457,7 +457,7 @@ fn stalled_holder_causes_an_emergency_request_once_data_is_old() {
 fn long_suspension_is_reported_as_a_sleep() {
     use crate::controller::incident::{LocalView, incidents};
     let headline = |edit: fn(&mut RegionReport)| {
-        let mut world = World::at_latest_version(crate::model::scope::Mode::Approve);
+        let mut world = World::running(crate::model::scope::Mode::Approve);
         override_reports(&mut world, [|_| {}, edit, |_| {}]);
         world.advance(Millis::secs(20));
         let (wall, timers) = (world.wall(), world.effect_timers.clone());

@@ -46,7 +46,7 @@ fn alerts(world: &World) -> (Vec<Class>, usize) {
 
 #[test]
 fn one_approved_drain_covers_emptying_rebooting_and_refilling_a_region() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     for round in 0..20 {
         let (rule, before) = (round + 1, promotions(&world).len());
         let requested = request_drain(&mut world, "ana", EAST, HOUR);
@@ -83,7 +83,7 @@ fn one_approved_drain_covers_emptying_rebooting_and_refilling_a_region() {
 
 #[test]
 fn drained_region_is_refused_as_a_target_until_restored() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     drain_region(&mut world, WEST, 1);
     assert_eq!(world.holder(), Some(EAST.into()), "it held nothing");
     let explanation = explain(&world.machine, &warm(), &WEST.into(), Some("eve".into())).unwrap();
@@ -102,7 +102,7 @@ fn drained_region_is_refused_as_a_target_until_restored() {
 
 #[test]
 fn drain_is_refused_without_quorum_or_a_target() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let response = request_drain(&mut world, "guest", EAST, HOUR);
     assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
     assert_refused(request_drain(&mut world, "ana", "mars", HOUR), "not configured");
@@ -130,7 +130,7 @@ fn drain_is_refused_without_quorum_or_a_target() {
 
 #[test]
 fn manually_moved_scope_stays_and_an_expired_drain_alerts_again() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     drain_region(&mut world, EAST, 1);
     let first = world.holder().unwrap();
     let third: RegionName = if first.as_str() == WEST { EU.into() } else { WEST.into() };

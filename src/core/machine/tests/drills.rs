@@ -19,7 +19,7 @@ pub(super) fn plan(world: &World) -> DrillPlan {
 }
 
 fn world_with_drill(mode: Mode) -> World {
-    let mut world = World::at_latest_version(mode);
+    let mut world = World::running(mode);
     world.propose_rule("ana", RuleDiff::Drill(plan(&world))).unwrap();
     world.approve_rule("ben", 1).unwrap();
     world
@@ -145,7 +145,7 @@ fn approval_covers_only_the_planned_moves_at_the_planned_time() {
         world.propose_rule("ana", RuleDiff::Drill(plan(&world))),
         "replication cancel R-1",
     );
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let valid = plan(&world);
     for (plan, why) in [
         (DrillPlan { to: EAST.into(), ..valid.clone() }, "already in"),

@@ -15,7 +15,7 @@ fn set_worker_up(world: &mut World, region: &str, is_up: bool) {
 
 /// Lets the holder's lease expire six times, and returns how often its region gets the lease back without approval.
 fn count_regrants(report: fn(&mut WorkerReport)) -> usize {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.worker_report_overrides.insert(EAST.into(), report);
     let recovers = |_: &u32| {
         set_worker_up(&mut world, EAST, false);
@@ -38,7 +38,7 @@ fn outages_do_not_count_as_crashes() {
 
 /// Returns a world in which the controller has failed over, and the new holder is lost as well.
 fn world_with_second_holder_lost() -> World {
-    let mut world = World::at_latest_version(Mode::Auto);
+    let mut world = World::running(Mode::Auto);
     set_worker_up(&mut world, EAST, false);
     world.advance(Millis::secs(100));
     let second = world.holder().unwrap();
@@ -80,7 +80,7 @@ fn denied_request_is_not_repeated_during_the_cooldown() {
 
 #[test]
 fn scope_has_its_own_detection_time() {
-    let mut world = World::at_latest_version(Mode::Auto);
+    let mut world = World::running(Mode::Auto);
     world.machine.cluster.as_mut().unwrap().config.detection.insert(warm(), Millis::secs(15));
     world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::secs(14));
@@ -91,7 +91,7 @@ fn scope_has_its_own_detection_time() {
 
 #[test]
 fn clean_release_lets_users_promote_at_once() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     set_worker_up(&mut world, EAST, false);
     let session = world.release_lease(Millis::secs(60));
     world.end_session(session);
@@ -105,7 +105,7 @@ fn clean_release_lets_users_promote_at_once() {
 
 #[test]
 fn promotion_ends_when_its_grant_ends() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.worker_report_overrides.insert(WEST.into(), |report| {
         report.scopes.values_mut().for_each(|it| it.first_visible = None);
     });
@@ -122,7 +122,7 @@ fn promotion_ends_when_its_grant_ends() {
 
 #[test]
 fn failover_records_the_length_of_the_outage() {
-    let mut world = World::at_latest_version(Mode::Auto);
+    let mut world = World::running(Mode::Auto);
     set_worker_up(&mut world, EAST, false);
     world.advance(Millis::secs(100));
     let outage = world.last_promotion().measured.write_pause_ms.unwrap();
@@ -133,7 +133,6 @@ fn failover_records_the_length_of_the_outage() {
 fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
     let job = ScopeId::new(Tier::App, "report");
     let mut world = World::of(job.clone(), EAST, Mode::Approve);
-    world.upgrade();
     world.advance(Millis::secs(2));
     world.machine.scopes.get_mut(&job).unwrap().kept_until = Some(KEPT_UNTIL_NEXT_RUN);
     let id = world.switchover(WEST);

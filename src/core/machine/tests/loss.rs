@@ -22,7 +22,6 @@ fn loss_of_empty_copy(world: &mut World, age: Millis) -> Loss {
 #[test]
 fn empty_copy_lacks_the_scopes_whole_life() {
     let mut world = World::new(Mode::Approve);
-    world.upgrade();
     let loss = loss_of_empty_copy(&mut world, Millis::mins(10));
     assert_eq!(loss.rows, world.workers[EAST].rows);
     assert!((Millis::mins(9)..=Millis::mins(10)).contains(&loss.span), "{loss}");
@@ -31,14 +30,13 @@ fn empty_copy_lacks_the_scopes_whole_life() {
 #[test]
 fn empty_copy_of_a_young_scope_still_needs_an_emergency() {
     let mut world = World::new(Mode::Approve);
-    world.upgrade();
     let loss = loss_of_empty_copy(&mut world, Millis::secs(60));
     assert_eq!(loss.span, world.machine.limits().behind_max);
 }
 
 #[test]
 fn older_cluster_version_states_the_loss_as_its_release_did() {
-    let mut world = World::new(Mode::Approve);
+    let mut world = World::at_version(1, Mode::Approve);
     let loss = loss_of_empty_copy(&mut world, Millis::secs(60));
     assert_eq!(loss.span.0, world.scope().last_known.as_ref().unwrap().sealed_at.0);
 }

@@ -75,7 +75,7 @@ fn initialization_sets_the_version_in_the_same_commit() {
 
 #[test]
 fn clean_restarts_do_not_count_against_the_regrant_limit() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     for restart in 0..8 {
         restart_cleanly(&mut world);
         assert_eq!(world.holder(), Some(EAST.into()), "restart {restart}");
@@ -92,7 +92,7 @@ fn clean_restarts_do_not_count_against_the_regrant_limit() {
 
 #[test]
 fn stop_without_release_counts_only_if_the_holder_knew_of_its_lease() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     restart_cleanly(&mut world);
     for restart in 0..8 {
         restart_without_release(&mut world);
@@ -107,7 +107,7 @@ fn stop_without_release_counts_only_if_the_holder_knew_of_its_lease() {
 
 #[test]
 fn vacant_scope_is_granted_in_place_with_approval() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     assert!(matches!(request_grant_in_place(&mut world), Err(Refusal::AlreadyThere { .. })));
     (0..=world.machine.limits().regrant_max).for_each(|_| crash_and_restart(&mut world));
     let Ok(Outcome::Promotion { id, people_missing: 1 }) = request_grant_in_place(&mut world)
@@ -132,7 +132,7 @@ fn vacant_scope_is_granted_in_place_with_approval() {
 
 #[test]
 fn second_process_with_the_same_certificate_is_refused_and_named() {
-    let mut world = World::at_latest_version(Mode::Auto);
+    let mut world = World::running(Mode::Auto);
     let (lease, audited) = (world.scope().lease.clone(), world.machine.audit_head().end.seq);
     assert!(matches!(open_second_process(&mut world, 0), Err(Refusal::SessionOpen { .. })));
     assert_eq!(confirmed_diagnoses(&world), [], "the first process may have crashed");
@@ -160,7 +160,7 @@ fn second_process_with_the_same_certificate_is_refused_and_named() {
 
 #[test]
 fn moved_worker_gets_a_session_once_the_old_one_expires() {
-    let mut world = World::at_latest_version(Mode::Auto);
+    let mut world = World::running(Mode::Auto);
     stop_worker(&mut world);
     let opened = (0..60).find(|attempt| {
         let answer = open_second_process(&mut world, *attempt);
@@ -174,7 +174,7 @@ fn moved_worker_gets_a_session_once_the_old_one_expires() {
 
 #[test]
 fn activation_that_misses_its_deadline_pages_until_it_finishes() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let id = world.switchover("us-west-2");
     world.worker_report_overrides.insert("us-west-2".into(), |report| {
         report.scopes.values_mut().for_each(|scope| scope.first_visible = None);
@@ -200,7 +200,7 @@ fn activation_that_misses_its_deadline_pages_until_it_finishes() {
 
 #[test]
 fn stopped_worker_is_not_diagnosed_as_a_link_fault() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.workers.get_mut("eu-west-1").unwrap().up = false;
     for region in [EAST, "us-west-2"] {
         world.report_overrides.insert(region.into(), |report| {

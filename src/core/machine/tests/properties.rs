@@ -24,6 +24,7 @@ enum Event {
     Cut(usize, usize),
     Heal,
     Kill(usize),
+    StopHolder,
     Start(usize),
     Request(usize, usize, usize),
     Approve(u64, usize),
@@ -39,6 +40,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (r.clone(), r.clone()).prop_map(|(a, b)| Event::Cut(a, b)),
         1 => Just(Event::Heal),
         1 => r.clone().prop_map(Event::Kill),
+        1 => Just(Event::StopHolder),
         2 => r.clone().prop_map(Event::Start),
         2 => (r.clone(), r.clone(), 0usize..3).prop_map(|(k, to, who)| Event::Request(k, to, who)),
         3 => (1u64..8, r.clone()).prop_map(|(id, who)| Event::Approve(id, who)),
@@ -68,6 +70,12 @@ fn apply_event(world: &mut World, event: &Event) {
         }
         Event::Cut(..) | Event::Heal => world.cut_links.clear(),
         Event::Kill(i) => world.workers.get_mut(&region(*i)).unwrap().up = false,
+        Event::StopHolder => {
+            let Some(holder) = world.holder() else { return };
+            world.workers.get_mut(&holder).unwrap().up = false;
+            let session = world.release_lease(Millis::secs(60));
+            world.end_session(session);
+        }
         Event::Start(i) => world.workers.get_mut(&region(*i)).unwrap().restart(),
         Event::Request(kind, to, who) => {
             let request = promotion_request(

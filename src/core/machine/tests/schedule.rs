@@ -20,7 +20,7 @@ fn request_scheduled(world: &mut World, to: &str, ahead: Millis) -> CommandResul
 
 #[test]
 fn scheduled_switchover_starts_on_time_with_its_original_approvals() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let response = request_scheduled(&mut world, WEST, HOUR);
     assert_eq!(response, Ok(Outcome::Rule { id: RuleId(1), people_missing: 1 }));
     world.approve_rule("ben", 1).unwrap();
@@ -37,7 +37,7 @@ fn scheduled_switchover_starts_on_time_with_its_original_approvals() {
 
 #[test]
 fn scheduled_move_cancels_the_return_to_a_drained_region() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.propose_rule("ana", RuleDiff::Drain { region: EAST.into(), span: HOUR }).unwrap();
     world.approve_rule("ben", 1).unwrap();
     world.advance(Millis::secs(20));
@@ -55,7 +55,7 @@ fn scheduled_move_cancels_the_return_to_a_drained_region() {
 
 #[test]
 fn blocked_switchover_is_retried_and_then_reported_as_missed() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     request_scheduled(&mut world, WEST, HOUR).unwrap();
     world.approve_rule("ben", 1).unwrap();
     world.workers.get_mut(WEST).unwrap().up = false;
@@ -73,7 +73,7 @@ fn blocked_switchover_is_retried_and_then_reported_as_missed() {
 
 #[test]
 fn schedule_rejects_invalid_or_second_requests_and_can_be_cancelled() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     assert_refused(request_scheduled(&mut world, "mars", HOUR), "may not keep it");
     assert_refused(request_scheduled(&mut world, WEST, Millis::ZERO), "that is over");
     assert_refused(request_scheduled(&mut world, WEST, Millis(HOUR.0 * 24 * 8)), "ahead");
@@ -101,7 +101,7 @@ fn rule_state(world: &World, rule: u64) -> String {
 
 #[test]
 fn unapproved_request_expires_at_its_scheduled_time() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     request_scheduled(&mut world, WEST, Millis::mins(2)).unwrap();
     world.advance(Millis::mins(1));
     assert_eq!(rule_state(&world, 1), "waiting");
@@ -114,7 +114,7 @@ fn unapproved_request_expires_at_its_scheduled_time() {
 
 #[test]
 fn pause_delays_a_scheduled_switchover() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     request_scheduled(&mut world, WEST, HOUR).unwrap();
     world.approve_rule("ben", 1).unwrap();
     let pause = PauseScope { scope: warm(), reason: "a look".to_owned(), span: Millis::mins(70) };
@@ -128,7 +128,7 @@ fn pause_delays_a_scheduled_switchover() {
 #[test]
 fn mode_and_cooldown_do_not_block_a_scheduled_switchover() {
     for mode in [Mode::Observe, Mode::Auto] {
-        let mut world = World::at_latest_version(mode);
+        let mut world = World::running(mode);
         if mode == Mode::Auto {
             // Trigger an automatic failover, so that the controller is in its cooldown.
             world.workers.get_mut(EAST).unwrap().up = false;

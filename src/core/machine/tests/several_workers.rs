@@ -16,7 +16,7 @@ fn end_positions(world: &World) -> Vec<u64> {
 
 #[test]
 fn newest_worker_takes_over_the_scopes_that_it_keeps() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let first = holder(&world).unwrap();
     world.join(EAST, "second");
     world.advance(Millis::secs(25));
@@ -45,7 +45,7 @@ fn newest_worker_takes_over_the_scopes_that_it_keeps() {
 #[test]
 fn region_is_represented_by_the_worker_that_keeps_the_scope() {
     for region in [EAST, WEST] {
-        let mut world = World::at_latest_version(Mode::Approve);
+        let mut world = World::running(Mode::Approve);
         let holder_before = holder(&world);
         world.join(region, "others");
         world.worker_report_overrides.insert("others".into(), |report| report.scopes.clear());
@@ -62,7 +62,7 @@ fn region_is_represented_by_the_worker_that_keeps_the_scope() {
 
 #[test]
 fn switchover_works_with_several_workers_per_region() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.join(WEST, "second");
     world.join(EAST, "third");
     world.advance(Millis::mins(1));

@@ -52,7 +52,7 @@ fn id_of(response: CommandResult) -> ProposalId {
 impl World {
     /// Returns a running world whose roster has the keys of these users. The admin `root` must be among them.
     fn signed(users: &[&str]) -> Self {
-        let mut world = Self::at_latest_version(Mode::Approve);
+        let mut world = Self::running(Mode::Approve);
         world.enable_signing(users);
         world
     }

@@ -2,9 +2,9 @@
 
 use super::configuration::{config, edits, propose_edits};
 use super::world::{self, WEST, World, assert_refused, warm};
-use crate::model::command::{Command, Found, Outcome, codec};
+use crate::model::command::{Command, Found, Initialize, Outcome, codec};
 use crate::model::config::market::{Assignment, Listing};
-use crate::model::config::{ClusterConfig, ClusterId, RegionConfig};
+use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, RegionConfig};
 use crate::model::refusal::Refusal;
 use crate::model::rules::RuleDiff;
 use crate::model::scope::Mode;
@@ -29,7 +29,7 @@ pub(super) fn assignment(world: &World, region: &str) -> Assignment {
 
 #[test]
 fn an_approved_symbol_reaches_every_region_and_moves_no_lease() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let token = world.scope().highest;
     for symbols in [&["BTC/USD"][..], &["BTC/USD", "SOL/USD"], &["SOL/USD"]] {
         apply(&mut world, |config| drop(config.market.scopes.insert(warm(), listing(symbols))));
@@ -43,8 +43,7 @@ fn an_approved_symbol_reaches_every_region_and_moves_no_lease() {
 
 #[test]
 fn configuring_symbols_requires_cluster_version_4() {
-    let mut world = World::at_latest_version(Mode::Approve);
-    world.machine.cluster.as_mut().unwrap().version = 3;
+    let mut world = World::running_at_version(3, Mode::Approve);
     let edits =
         edits(&world, |config| drop(config.market.scopes.insert(warm(), listing(&["BTC/USD"]))));
     assert_eq!(
@@ -65,7 +64,7 @@ fn a_configuration_with_symbols_survives_the_log_encoding() {
 
 #[test]
 fn retired_scope_writes_its_last_batch_and_keeps_its_tokens() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let (policy, token) = (config(&world).scopes[&warm()].clone(), world.scope().highest);
     let written = world.workers[WEST].end.seq;
     apply(&mut world, |config| drop(config.scopes.remove(&warm())));
@@ -86,7 +85,7 @@ fn retired_scope_writes_its_last_batch_and_keeps_its_tokens() {
 
 #[test]
 fn a_region_is_replaced_only_after_its_scopes_have_left() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let (old, new) = (RegionName::from("us-east-1"), RegionName::from("ap-south-1"));
     let replace = |config: &mut ClusterConfig| {
         let region = config.regions.remove(&old).unwrap();
@@ -118,7 +117,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
 
 #[test]
 fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     assert_refused(
         world.propose_rule("root", RuleDiff::Adopt),
         "no worker reports data from another cluster",
@@ -129,9 +128,9 @@ fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     let (token, written) = (world.scope().highest, world.workers[WEST].end.seq);
 
     world.lose_the_cluster();
-    let found = Found { id: ClusterId(2), config: world::config(Mode::Approve) };
-    world.propose(Actor::Node(1), Command::Found(found)).answer.unwrap();
-    world.upgrade();
+    let cluster = Found { id: ClusterId(2), config: world::config(Mode::Approve) };
+    let init = Initialize { cluster, version: CLUSTER_VERSION };
+    world.propose(Actor::Node(1), Command::Initialize(init)).answer.unwrap();
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), None);
     assert_eq!(world.machine.foreign_token(world.scope()), Some(token));

@@ -49,7 +49,7 @@ fn add_scope(world: &mut World, id: &ScopeId, residency: Option<&str>, listing: 
 }
 
 fn world_with(listing: Listing) -> World {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     set_listing(&mut world, warm(), listing);
     world
 }
@@ -242,8 +242,7 @@ fn full_record_drops_the_spans_that_ended_first_and_fits_in_a_request() {
 
 #[test]
 fn new_settings_need_cluster_version_5() {
-    let mut world = World::at_latest_version(Mode::Approve);
-    world.machine.cluster.as_mut().unwrap().version = 4;
+    let mut world = World::running_at_version(4, Mode::Approve);
     let named = Listing { symbols: parse_all("BTC/USD"), ..Listing::default() };
     for listing in [
         listing("*/USD", "", None),

@@ -63,7 +63,7 @@ fn keeps_its_cache(it: &mut WorkerReport) {
 
 /// Returns a healthy world in which `edit` modifies the reports of the worker in `region`.
 fn world_with_report(mode: Mode, region: &str, edit: fn(&mut WorkerReport)) -> World {
-    let mut world = World::at_latest_version(mode);
+    let mut world = World::running(mode);
     for name in world.workers.keys() {
         world.worker_report_overrides.insert(name.clone(), report_passing_check);
     }
@@ -257,7 +257,7 @@ fn a_check_that_keeps_failing_after_a_split_brain_pages() {
 
 #[test]
 fn replica_with_a_foreign_log_neither_blocks_nor_delays_a_move() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     world.worker_report_overrides.insert(EU.into(), |report| {
         for copy in report.scopes.values_mut() {
             (copy.highest.epoch, copy.token, copy.end.seq, copy.sealed) =

@@ -10,8 +10,8 @@ use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest};
 use crate::machine::diagnose::diagnose;
 use crate::model::command::{
-    Approve, ApproveRules, Command, CommandResult, EndSession, Found, NotificationResult, Outcome,
-    ProposeRules, Release, Report, RequestPromotion, SetLink,
+    Approve, ApproveRules, Command, CommandResult, EndSession, Found, Initialize,
+    NotificationResult, Outcome, ProposeRules, Release, Report, RequestPromotion, SetLink,
 };
 use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
 use crate::model::decision::Decision;
@@ -148,8 +148,14 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
 }
 
 impl World {
+    /// Returns a world whose cluster has just been initialized, at the version of every new cluster.
     pub fn new(mode: Mode) -> Self {
-        Self::initialize(warm(), config(mode))
+        Self::at_version(CLUSTER_VERSION, mode)
+    }
+
+    /// Works like [`Self::new`], for a test whose subject is an older cluster version.
+    pub fn at_version(version: u32, mode: Mode) -> Self {
+        Self::initialize(warm(), config(mode), version)
     }
 
     /// Returns a world whose workers keep the given scope instead of `warm/global`.
@@ -159,10 +165,10 @@ impl World {
             let primary = primary.into();
             config.scopes.insert(id.clone(), ScopePolicy { primary, ..policy });
         }
-        Self::initialize(id, config)
+        Self::initialize(id, config, CLUSTER_VERSION)
     }
 
-    fn initialize(scope_id: ScopeId, config: ClusterConfig) -> Self {
+    fn initialize(scope_id: ScopeId, config: ClusterConfig, version: u32) -> Self {
         let mut world = Self {
             machine: Machine::default(),
             scope_id,
@@ -185,29 +191,21 @@ impl World {
             stuck_watermark: None,
             merge_outcome: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
         };
-        let found = Found { id: ClusterId(1), config };
-        world.propose(Actor::Node(1), Command::Found(found)).answer.unwrap();
+        let init = Initialize { cluster: Found { id: ClusterId(1), config }, version };
+        world.propose(Actor::Node(1), Command::Initialize(init)).answer.unwrap();
         world
     }
 
     /// Returns a world in which the scope has a holder and all replicas are caught up.
     pub fn running(mode: Mode) -> Self {
-        let mut world = Self::new(mode);
+        Self::running_at_version(CLUSTER_VERSION, mode)
+    }
+
+    /// Works like [`Self::running`], for a test whose subject is an older cluster version.
+    pub fn running_at_version(version: u32, mode: Mode) -> Self {
+        let mut world = Self::at_version(version, mode);
         world.advance(Millis::secs(90));
         world
-    }
-
-    /// Returns a running world at the latest cluster version.
-    pub fn at_latest_version(mode: Mode) -> Self {
-        let mut world = Self::running(mode);
-        world.upgrade();
-        world
-    }
-
-    pub fn upgrade(&mut self) {
-        if let Some(cluster) = &mut self.machine.cluster {
-            cluster.version = CLUSTER_VERSION;
-        }
     }
 
     pub fn propose_rule(&mut self, who: &str, change: RuleDiff) -> CommandResult {
@@ -264,12 +262,11 @@ impl World {
         self.propose(Actor::Controller, Command::NotificationResult(result)).answer.unwrap();
     }
 
-    /// Releases the lease of the holder in the east, and keeps the scope reserved for that holder's return for
-    /// `keep_for`.
+    /// Releases the holder's lease, and keeps the scope reserved for that holder's return for `keep_for`.
     pub fn release_lease(&mut self, keep_for: Millis) -> SessionKey {
         let lease = self.scope().lease.clone().unwrap();
         let (session, token) = (lease.holder.clone(), lease.token);
-        let (end, keep_for) = (self.workers[EAST].end, Some(keep_for));
+        let (end, keep_for) = (self.workers[&self.scope().assigned].end, Some(keep_for));
         let actor = Actor::Worker(session.worker.to_string());
         let release = Release { session, scope: warm(), token, end, keep_for };
         self.propose(actor, Command::Release(release)).answer.unwrap();

@@ -13,7 +13,7 @@ use crate::types::time::Millis;
 
 /// Returns a world with two traffic drivers, in which all replicas are caught up.
 fn world() -> World {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let cluster = world.machine.cluster.as_mut().unwrap();
     let driver = |name| (Name::new(name), command_driver("/bin/lead"));
     cluster.config.traffic = ["balancer", "dns"].map(driver).into();

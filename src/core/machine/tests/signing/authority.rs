@@ -40,8 +40,7 @@ impl World {
 
     /// Returns a world whose roster was made by the release before complete rosters.
     fn with_earlier_roster() -> Self {
-        let mut world = Self::at_latest_version(Mode::Approve);
-        world.machine.cluster.as_mut().unwrap().version = COMPLETE_ROSTER_SINCE - 1;
+        let mut world = Self::running_at_version(COMPLETE_ROSTER_SINCE - 1, Mode::Approve);
         let keys = BOTH.iter().map(|user| ((*user).into(), public(user))).collect();
         world.agree(RuleDiff::Roster(RosterChange::Start { keys }), BOTH);
         world.agree(
@@ -132,7 +131,7 @@ fn history_is_destroyed_only_with_a_recent_permit_for_that_change() {
 
 #[test]
 fn rules_need_the_quorum_even_if_one_user_may_move_every_scope() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let policies = world.machine.cluster.as_mut().unwrap().config.scopes.values_mut();
     policies.for_each(|policy| policy.people = 1);
     world.machine.scopes.values_mut().for_each(|scope| scope.policy.people = 1);

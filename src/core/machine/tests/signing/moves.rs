@@ -123,7 +123,7 @@ fn removed_key_takes_its_signature_with_it() {
 #[test]
 fn running_move_stops_when_a_key_that_signed_it_is_removed() {
     for mode in [Mode::Approve, Mode::Auto] {
-        let mut world = World::at_latest_version(mode);
+        let mut world = World::running(mode);
         world.enable_signing(&["root", "ben", "eve"]);
         let request = world.request_switchover(WEST);
         world.hung_regions.insert(EAST.into()); // The holder delays its barrier.

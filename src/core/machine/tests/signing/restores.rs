@@ -94,7 +94,7 @@ fn user_and_worker_that_were_added_after_a_backup_stay() {
 
 #[test]
 fn backup_from_before_the_roster_is_approved_under_it() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let backup = take_backup(&world);
     world.enable_signing(&["root", "ben"]);
     let chain = world.machine.roster_chain().clone();

@@ -56,7 +56,7 @@ impl World {
 
 #[test]
 fn one_admin_cannot_turn_signed_approvals_on_in_a_running_cluster() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let keys = [("root".into(), public("root"))].into();
     assert_refused(
         world.propose_rule("root", RuleDiff::Roster(RosterChange::Start { keys })),
@@ -229,7 +229,7 @@ fn voter_is_removed_only_with_a_recent_permit_for_that_voter() {
 
 #[test]
 fn revocations_come_from_nodes_and_only_grow() {
-    let mut world = World::at_latest_version(Mode::Approve);
+    let mut world = World::running(Mode::Approve);
     let revoke = |serial: &str| {
         let certificates =
             [RevokedCertificate { issuer: "0a".to_owned(), serial: serial.to_owned() }].into();

@@ -26,6 +26,9 @@ use std::collections::BTreeMap;
 
 /// How often a primary seals a batch.
 const BATCH_INTERVAL: Millis = Millis::secs(20);
+/// One in this many renewals carries only the changes of its report. Both forms have the same effect, and encoding the
+/// changes of every renewal slows the tests down.
+const SHORT_RENEWAL_INTERVAL: u64 = 7;
 
 /// A model of one worker and its sink.
 #[derive(Clone)]
@@ -129,7 +132,10 @@ impl World {
         let session = leases.session().clone();
         let actor = Actor::Worker(session.worker.to_string());
         let renew = Renew { session: session.clone(), seq, report };
-        let command = self.machine.renewal_command(renew.clone());
+        let command = match seq.is_multiple_of(SHORT_RENEWAL_INTERVAL) {
+            true => self.machine.renewal_command(renew.clone()),
+            false => Command::Renew(renew.clone()),
+        };
         if let Command::RenewChanges(changes) = &command {
             assert_eq!(changes.expand(self.machine.sessions.get(&session)), Some(renew));
         }
