@@ -2,25 +2,27 @@
 //!
 //! The state machine, step runner, held leases and directives are production code. Workers follow their directives, are
 //! always caught up and write no data; sinks have their own model. Three users request, approve, deny and cancel in any
-//! order, several requests can be pending, and workers can leave. An approval can expire by LogTime, by the leader's
-//! wall clock, or by both.
+//! order, and several requests can be pending. Workers can leave and be replaced, and a holder can become read-only. An
+//! approval can expire by LogTime, by the leader's wall clock, or by both.
 
 mod explore;
 mod trace;
 
-use crate::cluster::{Applier, Cluster, Step, TimeOffset};
+use crate::cluster::{Applier, Cluster, RenewalNumbers, Step, TimeOffset};
 use crate::digest::Digested;
 use crate::facts::{CoverageCounts, Fact};
 use crate::mutants::Mutant;
 use crate::setup;
 use cryptorun_core::controller::directive::{self, HandOver, Want};
-use cryptorun_core::model::command::{Command, EndSession, Handover, Outcome, Release, Renew};
+use cryptorun_core::model::command::{Command, EndSession, Handover, Outcome, Release};
 use cryptorun_core::model::config::Limits;
 use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::plan::Step as PlanStep;
-use cryptorun_core::model::promotion::{Promotion, PromotionId, PromotionOutcome, State as Stage};
+use cryptorun_core::model::promotion::{
+    Kind, Promotion, PromotionId, PromotionOutcome, State as Stage,
+};
 use cryptorun_core::model::report::{ScopeReport, Sealed};
-use cryptorun_core::model::scope::{Scope, ScopeId, SinkRole};
+use cryptorun_core::model::scope::{Mode, Scope, ScopeId, SinkRole};
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::position::{Hash as Digest, Position};
@@ -34,7 +36,9 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     /// Number of switchover requests.
-    pub requests: u8,
+    pub switchovers: u8,
+    /// Number of requests for a failover or an emergency promotion, also to the scope's own region.
+    pub failovers: u8,
     /// Number of approvals sent, whether accepted or rejected.
     pub approvals: u8,
     /// Number of denials and cancellations.
@@ -44,7 +48,22 @@ pub struct Bounds {
     pub time_jumps: u8,
     /// Number of workers that may end their session.
     pub worker_departures: u8,
+    /// Number of workers that may start with an empty disk in a region whose worker has left.
+    pub replacements: u8,
+    /// Number of holders that may become read-only, so that the controller requests a failover.
+    pub read_only_holders: u8,
+    /// Whether the controller may fail the scope over without approval, within [`DAILY_BUDGET`].
+    pub is_mode_auto: bool,
 }
+
+impl Bounds {
+    fn mode(&self) -> Mode {
+        if self.is_mode_auto { Mode::Auto } else { Mode::Approve }
+    }
+}
+
+/// The number of failovers that the controller may make without approval.
+pub const DAILY_BUDGET: u32 = 1;
 
 /// Slightly more than half of an approval's lifetime.
 const WAIT_STEP: Millis = Millis::mins(16);
@@ -60,6 +79,7 @@ fn limits() -> Limits {
         report_fresh: Millis::mins(24 * 60),
         detection: Millis::mins(24 * 60),
         cooldown: Millis::ZERO,
+        daily_budget: DAILY_BUDGET,
         regrant_window: Millis::ZERO,
         ..Limits::default()
     }
@@ -90,6 +110,7 @@ pub struct Worker {
     pub record_count: u64,
     pub sealed_at_token: Option<Token>,
     pub is_drained: bool,
+    pub is_read_only: bool,
 }
 
 /// Returns the log position after the given number of records.
@@ -103,7 +124,8 @@ fn position(records: u64) -> Position {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
     pub id: u64,
-    pub target_region: usize,
+    /// Whether the controller made the request in mode `auto`.
+    pub is_automatic: bool,
     /// The users who approved, each with the scope's assignment version at the time of approval.
     pub approvers: BTreeSet<(&'static str, u64)>,
     /// Number of time jumps since the request was opened: first on the log's clock (LogTime), then on the wall clock.
@@ -132,7 +154,7 @@ pub struct ApprovalModel {
 
 impl ApprovalModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        let (coverage, applier) = (Arc::default(), Applier::new(mutant));
+        let (applier, coverage) = Applier::new(mutant, RenewalNumbers::Capped);
         Self { bounds, mutant, coverage, applier, scope: setup::warm_scope() }
     }
 
@@ -150,6 +172,18 @@ impl ApprovalModel {
         let before = state.cluster.clone();
         let step = self.applier.apply(&before, ahead, actor, command);
         state.cluster = step.cluster.clone();
+        if let (Command::RequestPromotion(_), Ok(Outcome::Promotion { id, .. })) =
+            (command, &*step.outcome)
+        {
+            state.requests.push(Request {
+                id: id.0,
+                is_automatic: *actor == Actor::Controller && self.bounds.is_mode_auto,
+                approvers: BTreeSet::new(),
+                age_in_time_jumps: (0, 0),
+                denied: false,
+                granted: false,
+            });
+        }
         self.check_grant(state, &before);
         step
     }
@@ -161,7 +195,9 @@ impl ApprovalModel {
     /// If the last entry granted a promotion, checks that the promotion had valid approvals, and records any violation.
     fn check_grant(&self, state: &mut State, before: &Cluster) {
         let (old_scope, new_scope) = (self.scope(before), self.scope(&state.cluster));
-        let done = |p: &Promotion| p.state == Stage::Ended(PromotionOutcome::Done);
+        let done = |p: &Promotion| {
+            p.kind == Kind::Switchover && p.state == Stage::Ended(PromotionOutcome::Done)
+        };
         if state.cluster.machine().promotions().values().any(done) {
             self.coverage.record_reached(Fact::SwitchoverDone);
         }
@@ -169,13 +205,18 @@ impl ApprovalModel {
             return;
         }
         let Some(id) = new_scope.epoch().and_then(|epoch| epoch.promotion) else { return };
-        self.coverage.record_reached(Fact::SwitchoverGranted);
+        self.coverage.record_reached(match state.cluster.machine().promotions()[&id].kind {
+            Kind::Switchover => Fact::SwitchoverGranted,
+            Kind::Failover | Kind::Emergency => Fact::FailoverGranted,
+        });
         let version = old_scope.assignment_version;
+        let spent = state.requests.iter().filter(|it| it.is_automatic && it.granted).count();
         let Some(request) = state.requests.iter_mut().find(|request| request.id == id.0) else {
             return;
         };
         let humans: BTreeSet<&str> = request.approvers.iter().map(|(human, _)| *human).collect();
-        let wrong = if humans.len() < 2 {
+        let is_within_budget = request.is_automatic && spent < DAILY_BUDGET as usize;
+        let wrong = if humans.len() < 2 && !is_within_budget {
             Some(ApprovalViolation::TooFewApprovers)
         } else if request.granted {
             Some(ApprovalViolation::UsedTwice)
@@ -207,7 +248,8 @@ impl ApprovalModel {
         let directives = directive::directives_for_session(state.cluster.machine(), &session);
         for directive in directives {
             match directive.want {
-                Want::Idle | Want::FetchTail { .. } => {}
+                Want::Idle => {}
+                Want::FetchTail { to, .. } => worker.record_count = to.seq,
                 Want::Primary { token, start } => {
                     (worker.sealed_at_token, worker.is_drained) = (None, false);
                     let holds = worker.leases.may_act(&self.scope, 0) == Some(token);
@@ -264,11 +306,12 @@ impl ApprovalModel {
     fn renew(&self, state: &mut State, at: usize) {
         let Some(worker) = &state.workers[at] else { return };
         let token = worker.leases.may_act(&self.scope, 0);
-        let report = ScopeReport {
+        let mut report = ScopeReport {
             role: if token.is_some() { SinkRole::Primary } else { SinkRole::Replica },
             token: worker.token,
             highest: worker.sealed_at_token.unwrap_or(worker.token),
             end: position(worker.record_count),
+            sealed_at: setup::last_record_time(worker.record_count),
             sealed: worker
                 .sealed_at_token
                 .map(|token| Sealed { token, end: position(worker.record_count) }),
@@ -276,6 +319,9 @@ impl ApprovalModel {
             first_visible: token.map(|_| WallTime(0)),
             ..ScopeReport::default()
         };
+        if worker.is_read_only {
+            setup::set_read_only(&mut report);
+        }
         let known = state.cluster.machine().sessions().get(worker.leases.session());
         let same =
             known.is_some_and(|session| session.report.scopes.get(&self.scope) == Some(&report));
@@ -285,23 +331,20 @@ impl ApprovalModel {
         if same && (!listed || token.is_some()) {
             return; // Skip the renewal, because neither the worker's report nor its lease has changed.
         }
-        let mut leases = HeldLeases::clone(&worker.leases);
-        let session = leases.session().clone();
-        let seq = leases.begin_attempt(0);
+        let session = worker.leases.session();
         let actor = Actor::Worker(session.worker.to_string());
-        let report = setup::worker_report(report);
-        let step = self.apply_now(state, &actor, &Command::Renew(Renew { session, seq, report }));
+        let renew = setup::next_renewal(&state.cluster, session, setup::worker_report(report));
+        let step = self.apply_now(state, &actor, &renew);
         if let (Ok(Outcome::Renewed(renewed)), Some(worker)) =
             (&*step.outcome, &mut state.workers[at])
         {
-            leases.apply_response(renewed);
-            worker.leases = Digested::new(leases);
+            setup::apply_response(&mut worker.leases, renewed);
         }
     }
 
-    fn open_session(&self, state: &mut State, at: usize) {
+    fn open_session(&self, state: &mut State, at: usize, boot: u64) {
         let region = setup::regions()[at].clone();
-        let session = SessionKey { worker: region.0.clone(), boot: 1 };
+        let session = SessionKey { worker: region.0.clone(), boot };
         let actor = Actor::Worker(region.to_string());
         let step = self.apply_now(state, &actor, &setup::open_session(session, region));
         if let Ok(Outcome::Renewed(renewed)) = &*step.outcome {
@@ -312,6 +355,7 @@ impl ApprovalModel {
                 record_count: 0,
                 sealed_at_token: None,
                 is_drained: false,
+                is_read_only: false,
             };
             state.workers[at] = Some(worker);
         }

@@ -3,7 +3,7 @@
 
 use crate::approvals::{self, ApprovalModel};
 use crate::clock::Rate;
-use crate::lease::{self, LeaseModel};
+use crate::lease::{self, Host, LeaseModel};
 use crate::mutants::Mutant;
 use crate::report::Order::{BreadthFirst, DepthFirst};
 use crate::report::{CheckedModel, Run, explore};
@@ -12,6 +12,18 @@ use cryptorun_core::model::scope::Mode;
 
 /// The name of a run and the function that executes it.
 pub type Check = (&'static str, Box<dyn Fn() -> Run>);
+
+const NO_REQUESTS: approvals::Bounds = approvals::Bounds {
+    switchovers: 0,
+    failovers: 0,
+    approvals: 0,
+    denials: 0,
+    time_jumps: 0,
+    worker_departures: 0,
+    replacements: 0,
+    read_only_holders: 0,
+    is_mode_auto: false,
+};
 
 /// Returns the runs that check the models without mutants.
 pub fn checks() -> Vec<Check> {
@@ -29,12 +41,19 @@ pub fn checks() -> Vec<Check> {
         lease("lease, given back", lease_release_bounds, 4),
         lease("lease, repeated requests", duplicate_request_bounds, 4),
         lease("lease, a second start", duplicate_process_bounds, 4),
+        lease("lease, a second host", second_host_bounds, 4),
         lease("lease, restored", snapshot_restore_bounds, 4),
         sinks("sinks, failover", failover_bounds),
         sinks("sinks, switchover", switchover_bounds),
         sinks("sinks, switchover cut short", interrupted_switchover),
+        sinks("sinks, released", release_bounds),
+        sinks("sinks, hung holder", hung_holder_bounds),
+        sinks("sinks, hung replica in a failover", hung_replica_in_failover),
+        sinks("sinks, hung disk in a switchover", hung_disk_in_switchover),
         approvals("people, requests side by side", concurrent_requests),
         approvals("people, noes and time", denials_and_expiry),
+        approvals("users, after a release", requests_after_release),
+        approvals("users, daily budget", daily_budget_bounds),
     ]
 }
 
@@ -57,16 +76,25 @@ pub fn mutant(mutant: Mutant) -> Run {
         Mutant::LateResponseRevivesLease | Mutant::NonHolderReleases => {
             lease::Bounds { releases: 1, ticks: 2, ..alone }
         }
-        Mutant::SecondSessionFreesLease | Mutant::SecondSessionInheritsLease => {
-            lease::Bounds { allows_duplicate_process: true, renewals: [1, 2, 0], ticks: 1, ..alone }
+        Mutant::SecondSessionFreesLease | Mutant::SecondSessionInheritsLease => lease::Bounds {
+            duplicate_process: Some(Host::Same),
+            renewals: [1, 2, 0],
+            ticks: 1,
+            ..alone
+        },
+        Mutant::RefusedDuplicateFreesLease => {
+            lease::Bounds { renewals: [0, 0, 3], ..second_host_bounds(1) }
         }
         Mutant::RestoreGrantsAtOnce => {
             lease::Bounds { restores: 1, renewals: [0, 0, 3], ticks: 1, ..alone }
         }
         Mutant::RetryResetsTime => lease::Bounds { repeated_requests: 1, ..alone },
-        Mutant::ResponseMatchedBySeq => {
-            lease::Bounds { allows_duplicate_process: true, renewals: [0, 3, 1], ticks: 4, ..alone }
-        }
+        Mutant::ResponseMatchedBySeq => lease::Bounds {
+            duplicate_process: Some(Host::Same),
+            renewals: [0, 3, 1],
+            ticks: 4,
+            ..alone
+        },
         Mutant::ClockBeforeBase => lease::Bounds { ticks: 4, ..fast },
         Mutant::OldAnchorKept => {
             lease::Bounds { leader_changes: 2, max_uncommitted: 1, ticks: 4, ..fast }
@@ -85,18 +113,43 @@ fn approval_bounds_for(mutant: Mutant) -> Option<approvals::Bounds> {
             approvals::Bounds { denials: 0, ..denials_and_expiry() }
         }
         Mutant::DenialIgnored => approvals::Bounds { time_jumps: 0, ..denials_and_expiry() },
+        Mutant::InPlaceUnapproved | Mutant::ReleaseWaivesApproval => requests_after_release(),
+        Mutant::BudgetIgnored => daily_budget_bounds(),
         _ => return None,
     })
 }
 
 /// Returns bounds for two concurrent or consecutive requests, their approvals, and a worker that leaves.
 pub fn concurrent_requests() -> approvals::Bounds {
-    approvals::Bounds { requests: 2, approvals: 2, denials: 0, time_jumps: 0, worker_departures: 1 }
+    approvals::Bounds { switchovers: 2, approvals: 2, worker_departures: 1, ..NO_REQUESTS }
 }
 
 /// Returns bounds for one request that is approved, denied or cancelled, or that expires.
 pub fn denials_and_expiry() -> approvals::Bounds {
-    approvals::Bounds { requests: 1, approvals: 1, denials: 1, time_jumps: 2, worker_departures: 0 }
+    approvals::Bounds { switchovers: 1, approvals: 1, denials: 1, time_jumps: 2, ..NO_REQUESTS }
+}
+
+/// Returns bounds in which a worker leaves and is replaced, and a user requests a failover to any region.
+pub fn requests_after_release() -> approvals::Bounds {
+    approvals::Bounds {
+        failovers: 1,
+        approvals: 1,
+        denials: 1,
+        worker_departures: 1,
+        replacements: 1,
+        ..NO_REQUESTS
+    }
+}
+
+/// Returns bounds in which two holders become read-only, but the controller may replace only one without approval.
+pub fn daily_budget_bounds() -> approvals::Bounds {
+    approvals::Bounds {
+        read_only_holders: 2,
+        approvals: 2,
+        denials: 1,
+        is_mode_auto: true,
+        ..NO_REQUESTS
+    }
 }
 
 fn sink_bounds_for(mutant: Mutant) -> Option<sinks::Bounds> {
@@ -114,6 +167,10 @@ fn sink_bounds_for(mutant: Mutant) -> Option<sinks::Bounds> {
         Mutant::BarrierIsAFlag | Mutant::AbortAfterHandover | Mutant::ControllerHandsOver => {
             sinks::Bounds { reacts_immediately: true, ..switchover_bounds() }
         }
+        Mutant::InPlaceSkipsTail | Mutant::ReleaseSkipsTail | Mutant::ReleaseEndForgotten => {
+            release_bounds()
+        }
+        Mutant::ExcludedCopyCounts => hung_replica_in_failover(),
         _ => return None,
     })
 }
@@ -128,6 +185,11 @@ pub fn failover_bounds() -> sinks::Bounds {
         reconnects: 0,
         crashes: 0,
         may_crash: vec![2],
+        stops: 0,
+        lost_records: 0,
+        hangs: 0,
+        may_hang: vec![0, 1, 2],
+        failovers: 0,
         switchovers: 0,
         resumes: 0,
         delayed_responses: 0,
@@ -151,13 +213,43 @@ pub fn switchover_bounds() -> sinks::Bounds {
     }
 }
 
+/// Returns bounds in which the holder stops cleanly and may return, also without its last record, while a user requests
+/// a failover or a promotion in place. No time passes, so only the release can allow a move.
+pub fn release_bounds() -> sinks::Bounds {
+    sinks::Bounds {
+        writes: 0, // The barrier is the record that a copy can lack.
+        turns: 0,
+        silences: 0,
+        stops: 1,
+        lost_records: 1,
+        failovers: 1,
+        mode: Mode::Approve,
+        ..failover_bounds()
+    }
+}
+
+/// Returns bounds in which the holder's disk hangs, possibly during a write, and the controller fails the scope over.
+pub fn hung_holder_bounds() -> sinks::Bounds {
+    sinks::Bounds { hangs: 1, may_hang: vec![0], silences: 0, turns: 2, ..failover_bounds() }
+}
+
+/// Returns bounds in which the holder goes silent, and a replica's disk hangs before or during the failover.
+pub fn hung_replica_in_failover() -> sinks::Bounds {
+    sinks::Bounds { hangs: 1, may_hang: vec![2], writes: 0, ..failover_bounds() }
+}
+
+/// Returns bounds in which any disk hangs before or during a switchover.
+pub fn hung_disk_in_switchover() -> sinks::Bounds {
+    sinks::Bounds { hangs: 1, resumes: 0, reacts_immediately: true, ..switchover_bounds() }
+}
+
 /// Returns exploration bounds that vary only clocks and leader changes, and that cover enough time for a lease to
 /// expire.
 pub fn lease_expiry_bounds(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         ticks,
         renewals: [1, 0, 2],
-        allows_duplicate_process: false,
+        duplicate_process: None,
         leader_changes: 1,
         max_uncommitted: 2,
         repeated_requests: 0,
@@ -186,9 +278,19 @@ pub fn duplicate_request_bounds(ticks: u8) -> lease::Bounds {
 pub fn duplicate_process_bounds(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         renewals: [1, 2, 1],
-        allows_duplicate_process: true,
+        duplicate_process: Some(Host::Same),
         leader_changes: 0,
         ..fast_leader_clock_bounds(ticks)
+    }
+}
+
+/// Like [`duplicate_process_bounds`], but the second process runs on another host.
+pub fn second_host_bounds(ticks: u8) -> lease::Bounds {
+    let renewals = [1, 2, 0];
+    lease::Bounds {
+        renewals,
+        duplicate_process: Some(Host::Other),
+        ..duplicate_process_bounds(ticks)
     }
 }
 
@@ -252,6 +354,8 @@ mod tests {
             (Mutant::SealDuringWrite, "no_sink_takes_a_lower_token"),
             (Mutant::ControllerHandsOver, "handed_over_is_over"),
             (Mutant::DenialIgnored, "a_no_is_final"),
+            (Mutant::InPlaceUnapproved, "no_grant_without_enough_people"),
+            (Mutant::ExcludedCopyCounts, "a_promotion_fences_two_sinks"),
         ] {
             let run = mutant(mutant_);
             assert!(run.counterexamples.iter().any(|found| found.property == property), "{run}");

@@ -7,29 +7,31 @@
 //! 2. Every entry has log index 1, so `rev` is constant. Workers use `rev` only to choose between two directives, and
 //!    the model's workers always read the current directive.
 //! 3. Informational data is dropped: the audit log and its head, step notes, end reasons, evidence, measurements, times
-//!    of past epochs, and regrants outside their window.
+//!    of past epochs, regrants outside their window, and other times that no longer affect a decision.
 //!
 //! `tests::canonical_machines_behave_alike` verifies this with random walks that compare the responses, proposals and
 //! canonical forms of a full and a canonical state machine after each entry.
 //!
+//! The models without clocks also drop the count of a session's renewals ([`RenewalNumbers::Capped`]).
+//!
 //! Results of applying entries are cached, because the environment has far more states than the state machine.
 
-use crate::digest::{Digested, digest_of};
+use crate::digest::{Digested, digest_of_encoding};
+use crate::facts::CoverageCounts;
 use crate::mutants::Mutant;
+use crate::transitions;
 use cryptorun_core::controller::steps;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Entry, Outcome};
 use cryptorun_core::model::promotion::{Promotion, PromotionOutcome as Ended, State, StepState};
 use cryptorun_core::model::record::{Clock, Record};
-use cryptorun_core::model::scope::Scope;
+use cryptorun_core::model::scope::{Phase, Scope};
 use cryptorun_core::model::session::Session;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Hash as Digest;
 use cryptorun_core::types::region::Link;
-use cryptorun_core::types::time::{LogTime, Stamp, WallTime};
+use cryptorun_core::types::time::{LogTime, Millis, Stamp, WallTime};
 use std::collections::HashMap;
-use std::collections::hash_map::DefaultHasher;
-use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -45,14 +47,6 @@ pub struct CanonicalMachine {
     proposals: OnceLock<Vec<Digested<Command>>>,
 }
 
-impl PartialEq for CanonicalMachine {
-    fn eq(&self, other: &Self) -> bool {
-        self.machine == other.machine
-    }
-}
-
-impl Eq for CanonicalMachine {}
-
 /// A shared state machine in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cluster(Digested<CanonicalMachine>);
@@ -62,8 +56,15 @@ impl Cluster {
         let node = CanonicalMachine { machine: canonical(machine), proposals: OnceLock::new() };
         // The digest omits the configuration, which is the same in every state of a model.
         let machine = &node.machine;
+        let cluster = machine.cluster().map(|cluster| cluster.id);
         let (sessions, scopes) = (machine.sessions(), machine.scopes());
-        let digest = digest_of(&(sessions, scopes, machine.promotions(), machine.regions()));
+        let digest = digest_of_encoding(&(
+            cluster,
+            sessions,
+            scopes,
+            machine.promotions(),
+            machine.regions(),
+        ));
         Self(Digested::with_digest(digest, node))
     }
 
@@ -109,35 +110,44 @@ impl TimeOffset {
     }
 }
 
-type Shard = HashMap<(u64, u64), CacheEntry>;
-
-/// A cached result, with the state and entry that produced it.
-#[derive(Debug)]
-struct CacheEntry {
-    before: Cluster,
-    time_offset: TimeOffset,
-    actor: Actor,
-    command: Command,
-    step: Step,
+/// How a model numbers the renewals of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RenewalNumbers {
+    /// As in production.
+    Exact,
+    /// The stored number never exceeds 1, so that states do not differ by their count of renewals. This is sound only
+    /// if no renewal is repeated or reordered: `apply` then needs to know only whether a session has ever renewed.
+    Capped,
 }
+
+/// Results by the digests of the state and the entry that produced them.
+type Shard = HashMap<(u64, u64), Step>;
 
 /// Applies entries to canonical state machines and caches the results.
 #[derive(Debug)]
 pub struct Applier {
     mutant: Option<Mutant>,
+    renewal_numbers: RenewalNumbers,
+    coverage: Arc<CoverageCounts>,
     shards: Vec<Mutex<Shard>>,
     applied_count: AtomicUsize,
 }
 
 /// Number of separately locked cache shards that the checker's threads share.
 const SHARDS: usize = 64;
-/// Maximum cached entries per shard. An entry that includes promotions takes about 20 kB.
-const SHARD_CAPACITY: usize = 1024;
+/// Maximum cached results per shard. A result that includes promotions takes about 60 kB.
+const SHARD_CAPACITY: usize = 128;
 
 impl Applier {
-    pub fn new(mutant: Option<Mutant>) -> Arc<Self> {
+    /// Returns an applier, and the counts in which it records the situations that its entries reach.
+    pub fn new(
+        mutant: Option<Mutant>,
+        renewal_numbers: RenewalNumbers,
+    ) -> (Arc<Self>, Arc<CoverageCounts>) {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
-        Arc::new(Self { mutant, shards, applied_count: AtomicUsize::new(0) })
+        let (counts, applied_count) = (Arc::default(), AtomicUsize::new(0));
+        let coverage = Arc::clone(&counts);
+        (Arc::new(Self { mutant, renewal_numbers, coverage, shards, applied_count }), counts)
     }
 
     /// Returns the number of entries that were applied rather than found in the cache.
@@ -152,54 +162,51 @@ impl Applier {
         actor: &Actor,
         command: &Command,
     ) -> Step {
-        let key = (before.0.digest(), quick_digest(time_offset, command));
+        let TimeOffset { log, wall } = time_offset;
+        let key = (before.0.digest(), digest_of_encoding(&(log, wall, actor, command)));
         let shard = &self.shards[(key.0 ^ key.1) as usize % SHARDS];
-        let same = |known: &&CacheEntry| {
-            known.before == *before
-                && known.time_offset == time_offset
-                && known.actor == *actor
-                && known.command == *command
-        };
-        let known = |shard: &Shard| shard.get(&key).filter(same).map(|known| known.step.clone());
-        if let Some(step) = known(&shard.lock().unwrap_or_else(PoisonError::into_inner)) {
-            return step;
+        if let Some(step) = shard.lock().unwrap_or_else(PoisonError::into_inner).get(&key) {
+            return step.clone();
         }
-        let mut machine = before.machine().clone();
-        let outcome = machine.apply(1, &entry(time_offset.added_to(NOW), actor, command)).answer;
-        let advanced_ms = machine.now().log.since(NOW.log).0;
-        if let Some(mutant) = self.mutant {
-            mutant.corrupt_state(before.machine(), command, &outcome, &mut machine);
-        }
-        let outcome = Arc::new(outcome.map_err(|refusal| refusal.kind()));
-        let step = Step { cluster: Cluster::new(&machine), outcome, advanced_ms };
-        let (actor, command) = (actor.clone(), command.clone());
-        let applied =
-            CacheEntry { before: before.clone(), time_offset, actor, command, step: step.clone() };
-        self.applied_count.fetch_add(1, Ordering::Relaxed);
+        let step = self.apply_uncached(before.machine(), time_offset, actor, command);
         let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
         if shard.len() >= SHARD_CAPACITY {
             shard.clear(); // Evicted results are recomputed on demand.
         }
-        shard.insert(key, applied);
+        shard.insert(key, step.clone());
         step
     }
-}
 
-/// Returns a cheap hash for the cache lookup. Collisions are harmless, because a hit is confirmed by comparison.
-fn quick_digest(ahead: TimeOffset, command: &Command) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    ahead.hash(&mut hasher);
-    match command {
-        Command::Renew(renew) => {
-            (&renew.session, renew.seq).hash(&mut hasher);
-            for report in renew.report.scopes.values() {
-                (report.token, report.highest, report.end, report.barrier).hash(&mut hasher);
-                report.sealed.map(|sealed| (sealed.token, sealed.end)).hash(&mut hasher);
-            }
+    fn apply_uncached(
+        &self,
+        before: &Machine,
+        time_offset: TimeOffset,
+        actor: &Actor,
+        command: &Command,
+    ) -> Step {
+        self.applied_count.fetch_add(1, Ordering::Relaxed);
+        let mut entry = entry(time_offset.added_to(NOW), actor, command);
+        if let Command::Renew(renew) = entry.command {
+            entry.command = before.renewal_command(renew); // As the node does that receives the request.
         }
-        other => digest_of(other).hash(&mut hasher),
+        let mut machine = before.clone();
+        let outcome = machine.apply(1, &entry).answer;
+        let advanced_ms = machine.now().log.since(NOW.log).0;
+        for fact in transitions::reached(before, &entry.command, outcome.is_ok(), &machine) {
+            self.coverage.record_reached(fact);
+        }
+        if let Some(mutant) = self.mutant {
+            mutant.corrupt_state(before, command, &outcome, &mut machine);
+        }
+        if let (Command::Renew(renew), RenewalNumbers::Capped) = (command, self.renewal_numbers)
+            && let Some(session) = machine.sessions().get(&renew.session)
+            && session.renew_seq > 1
+        {
+            machine.load(Record::Session(Session { renew_seq: 1, ..session.clone() }));
+        }
+        let outcome = Arc::new(outcome.map_err(|refusal| refusal.kind()));
+        Step { cluster: Cluster::new(&machine), outcome, advanced_ms }
     }
-    hasher.finish()
 }
 
 pub fn entry(stamp: Stamp, actor: &Actor, command: &Command) -> Entry {
@@ -253,12 +260,13 @@ pub fn canonical(machine: &Machine) -> Machine {
         form.load(Record::Region(region));
     }
     for session in machine.sessions().values() {
-        form.load(Record::Session(canonical_session(session.clone(), &shift)));
+        form.load(Record::Session(canonical_session(session.clone(), machine, &shift)));
     }
     let window = machine.limits().regrant_window;
     for scope in machine.scopes().values() {
         let mut scope = scope.clone();
         scope.regrants.retain(|at| now.log.since(*at) < window);
+        forget_spent_times(&mut scope, machine);
         form.load(Record::Scope(canonical_scope(scope, &shift)));
     }
     for promotion in machine.promotions().values() {
@@ -267,9 +275,35 @@ pub fn canonical(machine: &Machine) -> Machine {
     form
 }
 
+/// Replaces a scope's times that no longer affect any decision with fixed ones.
+fn forget_spent_times(scope: &mut Scope, machine: &Machine) {
+    let now = machine.now().log;
+    let ago = |span: Millis| LogTime(now.0.saturating_sub(span.0));
+    let ttl = machine.timing().map(|timing| timing.ttl).unwrap_or_default();
+    // A release affects only failovers, the limit on regrants, and a promotion's steps after its grant. The end of a
+    // session counts as a release for one TTL after the grant.
+    let can_move = scope.policy.members.len() > 1;
+    let release_matters = can_move
+        || machine.limits().regrant_window > Millis::ZERO
+        || machine.open_promotions().any(Promotion::is_past_grant);
+    if let Some(lease) = &mut scope.lease {
+        lease.granted_at = if release_matters { lease.granted_at.max(ago(ttl)) } else { now };
+    }
+    let kept_until = scope.kept_until.filter(|_| release_matters);
+    scope.kept_until = kept_until.map(|until| until.max(ago(Millis(1))));
+    if !can_move || scope.phase != Phase::Vacant {
+        scope.phase_since = now; // Only the detection of a lost holder reads this time.
+    }
+}
+
 /// Canonicalizes a session. Wall times inside reports are not shifted, because the model's workers report no real ones.
-fn canonical_session(mut session: Session, shift: &Shift) -> Session {
-    shift.shift_log_time(&mut session.opened_at);
+///
+/// Of the times at which sessions were opened, only the order is kept. The exact time matters only to a worker that
+/// reports a watermark, and for the wording of a duplicate's repeated refusal.
+fn canonical_session(mut session: Session, machine: &Machine, shift: &Shift) -> Session {
+    let earlier = machine.sessions().values().filter(|it| it.opened_at < session.opened_at);
+    let is_new = session.opened_at == machine.now().log;
+    session.opened_at = if is_new { NOW.log } else { LogTime(earlier.count() as u64) };
     shift.shift_log_time(&mut session.renewed_at);
     session
 }
@@ -278,7 +312,7 @@ fn canonical_scope(mut scope: Scope, shift: &Shift) -> Scope {
     scope.rev = 1;
     shift.shift_log_time(&mut scope.phase_since);
     if let Some(lease) = &mut scope.lease {
-        lease.granted_at = LogTime::default();
+        shift.shift_log_time(&mut lease.granted_at);
         lease.withheld_from.iter_mut().for_each(|at| shift.shift_log_time(at));
     }
     scope.history.iter_mut().for_each(|epoch| epoch.at = Stamp::default());
@@ -343,7 +377,7 @@ mod tests {
     use crate::setup;
     use cryptorun_core::controller::directive::{self, Want};
     use cryptorun_core::model::command::{
-        Approve, Cancel, CommandResult, Deny, Release, Renew, Report,
+        Approve, Cancel, CommandResult, Deny, EndSession, Release, Renew, Report,
     };
     use cryptorun_core::model::config::Limits;
     use cryptorun_core::model::promotion::Kind;
@@ -352,7 +386,7 @@ mod tests {
     use cryptorun_core::model::session::SessionKey;
     use cryptorun_core::types::link_stats::Path;
     use cryptorun_core::types::position::Position;
-    use cryptorun_core::types::time::{Millis, Profile, Timing};
+    use cryptorun_core::types::time::{Profile, Timing};
 
     /// A SplitMix64 random number generator.
     struct SplitMix64(u64);
@@ -431,8 +465,10 @@ mod tests {
                 let token = machine.scopes()[&setup::warm_scope()].highest;
                 let end = Position::START;
                 let scope = setup::warm_scope();
-                (worker, Command::Release(Release { session, scope, token, end, keep_for: None }))
+                let keep_for = (rng.below(2) == 0).then_some(Millis::secs(5));
+                (worker, Command::Release(Release { session, scope, token, end, keep_for }))
             }
+            15 if rng.below(6) == 0 => (worker, Command::EndSession(EndSession { session })),
             _ => (Actor::Node(1), Command::Tick),
         }
     }
@@ -449,13 +485,17 @@ mod tests {
     #[test]
     fn canonical_machines_behave_alike() {
         let timing = Timing::of(Profile::Wan);
-        let config = || setup::config(timing, Limits::default(), 3, Mode::Approve);
+        // Every fourth walk has the lease model's configuration, whose canonical form drops more.
+        let config = |seed: u64| match seed % 4 {
+            0 => setup::one_region_config(timing),
+            _ => setup::config(timing, Limits::default(), 3, Mode::Approve),
+        };
         let (mut accepted, mut grants) = (0, 0);
         for seed in 0..40 {
             let mut rng = SplitMix64(seed);
-            let mut canon = setup::init_cluster(config());
+            let mut canon = setup::init_cluster(config(seed));
             let mut full = canon.machine().clone();
-            let applier = Applier::new(None);
+            let (applier, _) = Applier::new(None, RenewalNumbers::Exact);
             for index in 2..400 {
                 let (actor, command) = random_command(&mut rng, &canon);
                 let spread = [1_500, 1_500, 1_500, 20_000][rng.below(4) as usize];

@@ -1,8 +1,9 @@
 //! A reference-counted value with a precomputed digest, which keeps model states small and fast to compare.
 //!
-//! The digest covers the value's `Debug` output, so new fields are included automatically. Equality still compares the
-//! values; only the checker's visited set relies on 64-bit hashes.
+//! A digest covers the value's `Debug` output or its stored encoding, so new fields are included automatically. Values
+//! with the same digest count as equal, as they do in the checker's set of visited states.
 
+use serde::Serialize;
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::{self, Debug, Write};
 use std::hash::{Hash, Hasher};
@@ -20,7 +21,7 @@ impl<T: Debug> Digested<T> {
         Self { value: Arc::new(value), digest }
     }
 
-    /// Wraps `value` with a caller-supplied digest, which must be the same for equal values.
+    /// Wraps `value` with a caller-supplied digest, which must cover everything that tells two values apart.
     pub fn with_digest(digest: u64, value: T) -> Self {
         Self { value: Arc::new(value), digest }
     }
@@ -42,12 +43,18 @@ impl<T: Debug> Digested<T> {
 }
 
 /// Returns the hash of a value's `Debug` output.
-pub fn digest_of(value: &impl Debug) -> u64 {
+fn digest_of(value: &impl Debug) -> u64 {
     let mut sink = HashWriter(DefaultHasher::new());
-    // Hashing cannot fail. A failing `Debug` implementation would only weaken the digest, since equality compares the
-    // values.
-    let _ = write!(sink, "{value:?}");
+    write!(sink, "{value:?}").expect("writing to a hasher cannot fail");
     sink.0.finish()
+}
+
+/// Returns the hash of a value's binary encoding, which is several times faster to compute than its `Debug` output.
+pub fn digest_of_encoding(value: &impl Serialize) -> u64 {
+    let bytes = bincode::serde::encode_to_vec(value, bincode::config::standard());
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&bytes.expect("records and commands are stored in this encoding"));
+    hasher.finish()
 }
 
 struct HashWriter(DefaultHasher);
@@ -72,14 +79,13 @@ impl<T> Deref for Digested<T> {
     }
 }
 
-impl<T: PartialEq> PartialEq for Digested<T> {
+impl<T> PartialEq for Digested<T> {
     fn eq(&self, other: &Self) -> bool {
         self.digest == other.digest
-            && (Arc::ptr_eq(&self.value, &other.value) || self.value == other.value)
     }
 }
 
-impl<T: Eq> Eq for Digested<T> {}
+impl<T> Eq for Digested<T> {}
 
 impl<T> Hash for Digested<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {

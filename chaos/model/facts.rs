@@ -40,6 +40,16 @@ facts! {
     ApprovalRefused = "an approval that was refused",
     ApprovalExpired = "a request that expired without approval",
     DrainedHolderResumed = "a drained holder that went on",
+    RenewalOfChanges = "a renewal that carries only the changes of its report",
+    DuplicateRefused = "a refused process on another host with the holder's identity",
+    SessionEndReleases = "the end of a session that counts as a release",
+    ReleaseRecordsEnd = "a release that tells the cluster of unreported records",
+    PromotionInPlace = "a promotion in place",
+    MoveAfterRelease = "a move right after a release",
+    ExcludedCopySkipped = "a move that skips an excluded copy",
+    ReadOnlyHolderReplaced = "a failover from a read-only holder whose lease is live",
+    LimitedFailoverApproved = "an approved failover beyond the controller's daily budget",
+    WaitingRequestSuperseded = "a waiting request that another promotion superseded",
 }
 
 /// Counts how often the exploration reached each required situation ([`Fact`]).

@@ -2,8 +2,8 @@
 //!
 //! The state machine, held leases, step runner and directives are production code. The environment advances true time
 //! in ticks, and loses, delays, duplicates and reorders messages. A leader change may lose uncommitted entries and
-//! re-anchors LogTime. A second process may start with the holder's identity, leases may be released, and a snapshot
-//! older than the grant may be restored.
+//! re-anchors LogTime. A second process may start with the holder's identity, on its host or on another. Leases may
+//! be released, and a snapshot older than the grant may be restored.
 //!
 //! There is one region, so the lease moves only by regrant. Approvals and sinks have their own models.
 
@@ -13,7 +13,7 @@ mod trace;
 pub use trace::describe_command;
 
 use crate::clock::{self, Rate, boot_ns};
-use crate::cluster::{Applier, Cluster, TimeOffset};
+use crate::cluster::{Applier, Cluster, RenewalNumbers, TimeOffset};
 use crate::digest::Digested;
 use crate::facts::{CoverageCounts, Fact};
 use crate::mutants::Mutant;
@@ -37,8 +37,8 @@ pub struct Bounds {
     pub ticks: u8,
     /// Number of renewals that each process in [`PROCESSES`] may start.
     pub renewals: [u8; 3],
-    /// Whether the second process with the holder's identity may open a session.
-    pub allows_duplicate_process: bool,
+    /// Where the second process with the holder's identity runs, or `None` if that process never starts.
+    pub duplicate_process: Option<Host>,
     pub leader_changes: u8,
     /// Maximum number of entries that are stamped but not yet committed.
     pub max_uncommitted: usize,
@@ -50,6 +50,15 @@ pub struct Bounds {
     pub restores: u8,
     /// Clock rates that a leader may have.
     pub leader_rates: Vec<Rate>,
+}
+
+/// The host of a second process with the holder's identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Host {
+    /// The holder's. The cluster takes the process for a restart, whose session replaces the holder's.
+    Same,
+    /// Another host. The cluster refuses the process while the holder's session is live.
+    Other,
 }
 
 /// Worker name and boot id of each process: the holder, a second process with the holder's identity, and another
@@ -207,7 +216,7 @@ pub struct LeaseModel {
 impl LeaseModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
         let snapshot = setup::init_cluster(setup::one_region_config(clock::timing(mutant)));
-        let (coverage, applier) = (Arc::default(), Applier::new(mutant));
+        let (applier, coverage) = Applier::new(mutant, RenewalNumbers::Exact);
         Self { bounds, mutant, coverage, applier, scope: setup::warm_scope(), snapshot }
     }
 
@@ -217,7 +226,8 @@ impl LeaseModel {
 
     fn session(&self, process: usize) -> SessionKey {
         let (worker, boot) = PROCESSES[process];
-        SessionKey { worker: worker.into(), boot }
+        let is_elsewhere = process == 1 && self.bounds.duplicate_process == Some(Host::Other);
+        SessionKey { worker: worker.into(), boot: SessionKey::boot_id(is_elsewhere.into(), boot) }
     }
 
     fn actor(&self, process: usize) -> Actor {

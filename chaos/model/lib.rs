@@ -16,3 +16,4 @@ pub mod mutants;
 pub mod report;
 pub mod setup;
 pub mod sinks;
+pub mod transitions;

@@ -6,6 +6,10 @@ use cryptorun_model::mutants::Mutant;
 use std::process::ExitCode;
 use std::time::Instant;
 
+/// As in the program. Most of a search's time goes into copying the state machine, which makes many small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Check the production state machine, held leases and step runner in every state within the printed bounds.
 #[derive(Parser)]
 #[command(name = "cryptorun-model", version)]

@@ -1,4 +1,4 @@
-//! Mutants: known bugs that the models must detect, injected one at a time. They come from the counterexamples that
+//! Mutants: known bugs that the models must detect, injected one at a time. Most come from the counterexamples that
 //! were found when the protocol was analysed on paper.
 //!
 //! No mutant changes production code. A mutant alters the environment, the code around held leases or a sink, or the
@@ -8,10 +8,14 @@ use crate::facts::Fact;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::{MoveRequest, decide};
 use cryptorun_core::model::command::{Command, CommandResult, StepDone, StepFailed};
+use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Promotion, PromotionOutcome as Ended, State, StepState};
 use cryptorun_core::model::record::Record;
-use cryptorun_core::model::scope::{Phase, Scope};
+use cryptorun_core::model::report::Sealed;
+use cryptorun_core::model::scope::{Phase, Reservation, Scope};
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::users::Actor;
 
 macro_rules! mutants {
     ($($name:ident = $id:literal, $text:literal;)*) => {
@@ -68,6 +72,14 @@ mutants! {
     OneUserCountsTwice = "one-human-twice", "one user with two certificates counts twice";
     DenialIgnored = "denial-ignored", "a denied promotion stays open";
     GrantWithoutExpiry = "grant-without-expiry", "a lease ends as soon as the cluster's time advances";
+    RefusedDuplicateFreesLease = "refused-duplicate-frees", "a refused process on another host frees the holder's lease";
+    InPlaceSkipsTail = "in-place-skips-tail", "a promotion in place starts at the end of its own sink";
+    ReleaseSkipsTail = "release-skips-tail", "a move after a release starts at the end of the target's sink";
+    ReleaseEndForgotten = "release-end-forgotten", "a release does not record where the holder's log ends";
+    ExcludedCopyCounts = "excluded-copy-counts", "an excluded copy counts as sealed";
+    InPlaceUnapproved = "in-place-unapproved", "a promotion in place needs no second approval";
+    ReleaseWaivesApproval = "release-waives-approval", "a move after a release needs no second approval";
+    BudgetIgnored = "budget-ignored", "a failover beyond the daily budget needs no approval";
 }
 
 impl Mutant {
@@ -91,7 +103,10 @@ impl Mutant {
     ) {
         let accepted = answer.is_ok();
         match (self, command) {
-            (Self::SecondSessionFreesLease, Command::OpenSession(open)) if accepted => {
+            (
+                Self::SecondSessionFreesLease | Self::RefusedDuplicateFreesLease,
+                Command::OpenSession(open),
+            ) if accepted == (self == Self::SecondSessionFreesLease) => {
                 let sibling = |scope: &Scope| {
                     scope.lease.as_ref().is_some_and(|l| l.holder.worker == open.session.worker)
                 };
@@ -144,9 +159,65 @@ impl Mutant {
             (Self::SwitchoverUnsealed, Command::StepFailed(failed)) if accepted => {
                 seal_without_holder(before, failed, after);
             }
+            (Self::InPlaceSkipsTail, Command::StepDone(done)) if done.step == Step::Seal => {
+                skip_tail(after, |scope, reservation| reservation.region == scope.assigned);
+            }
+            (Self::ReleaseSkipsTail, Command::StepDone(done)) if done.step == Step::Seal => {
+                skip_tail(after, |scope, reservation| {
+                    scope.kept_until.is_some() && reservation.region != scope.assigned
+                });
+            }
+            (Self::ReleaseEndForgotten, Command::Release(_)) => change_scopes(after, |scope| {
+                scope.last_known.clone_from(&before.scopes()[&scope.id].last_known);
+            }),
+            (Self::ExcludedCopyCounts, Command::Renew(renew)) if accepted => {
+                count_excluded_copy_as_sealed(&renew.session, after);
+            }
+            (Self::InPlaceUnapproved, Command::RequestPromotion(_)) => {
+                waive_approvals(after, |promotion| promotion.from == promotion.to);
+            }
+            (Self::ReleaseWaivesApproval, Command::RequestPromotion(request)) => {
+                let is_released = before.scopes()[&request.scope].kept_until.is_some();
+                waive_approvals(after, |promotion| is_released && promotion.from != promotion.to);
+            }
+            (Self::BudgetIgnored, Command::RequestPromotion(_)) => {
+                waive_approvals(after, |promotion| promotion.requester == Actor::Controller);
+            }
             _ => {}
         }
     }
+}
+
+/// Records every sealed sink as ending where the target's does, so that the target fetches nothing.
+fn skip_tail(machine: &mut Machine, is_affected: impl Fn(&Scope, &Reservation) -> bool) {
+    change_scopes(machine, |scope| {
+        if scope.reservation.as_ref().is_some_and(|it| is_affected(scope, it))
+            && let Some(reservation) = &mut scope.reservation
+            && let Some(own) = reservation.sealed.get(&reservation.region).copied()
+        {
+            reservation.sealed.values_mut().for_each(|end| *end = own);
+        }
+    });
+}
+
+/// Stores a session's excluded copy as a usable one that is sealed with the reserved token.
+fn count_excluded_copy_as_sealed(key: &SessionKey, machine: &mut Machine) {
+    let mut session = machine.sessions()[key].clone();
+    for (id, report) in session.report.scopes.iter_mut().filter(|(_, it)| it.is_excluded()) {
+        report.checks.retain(|_, verdict| *verdict == Verdict::No);
+        let reservation = machine.scopes()[id].reservation.as_ref();
+        report.sealed = reservation.map(|it| Sealed { token: it.token, end: report.end });
+    }
+    machine.load(Record::Session(session));
+}
+
+/// Starts the affected promotions that wait for approvals.
+fn waive_approvals(machine: &mut Machine, is_affected: impl Fn(&Promotion) -> bool) {
+    change_promotions(machine, |promotion| {
+        if promotion.state == State::Waiting && is_affected(promotion) {
+            (promotion.people_needed, promotion.state) = (0, State::Running);
+        }
+    });
 }
 
 /// Marks a failed seal step as done, as if the sinks that responded had been sufficient.

@@ -1,9 +1,17 @@
-//! Initial cluster states and invariant checks that the models share.
+//! Initial cluster states, commands and invariant checks that the models share.
 
 use crate::cluster::{Cluster, NOW, entry};
+use crate::digest::Digested;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{Command, Found, OpenSession, RequestPromotion};
-use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits, RegionConfig};
+use cryptorun_core::machine::decide::applicable_kind;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::command::{
+    Command, Found, Initialize, OpenSession, Renew, Renewed, RequestPromotion,
+};
+use cryptorun_core::model::config::{
+    CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig,
+};
+use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::record::Record;
@@ -12,7 +20,7 @@ use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, 
 use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::{Millis, Timing};
+use cryptorun_core::types::time::{Millis, Timing, WallTime};
 
 pub fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
@@ -34,6 +42,41 @@ pub fn open_session(session: SessionKey, region: RegionName) -> Command {
 pub fn request_promotion(kind: Kind, to: RegionName) -> Command {
     let (scope, reason) = (warm_scope(), Some("a test".to_owned()));
     Command::RequestPromotion(RequestPromotion { kind, scope, from: None, to, reason, plan: None })
+}
+
+/// Returns a request for a failover, or for an emergency promotion if the loss requires one. Returns `None` while the
+/// holder responds.
+pub fn request_failover(cluster: &Cluster, to: RegionName) -> Option<Command> {
+    let kind = applicable_kind(cluster.machine(), &warm_scope(), &to);
+    (kind != Kind::Switchover).then(|| request_promotion(kind, to))
+}
+
+/// Returns the renewal that follows a session's last one, for a model in which no renewal is repeated or reordered.
+pub fn next_renewal(cluster: &Cluster, session: &SessionKey, report: WorkerReport) -> Command {
+    let last = cluster.machine().sessions().get(session).map_or(0, |session| session.renew_seq);
+    Command::Renew(Renew { session: session.clone(), seq: last + 1, report })
+}
+
+/// Applies the response to [`next_renewal`] for a worker whose clock stands still. The result is kept only if a lease
+/// has changed, so that states do not differ by their count of renewals.
+pub fn apply_response(leases: &mut Digested<HeldLeases>, response: &Renewed) {
+    let mut next = HeldLeases::clone(leases);
+    let seq = next.begin_attempt(0);
+    next.apply_response(&Renewed { seq, ..response.clone() });
+    if !next.all().eq(leases.all()) {
+        *leases = Digested::new(next);
+    }
+}
+
+/// Returns the time of a sink's last record. The cluster takes a sink with time 0 for empty, and allows no failover to
+/// it. All other sinks report the same time, so that lag alone never forbids a failover.
+pub fn last_record_time(records: u64) -> WallTime {
+    WallTime(records.min(1))
+}
+
+/// Marks a report as that of a worker whose writes fail.
+pub fn set_read_only(report: &mut ScopeReport) {
+    report.set_check(Check::Writable, &CheckResult::Fail("its disk fails".to_owned()));
 }
 
 /// Returns the report of a worker that has only the warm scope.
@@ -86,10 +129,12 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
     }
 }
 
+/// Returns a new cluster, initialized as `cluster init` does it if all nodes run this release.
 pub fn init_cluster(config: ClusterConfig) -> Cluster {
     let mut machine = Machine::default();
-    let found = Command::Found(Found { id: ClusterId(1), config });
-    machine.apply(1, &entry(NOW, &Actor::Node(1), &found));
+    let init = Initialize { cluster: Found { id: ClusterId(1), config }, version: CLUSTER_VERSION };
+    let answer = machine.apply(1, &entry(NOW, &Actor::Node(1), &Command::Initialize(init))).answer;
+    answer.expect("an empty state machine accepts its initialization");
     Cluster::new(&machine)
 }
 

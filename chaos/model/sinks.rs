@@ -10,12 +10,14 @@ mod explore;
 mod trace;
 mod worker;
 
-use crate::cluster::{Applier, Cluster, Step, TimeOffset};
+use crate::cluster::{Applier, Cluster, RenewalNumbers, Step, TimeOffset};
 use crate::digest::Digested;
 use crate::facts::{CoverageCounts, Fact};
 use crate::mutants::Mutant;
 use crate::setup;
-use cryptorun_core::model::command::{Command, Handover, Outcome, Release, Renew, Renewed, Report};
+use cryptorun_core::model::command::{
+    Command, EndSession, Handover, Outcome, Release, Renewed, Report,
+};
 use cryptorun_core::model::config::Limits;
 use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
@@ -49,6 +51,16 @@ pub struct Bounds {
     pub crashes: u8,
     /// Indexes of the workers that may crash.
     pub may_crash: Vec<usize>,
+    /// Number of times a holder may stop cleanly: it writes a barrier, releases its lease and ends its session.
+    pub stops: u8,
+    /// Number of times the first holder may restart from a disk that lacks its last record.
+    pub lost_records: u8,
+    /// Number of times a sink's disk may hang. Its worker then reports the copy as excluded, until the disk recovers.
+    pub hangs: u8,
+    /// Indexes of the sinks whose disks may hang.
+    pub may_hang: Vec<usize>,
+    /// Number of failovers that a user may request, to the first region (in place) or to the second.
+    pub failovers: u8,
     /// Number of switchovers to the second region that a user may request.
     pub switchovers: u8,
     /// Number of times that a holder which has stopped writing for a switchover may time out and resume writing.
@@ -68,6 +80,9 @@ const MAX_SETTLE_ROUNDS: usize = 40;
 /// How far one turn advances the log's clock: slightly more than half the lease expiry time, so that two turns without
 /// a renewal end a session.
 const TURN_MS: u64 = 20_300;
+
+/// How long a holder that stops asks the cluster to keep the scope for its return.
+const KEEP_AFTER_STOP: Millis = Millis::secs(60);
 
 fn timing() -> Timing {
     Timing { ttl: Millis(40_000), ..Timing::of(Profile::Wan) }
@@ -94,6 +109,12 @@ pub struct State {
     pub handed_over_tokens: Vec<Token>,
     /// Whether a promotion was granted while the new holder lacked records of a sealed sink.
     pub lost_sealed_records: bool,
+    /// Whether a promotion was granted while fewer than two sinks rejected the old token.
+    pub granted_without_fence: bool,
+    /// The end of the log at which the last holder left the scope to any worker of its region, until the next grant.
+    pub released_end: Option<u64>,
+    /// Whether a grant without approval started before `released_end`.
+    pub lost_released_records: bool,
     pub budget: ActionBudget,
 }
 
@@ -104,6 +125,10 @@ pub struct ActionBudget {
     pub silences: u8,
     pub reconnects: u8,
     pub crashes: u8,
+    pub stops: u8,
+    pub lost_records: u8,
+    pub hangs: u8,
+    pub failovers: u8,
     pub switchovers: u8,
     pub resumes: u8,
     pub delayed_responses: u8,
@@ -114,6 +139,8 @@ pub struct ActionBudget {
 pub struct Site {
     pub boot_id: u8,
     pub silent: bool,
+    /// Whether the disk hangs, so that the sink neither writes nor seals.
+    pub is_hung: bool,
     pub leases: Option<Digested<HeldLeases>>,
     /// A delayed renewal response that is still in flight.
     pub delayed_response: Option<Digested<Renewed>>,
@@ -215,7 +242,7 @@ pub struct SinkModel {
 
 impl SinkModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
-        let (coverage, applier) = (Arc::default(), Applier::new(mutant));
+        let (applier, coverage) = Applier::new(mutant, RenewalNumbers::Capped);
         Self { bounds, mutant, coverage, applier, scope: setup::warm_scope() }
     }
 
@@ -257,6 +284,9 @@ impl SinkModel {
         if let (Command::Handover(handover), true) = (command, accepted) {
             state.handed_over_tokens.push(handover.token);
         }
+        if let (Command::Release(release), true) = (command, accepted) {
+            state.released_end = release.keep_for.is_none().then_some(release.end.seq);
+        }
         let granted = new_scope.history.len() > old_scope.history.len();
         if let (true, Some(reservation), Some(epoch)) =
             (granted, &old_scope.reservation, new_scope.epoch())
@@ -269,6 +299,10 @@ impl SinkModel {
                 .filter(|(region, _)| reservation.sealed.contains_key(*region))
                 .any(|(_, site)| !chain.starts_with(&site.sink.chain));
             state.lost_sealed_records |= behind && reservation.promotion.is_some();
+            let fenced = state.sites.iter().filter(|it| it.sink.highest_token_ever >= epoch.token);
+            state.granted_without_fence |= fenced.count() < 2 && reservation.promotion.is_some();
+            let is_short = state.released_end.take().is_some_and(|end| epoch.start.seq < end);
+            state.lost_released_records |= is_short && reservation.promotion.is_none();
             self.record_grant_coverage(epoch, old_scope, state);
         }
         let lease = new_scope.lease.as_ref();
@@ -297,12 +331,13 @@ impl SinkModel {
     fn worker_report(&self, site: &Site) -> WorkerReport {
         let sink = &site.sink;
         let opened = sink.chain.iter().any(|record| Some(record.token) == site.primary_token);
-        setup::worker_report(ScopeReport {
+        let mut report = ScopeReport {
             role: if site.primary_token.is_some() { SinkRole::Primary } else { SinkRole::Replica },
             token: site.primary_token.or(site.upstream.map(|(_, token)| token)).unwrap_or_default(),
             highest: sink.highest_token,
             end: sink.end(),
             rows: sink.chain.len() as u64,
+            sealed_at: setup::last_record_time(sink.chain.len() as u64),
             sealed: sink.last_seal.map(|(token, len)| Sealed {
                 token,
                 end: position(&sink.chain[..len.min(sink.chain.len())]),
@@ -310,7 +345,12 @@ impl SinkModel {
             barrier: site.drained.map(|(_, barrier)| barrier),
             first_visible: (site.primary_token.is_some() && opened).then_some(WallTime(0)),
             ..ScopeReport::default()
-        })
+        };
+        if site.is_hung {
+            setup::set_read_only(&mut report);
+            report.set_excluded();
+        }
+        setup::worker_report(report)
     }
 
     /// Applies a renewal `ms` after the state machine's current time. Delivers the response immediately unless `late`
@@ -318,31 +358,24 @@ impl SinkModel {
     fn renew(&self, state: &mut State, at: usize, ms: u64, late: bool) {
         let site = &state.sites[at];
         let Some(leases) = &site.leases else { return };
-        let mut leases = HeldLeases::clone(leases);
-        let seq = leases.begin_attempt(0);
-        let report = self.worker_report(site);
-        let session = leases.session().clone();
-        let renew = Command::Renew(Renew { session, seq, report });
+        let renew = setup::next_renewal(&state.cluster, leases.session(), self.worker_report(site));
         let step = self.apply(state, ms, &Self::worker(at), &renew);
         let site = &mut state.sites[at];
         match &*step.outcome {
-            Ok(Outcome::Renewed(renewed)) => {
-                site.leases = Some(Digested::new(leases));
-                let mut renewed = renewed.clone();
-                renewed.now = Default::default();
-                match late {
-                    true => site.delayed_response = Some(Digested::new(renewed)),
-                    false => self.handle_response(site, &renewed),
-                }
+            Ok(Outcome::Renewed(renewed)) if late => {
+                let renewed = Renewed { now: Default::default(), ..renewed.clone() };
+                site.delayed_response = Some(Digested::new(renewed));
             }
+            Ok(Outcome::Renewed(renewed)) => self.handle_response(site, renewed),
             // The rejection is permanent: the session is over, and the worker must open a new one.
             _ => Self::close_session(site),
         }
     }
 
     fn handle_response(&self, site: &mut Site, renewed: &Renewed) {
+        site.delayed_response = None; // A worker accepts only the first response.
         if let Some(leases) = &mut site.leases {
-            leases.update(|it| it.apply_response(renewed));
+            setup::apply_response(leases, renewed);
         }
     }
 
@@ -395,7 +428,7 @@ impl SinkModel {
     }
 
     /// Releases the lease. The release is applied immediately, or lost if the worker is silent.
-    fn release(&self, state: &mut State, at: usize, token: Token) {
+    fn release(&self, state: &mut State, at: usize, token: Token, keep_for: Option<Millis>) {
         let site = &state.sites[at];
         let Some(leases) = &site.leases else { return };
         let release = Command::Release(Release {
@@ -403,7 +436,7 @@ impl SinkModel {
             scope: self.scope.clone(),
             token,
             end: site.sink.end(),
-            keep_for: None,
+            keep_for,
         });
         if !site.silent {
             self.apply(state, 0, &Self::worker(at), &release);

@@ -2,8 +2,6 @@
 
 use super::*;
 use cryptorun_core::model::command::{Approve, Cancel, Deny};
-use cryptorun_core::model::promotion::Kind;
-use cryptorun_core::model::scope::Mode;
 use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +10,8 @@ pub enum Action {
     RunWorkersAndController,
     /// A user requests a switchover.
     RequestSwitchover { identity: usize, to: usize },
+    /// A user requests a failover, or an emergency promotion if the loss requires one.
+    RequestFailover { identity: usize, to: usize },
     /// A user approves a promotion.
     Approve { identity: usize, id: u64 },
     /// A user denies a promotion.
@@ -22,6 +22,10 @@ pub enum Action {
     Wait { log: bool, wall: bool },
     /// A worker ends its session.
     Leave(usize),
+    /// A worker with an empty disk starts in a region whose worker has left.
+    Replace(usize),
+    /// The holder's writes begin to fail.
+    BecomeReadOnly(usize),
 }
 
 impl Model for ApprovalModel {
@@ -30,7 +34,7 @@ impl Model for ApprovalModel {
 
     /// Starts with the first region holding the lease and no promotion requested.
     fn init_states(&self) -> Vec<State> {
-        let mut config = setup::config(timing(), limits(), 3, Mode::Approve);
+        let mut config = setup::config(timing(), limits(), 3, self.bounds.mode());
         config.people.insert("eve".into(), setup::approver());
         if self.mutant == Some(Mutant::OneUserCountsTwice) {
             config.people.insert("ana-2".into(), setup::approver());
@@ -43,7 +47,7 @@ impl Model for ApprovalModel {
             budget: self.bounds.clone(),
         };
         for at in 0..3 {
-            self.open_session(&mut state, at);
+            self.open_session(&mut state, at, 1);
             self.renew(&mut state, at);
         }
         for _ in 0..6 {
@@ -57,8 +61,11 @@ impl Model for ApprovalModel {
         let twice = self.mutant == Some(Mutant::OneUserCountsTwice);
         for identity in 0..IDENTITIES.len() - usize::from(!twice) {
             // Users are interchangeable, so it is enough that only the first two make requests.
-            if state.budget.requests > 0 && identity < 2 {
+            if state.budget.switchovers > 0 && identity < 2 {
                 actions.extend((0..3).map(|to| Action::RequestSwitchover { identity, to }));
+            }
+            if state.budget.failovers > 0 && identity < 2 {
+                actions.extend((0..3).map(|to| Action::RequestFailover { identity, to }));
             }
             for promotion in state.cluster.machine().promotions().values() {
                 let id = promotion.id.0;
@@ -78,6 +85,16 @@ impl Model for ApprovalModel {
         if state.budget.worker_departures > 0 {
             actions.extend((0..3).map(Action::Leave));
         }
+        for (at, worker) in state.workers.iter().enumerate() {
+            match worker {
+                None if state.budget.replacements > 0 => actions.push(Action::Replace(at)),
+                Some(worker) if state.budget.read_only_holders > 0 && !worker.is_read_only => {
+                    let token = worker.leases.may_act(&self.scope, 0);
+                    actions.extend(token.map(|_| Action::BecomeReadOnly(at)));
+                }
+                _ => {}
+            }
+        }
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
@@ -85,8 +102,19 @@ impl Model for ApprovalModel {
         match action {
             Action::RunWorkersAndController => self.run_workers_and_controller(&mut state),
             Action::RequestSwitchover { identity, to } => {
-                state.budget.requests -= 1;
-                self.request_switchover(&mut state, identity, to)?;
+                state.budget.switchovers -= 1;
+                let to = setup::regions()[to].clone();
+                self.request(
+                    &mut state,
+                    identity,
+                    &setup::request_promotion(Kind::Switchover, to),
+                )?;
+            }
+            Action::RequestFailover { identity, to } => {
+                state.budget.failovers -= 1;
+                let request =
+                    setup::request_failover(&state.cluster, setup::regions()[to].clone())?;
+                self.request(&mut state, identity, &request)?;
             }
             Action::Approve { identity, id } => {
                 state.budget.approvals -= 1;
@@ -115,6 +143,15 @@ impl Model for ApprovalModel {
             Action::Leave(at) => {
                 state.budget.worker_departures -= 1;
                 self.end_session(&mut state, at);
+            }
+            Action::Replace(at) => {
+                let boot = 1 + u64::from(state.budget.replacements);
+                state.budget.replacements -= 1;
+                self.open_session(&mut state, at, boot);
+            }
+            Action::BecomeReadOnly(at) => {
+                state.budget.read_only_holders -= 1;
+                state.workers[at].as_mut()?.is_read_only = true;
             }
         }
         (state != *last).then_some(state)
@@ -145,26 +182,10 @@ impl Model for ApprovalModel {
 }
 
 impl ApprovalModel {
-    fn request_switchover(
-        &self,
-        state: &mut State,
-        identity: usize,
-        target_region: usize,
-    ) -> Option<()> {
-        let request =
-            setup::request_promotion(Kind::Switchover, setup::regions()[target_region].clone());
-        let step = self.apply_now(state, &Self::person(identity), &request);
+    /// Applies a user's request, which counts as that user's approval. Returns `None` if the request is refused.
+    fn request(&self, state: &mut State, identity: usize, request: &Command) -> Option<()> {
+        let step = self.apply_now(state, &Self::person(identity), request);
         let Ok(Outcome::Promotion { id, .. }) = &*step.outcome else { return None };
-        let approvers = BTreeSet::new();
-        let (denied, granted) = (false, false);
-        state.requests.push(Request {
-            id: id.0,
-            target_region,
-            approvers,
-            age_in_time_jumps: (0, 0),
-            denied,
-            granted,
-        });
         self.record_approval(state, *id, identity);
         Some(())
     }

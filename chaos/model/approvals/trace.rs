@@ -8,9 +8,18 @@ impl CheckedModel for ApprovalModel {
     fn bounds(&self) -> String {
         let b = &self.bounds;
         format!(
-            "3 regions, 3 users of whom 2 must approve, {} requests, {} approvals, {} denials, {} spans of \
-             {WAIT_STEP} in the log, on the wall or both, {} workers that leave",
-            b.requests, b.approvals, b.denials, b.time_jumps, b.worker_departures,
+            "3 regions, mode {}, 3 users of whom 2 must approve, {} switchovers and {} failovers asked \
+             for, {} approvals, {} denials, {} spans of {WAIT_STEP} in the log, on the wall or both, {} \
+             workers that leave, {} that replace them, {} read-only holders",
+            b.mode(),
+            b.switchovers,
+            b.failovers,
+            b.approvals,
+            b.denials,
+            b.time_jumps,
+            b.worker_departures,
+            b.replacements,
+            b.read_only_holders,
         )
     }
 
@@ -19,8 +28,23 @@ impl CheckedModel for ApprovalModel {
     }
 
     fn required_situations(&self) -> Vec<Fact> {
-        let mut facts = vec![Fact::SwitchoverGranted, Fact::SwitchoverDone, Fact::ApprovalRefused];
-        facts.extend((self.bounds.time_jumps > 1).then_some(Fact::ApprovalExpired));
+        let b = &self.bounds;
+        let mut facts = vec![Fact::ApprovalRefused];
+        if b.switchovers > 0 {
+            facts.extend([Fact::SwitchoverGranted, Fact::SwitchoverDone]);
+        }
+        facts.extend((b.switchovers > 1).then_some(Fact::WaitingRequestSuperseded));
+        facts.extend((b.time_jumps > 1).then_some(Fact::ApprovalExpired));
+        if b.failovers > 0 {
+            facts.extend([
+                Fact::SessionEndReleases,
+                Fact::MoveAfterRelease,
+                Fact::PromotionInPlace,
+            ]);
+        }
+        if b.read_only_holders > 1 {
+            facts.extend([Fact::ReadOnlyHolderReplaced, Fact::LimitedFailoverApproved]);
+        }
         facts
     }
 
@@ -34,6 +58,9 @@ impl CheckedModel for ApprovalModel {
             Action::RequestSwitchover { identity, to } => {
                 format!("{} asks for a switchover to {}", user(identity), region(to))
             }
+            Action::RequestFailover { identity, to } => {
+                format!("{} asks for a failover to {}", user(identity), region(to))
+            }
             Action::Approve { identity, id } => format!("{} approves P-{id}", user(identity)),
             Action::Deny { identity, id } => format!("{} denies P-{id}", user(identity)),
             Action::Cancel { identity, id } => format!("{} withdraws P-{id}", user(identity)),
@@ -43,6 +70,8 @@ impl CheckedModel for ApprovalModel {
                 _ => format!("the wall clock jumps {WAIT_STEP}"),
             },
             Action::Leave(at) => format!("the worker of {} leaves", region(at)),
+            Action::Replace(at) => format!("a worker with an empty disk starts in {}", region(at)),
+            Action::BecomeReadOnly(at) => format!("the writes of {} begin to fail", region(at)),
         };
         let scope = self.scope(&after.cluster);
         let describe = |p: &Promotion| {

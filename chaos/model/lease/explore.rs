@@ -179,7 +179,7 @@ impl Model for LeaseModel {
 impl LeaseModel {
     fn process_actions(&self, state: &State, at: usize, process: &Process, to: &mut Vec<Action>) {
         let Some(leases) = &process.leases else {
-            let allowed = at != 1 || self.bounds.allows_duplicate_process;
+            let allowed = at != 1 || self.bounds.duplicate_process.is_some();
             let new = self.session(at);
             let exists = state.cluster.machine().sessions().contains_key(&new);
             if allowed && !process.is_opening_session && !exists && at != 0 {

@@ -1,6 +1,6 @@
 //! Formats the lease model's bounds and traces for the command line.
 
-use super::{Action, LeaseModel, PROCESSES, Proposal, Request, State};
+use super::{Action, Host, LeaseModel, PROCESSES, Proposal, Request, State};
 use crate::clock::boot_ns;
 use crate::cluster::Applier;
 use crate::facts::{CoverageCounts, Fact};
@@ -18,7 +18,11 @@ impl CheckedModel for LeaseModel {
              {} restores; holders' clocks slow, rho 1/4",
             bounds.ticks,
             bounds.renewals,
-            if bounds.allows_duplicate_process { "" } else { " (none)" },
+            match bounds.duplicate_process {
+                Some(Host::Same) => "",
+                Some(Host::Other) => " on another host",
+                None => " (none)",
+            },
             bounds.leader_changes,
             rates.join(" or "),
             bounds.max_uncommitted,
@@ -34,8 +38,10 @@ impl CheckedModel for LeaseModel {
 
     fn required_situations(&self) -> Vec<Fact> {
         let bounds = &self.bounds;
-        let mut facts = vec![Fact::GrantAfterExpiry];
+        let mut facts = vec![Fact::GrantAfterExpiry, Fact::RenewalOfChanges];
         facts.extend((bounds.releases > 0).then_some(Fact::GrantAfterRelease));
+        let is_elsewhere = bounds.duplicate_process == Some(Host::Other);
+        facts.extend(is_elsewhere.then_some(Fact::DuplicateRefused));
         facts.extend((bounds.leader_changes > 0).then_some(Fact::StampedEntryLost));
         facts.extend((bounds.restores > 0).then_some(Fact::Restore));
         facts

@@ -34,6 +34,16 @@ pub enum Action {
     Reconnect(usize),
     /// A worker's process crashes.
     Crash(usize),
+    /// The holder stops cleanly. If `returns` is set, it asks the cluster to keep the scope for its return.
+    Stop { at: usize, returns: bool },
+    /// The first region's worker dies, and its disk loses the last record.
+    LoseRecord,
+    /// A sink's disk hangs.
+    Hang(usize),
+    /// A disk that hung works again.
+    Recover(usize),
+    /// A user requests a failover to a region.
+    Failover(usize),
     /// The controller proposes a command.
     Propose(Digested<Command>),
     /// A user requests a switchover to the second region.
@@ -62,12 +72,19 @@ impl Model for SinkModel {
             next_record_id: 0,
             handed_over_tokens: Vec::new(),
             lost_sealed_records: false,
+            granted_without_fence: false,
+            released_end: None,
+            lost_released_records: false,
             budget: ActionBudget {
                 writes: bounds.writes,
                 turns: bounds.turns,
                 silences: bounds.silences,
                 reconnects: bounds.reconnects,
                 crashes: bounds.crashes,
+                stops: bounds.stops,
+                lost_records: bounds.lost_records,
+                hangs: bounds.hangs,
+                failovers: bounds.failovers,
                 switchovers: bounds.switchovers,
                 resumes: bounds.resumes,
                 delayed_responses: bounds.delayed_responses,
@@ -107,9 +124,18 @@ impl Model for SinkModel {
         if state.budget.switchovers > 0 {
             actions.push(Action::Switchover);
         }
+        if state.budget.failovers > 0 {
+            actions.extend([0, 1].map(Action::Failover));
+        }
+        // The fence assumes that a sealed sink keeps its records, so a record is lost only before the next seal.
+        let scope = self.scope(&state.cluster);
+        let is_first_epoch = scope.history.first().is_some_and(|it| it.token == scope.highest);
+        if state.budget.lost_records > 0 && is_first_epoch && state.sites[0].sink.chain.len() > 1 {
+            actions.push(Action::LoseRecord);
+        }
         for (at, site) in state.sites.iter().enumerate() {
             self.worker_actions(state, at, site, actions);
-            self.write_actions(state, at, site, actions);
+            self.disk_actions(state, at, site, actions);
         }
     }
 
@@ -150,6 +176,27 @@ impl Model for SinkModel {
                 state.budget.crashes -= 1;
                 self.crash(&mut state.sites[at]);
             }
+            Action::Stop { at, returns } => {
+                state.budget.stops -= 1;
+                self.stop(&mut state, at, returns.then_some(KEEP_AFTER_STOP));
+            }
+            Action::LoseRecord => {
+                state.budget.lost_records -= 1;
+                self.crash(&mut state.sites[0]);
+                state.sites[0].sink.chain.pop();
+            }
+            Action::Hang(at) => {
+                state.budget.hangs -= 1;
+                state.sites[at].is_hung = true;
+            }
+            Action::Recover(at) => state.sites[at].is_hung = false,
+            Action::Failover(to) => {
+                state.budget.failovers -= 1;
+                let request =
+                    setup::request_failover(&state.cluster, setup::regions()[to].clone())?;
+                let step = self.apply(&mut state, 0, &Actor::Person("ana".into()), &request);
+                step.outcome.as_ref().as_ref().ok()?;
+            }
             Action::Propose(command) => {
                 drop(self.apply(&mut state, 0, &Actor::Controller, &command))
             }
@@ -188,6 +235,12 @@ impl Model for SinkModel {
             }),
             Property::always("nothing_sealed_is_left_behind", |_: &Self, state: &State| {
                 !state.lost_sealed_records
+            }),
+            Property::always("a_promotion_fences_two_sinks", |_: &Self, state: &State| {
+                !state.granted_without_fence
+            }),
+            Property::always("a_regrant_keeps_released_records", |_: &Self, state: &State| {
+                !state.lost_released_records
             }),
             Property::always("a_switchover_loses_nothing", |model: &Self, state: &State| {
                 model.switchovers_lose_nothing(state)
@@ -256,21 +309,30 @@ impl SinkModel {
                 to.push(Action::RenewLate(at));
             }
         }
+        if site.is_hung {
+            return;
+        }
         to.push(Action::ApplyDirective(at));
+        if state.budget.stops > 0 && site.write_in_flight.is_none() && self.admits_writes(site) {
+            to.extend([true, false].map(|returns| Action::Stop { at, returns }));
+        }
         if self.has_mutant(Mutant::ControllerHandsOver) && site.handover.is_none() {
             to.push(Action::HandOverForHolder(at));
         }
     }
 
-    fn write_actions(&self, state: &State, at: usize, site: &Site, to: &mut Vec<Action>) {
+    fn disk_actions(&self, state: &State, at: usize, site: &Site, to: &mut Vec<Action>) {
+        if site.is_hung {
+            return to.push(Action::Recover(at));
+        }
+        if state.budget.hangs > 0 && self.bounds.may_hang.contains(&at) {
+            to.push(Action::Hang(at));
+        }
         match site.write_in_flight {
             Some(write) if write.checked => to.push(Action::AppendWrite(at)),
             Some(_) => to.push(Action::CheckToken(at)),
             None => {
-                let admits = site.primary_token.is_some()
-                    && site.drained.is_none()
-                    && self.believed_token(site) == site.primary_token;
-                if admits && state.budget.writes > 0 {
+                if self.admits_writes(site) && state.budget.writes > 0 {
                     to.push(Action::StartWrite(at));
                 }
                 if self.next_record_to_replicate(state, at).is_some() {
@@ -278,6 +340,12 @@ impl SinkModel {
                 }
             }
         }
+    }
+
+    fn admits_writes(&self, site: &Site) -> bool {
+        site.primary_token.is_some()
+            && site.drained.is_none()
+            && self.believed_token(site) == site.primary_token
     }
 
     /// Returns whether a renewal would give the state machine or the worker new information.
@@ -297,7 +365,7 @@ impl SinkModel {
     }
 
     fn may_resume(&self, site: &Site) -> bool {
-        site.handover.is_none() || self.has_mutant(Mutant::AbortAfterHandover)
+        !site.is_hung && (site.handover.is_none() || self.has_mutant(Mutant::AbortAfterHandover))
     }
 
     /// Lets a holder that stopped for a switchover resume writing after its barrier record, as it does when its wait

@@ -9,19 +9,27 @@ use cryptorun_core::controller::directive::Want;
 impl CheckedModel for SinkModel {
     fn bounds(&self) -> String {
         let b = &self.bounds;
-        let silent_regions: Vec<String> =
-            b.may_be_silent.iter().map(|at| setup::regions()[*at].to_string()).collect();
+        let names = |indexes: &[usize]| {
+            let names = indexes.iter().map(|at| setup::regions()[*at].to_string());
+            names.collect::<Vec<_>>().join(" or ")
+        };
         format!(
             "3 regions, mode {}, {} records beside opening ones, {} turns (a lease expires in 2), \
-             {} silences ({}), {} returns, {} crashes, {} switchovers asked for, {} resumptions, {} \
-             delayed responses; workers' clocks stand still",
+             {} silences ({}), {} returns, {} crashes, {} clean stops, {} lost records, {} hung \
+             disks ({}), {} failovers and {} switchovers asked for, {} resumptions, {} delayed \
+             responses; workers' clocks stand still",
             b.mode,
             b.writes,
             b.turns,
             b.silences,
-            silent_regions.join(" or "),
+            names(&b.may_be_silent),
             b.reconnects,
             b.crashes,
+            b.stops,
+            b.lost_records,
+            b.hangs,
+            names(&b.may_hang),
+            b.failovers,
             b.switchovers,
             b.resumes,
             b.delayed_responses,
@@ -41,7 +49,18 @@ impl CheckedModel for SinkModel {
         }
         if b.mode == Mode::Auto && b.silences > 0 {
             facts.extend([Fact::FailoverGranted, Fact::GrantWithUnsealedSink]);
-            facts.push(Fact::WriteRejected);
+            facts.extend((b.writes > 0).then_some(Fact::WriteRejected));
+        }
+        if b.stops > 0 {
+            facts.extend([Fact::ReleaseRecordsEnd, Fact::Regrant]);
+        }
+        if b.failovers > 0 {
+            facts.extend([Fact::MoveAfterRelease, Fact::PromotionInPlace]);
+        }
+        // With a silent holder and an excluded copy, too few sinks can seal.
+        if b.hangs > 0 && b.silences == 0 {
+            facts.push(Fact::ExcludedCopySkipped);
+            facts.extend((b.mode == Mode::Auto).then_some(Fact::ReadOnlyHolderReplaced));
         }
         facts.extend((b.crashes > 0 && b.turns > 1).then_some(Fact::Regrant));
         facts
@@ -97,6 +116,12 @@ impl SinkModel {
             Action::Silence(at) => format!("{} falls silent", name(at)),
             Action::Reconnect(at) => format!("{} reconnects", name(at)),
             Action::Crash(at) => format!("the worker of {} dies", name(at)),
+            Action::Stop { at, returns: true } => format!("{} stops for a restart", name(at)),
+            Action::Stop { at, returns: false } => format!("{} stops for good", name(at)),
+            Action::LoseRecord => "the worker of a dies and loses its last record".to_owned(),
+            Action::Hang(at) => format!("the disk of {} hangs", name(at)),
+            Action::Recover(at) => format!("the disk of {} works again", name(at)),
+            Action::Failover(to) => format!("ana asks for a failover to {}", name(to)),
             Action::Propose(command) => format!("controller: {}", describe_command(command)),
             Action::Switchover => "ana asks for a switchover to b".to_owned(),
             Action::Resume(at) => format!("{} times out and resumes writing", name(at)),

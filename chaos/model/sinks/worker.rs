@@ -126,7 +126,7 @@ impl SinkModel {
             }
         }
         if let Some(token) = held {
-            self.release(state, at, token);
+            self.release(state, at, token, None);
         }
     }
 
@@ -217,6 +217,17 @@ impl SinkModel {
         sink.fence_violated |= write.presented_token < sink.highest_token_ever;
         sink.raise_token(write.presented_token.max(sink.highest_token));
         sink.chain.push(write.record);
+    }
+
+    /// Stops a holder cleanly: it writes a barrier, releases its lease and ends its session.
+    pub(super) fn stop(&self, state: &mut State, at: usize, keep_for: Option<Millis>) {
+        let site = &mut state.sites[at];
+        let Some(token) = self.relinquish_lease(site) else { return };
+        append(site, token, RecordKind::Barrier);
+        let session = self.session(at, site.boot_id);
+        self.release(state, at, token, keep_for);
+        self.apply(state, 0, &Self::worker(at), &Command::EndSession(EndSession { session }));
+        Self::close_session(&mut state.sites[at]);
     }
 
     /// Crashes the worker's process. The sink's data on disk survives.
