@@ -1,133 +1,85 @@
-//! The faults that scenarios inject into real processes. Each is one row of [`table()`]: an injection, a heal, and the
-//! signals that it must raise.
+//! Injects each fault of the [table](table) once into real processes, and checks all of its signals.
 //!
-//! A scenario runs every row that has its kind of signal:
-//!
-//! | scenario | runs rows made with | and expects |
-//! | --- | --- | --- |
-//! | `chaos` | [`Fault::measured`] | evidence of the effect, then recovery |
-//! | `diagnosis` | [`Fault::diagnosed_as`] | a diagnosis in `status` |
-//! | `indicators` | [`Fault::expecting_indicators`] | objectives, checks and counters that turn red, then green |
-//! | `soak-faults` | [`Fault::alerts`] | one Prometheus alert, or none |
+//! A row is an injection, a heal, and the signals that it must raise: a [diagnosis], [indicators](indicator), Prometheus
+//! [alerts] and [pages]. [`round`] has the checks that apply to every row, and [`lanes`] runs clusters side by side.
 
+mod alerts;
 mod cold;
-mod effects;
+mod diagnosis;
 mod indicator;
-mod signals;
+mod lanes;
+mod pages;
+mod round;
 mod table;
 mod trial;
 mod warm;
 
 pub use cold::flip_middle_bit;
-pub use effects::FaultEffect;
-pub use indicator::{Indicator, IndicatorReading, error_counts};
-pub use signals::{ExpectedAlerts, ExpectedDiagnosis, ExpectedIndicators};
-pub use table::table;
-pub use trial::{HANG_TIMEOUT, READING_INTERVAL, Trial};
+pub use lanes::run;
+pub use table::names;
+pub use trial::Trial;
 
-use crate::world::LabConfig;
-use cryptorun_lab::probe::{POLL_INTERVAL, Result, now};
-use cryptorun_lab::protocol::VenueFault;
+use alerts::ExpectedAlerts;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::Millis;
+use cryptorun_lab::probe::Result;
+use cryptorun_lab::protocol::{Exchange, VenueFault};
+use diagnosis::ExpectedDiagnosis;
 use futures_util::future::LocalBoxFuture;
+use indicator::Indicator;
+use pages::Paging;
 use std::rc::Rc;
-use tokio::time::sleep;
+use trial::{HANG_TIMEOUT, READING_INTERVAL};
 
 /// One async step of a fault, such as injecting or healing it. It is boxed so that all faults have the same type.
 type Step = Box<dyn for<'a, 'b> Fn(&'a mut Trial<'b>) -> LocalBoxFuture<'a, Result>>;
 
 pub struct Fault {
     /// The fault's name, which the `--only` option matches against.
-    pub name: &'static str,
-    pub requires: Option<Requirement>,
-    /// Whether the injection step waits while the fault is active and records its effect in [`Trial::effect`].
-    pub measures_effect: bool,
-    pub diagnosis: Option<ExpectedDiagnosis>,
-    pub indicators: Option<ExpectedIndicators>,
-    pub alerts: Option<ExpectedAlerts>,
+    name: &'static str,
     inject: Step,
+    /// One cycle of a periodic fault, which is repeated while the fault lasts.
     cycle: Option<Step>,
+    /// Runs before the injection's changes to processes, links, clocks and disks are undone.
     heal: Option<Step>,
+    /// Further checks, which run after the fault's signals have cleared.
     verify: Option<Step>,
-}
-
-/// A capability that the host must have to inject a fault. Without the capability, the fault is skipped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requirement {
-    /// The host can create a network namespace for each region, and a mount namespace.
-    Namespaces,
-    /// The host has a C compiler, which builds the preloaded library that fakes clocks and slow disks.
-    Compiler,
+    /// The shortest time that the fault lasts. It also lasts until its indicators have fired.
+    duration: Millis,
+    /// The tier whose `global` scope the fault damages.
+    tier: Tier,
+    /// Whether the fault can make a scope's holder unavailable, which justifies a failover.
+    stops_holder: bool,
+    diagnosis: Option<ExpectedDiagnosis>,
+    /// The indicators that must show a problem, each within its time since the injection. The test waits for them in
+    /// this order.
+    indicators: Vec<(Indicator, Millis)>,
+    /// Whether the indicators are read in the holder's region instead of the replica's.
+    read_at_holder: bool,
+    alerts: ExpectedAlerts,
+    paging: Paging,
 }
 
 impl Fault {
-    /// Returns whether this host can inject the fault into a lab with this configuration.
-    pub fn is_possible(&self, config: &LabConfig) -> bool {
-        self.requires.is_none_or(|requirement| match requirement {
-            Requirement::Namespaces => config.namespaces.is_some(),
-            Requirement::Compiler => config.shim.is_some(),
-        })
-    }
-
-    pub async fn inject(&self, trial: &mut Trial<'_>) -> Result {
-        (self.inject)(trial).await?;
-        trial.injected_at = now();
-        Ok(())
-    }
-
-    /// Runs one cycle of a periodic fault. For other faults, only sleeps until the next sample is due.
-    pub async fn sustain(&self, trial: &mut Trial<'_>) -> Result {
-        let Some(cycle) = &self.cycle else {
-            sleep(POLL_INTERVAL * 2).await;
-            return Ok(());
-        };
-        cycle(trial).await
-    }
-
-    /// Runs the fault's own healing step, if it has one, and then undoes the injection's changes to processes, links,
-    /// clocks and disks.
-    pub async fn heal(&self, trial: &mut Trial<'_>) -> Result {
-        if let Some(heal) = &self.heal {
-            heal(trial).await?;
-        }
-        trial.world.heal()
-    }
-
-    /// Runs the fault's additional checks. Call this after the diagnoses, indicators or alerts that the fault raised
-    /// have cleared.
-    pub async fn verify(&self, trial: &mut Trial<'_>) -> Result {
-        let Some(verify) = &self.verify else { return Ok(()) };
-        verify(trial).await
-    }
-
+    /// Creates a fault that raises no signal.
     fn new(name: &'static str, inject: impl AsyncFn(&mut Trial<'_>) -> Result + 'static) -> Self {
         Self {
             name,
-            requires: None,
-            measures_effect: false,
-            diagnosis: None,
-            indicators: None,
-            alerts: None,
             inject: box_step(inject),
             cycle: None,
             heal: None,
             verify: None,
+            duration: Millis::ZERO,
+            tier: Tier::Warm,
+            stops_holder: false,
+            diagnosis: None,
+            indicators: Vec::new(),
+            read_at_holder: false,
+            alerts: ExpectedAlerts::default(),
+            paging: Paging::Forbidden,
         }
     }
 
-    /// Creates a fault whose `inject` function picks a random target, keeps the fault active for a while, and returns
-    /// evidence of its effect.
-    fn measured(
-        name: &'static str,
-        inject: impl AsyncFn(&Trial<'_>) -> Result<FaultEffect> + 'static,
-    ) -> Self {
-        let fault = Self::new(name, async move |trial| {
-            trial.effect = Some(inject(trial).await?);
-            Ok(())
-        });
-        Self { measures_effect: true, ..fault }
-    }
-
-    /// Creates a periodic fault. The `diagnosis` scenario calls `cycle` once before each status sample.
     fn periodic(
         name: &'static str,
         cycle: impl AsyncFn(&mut Trial<'_>) -> Result + 'static,
@@ -146,10 +98,6 @@ impl Fault {
         })
     }
 
-    fn requiring(self, requirement: Requirement) -> Self {
-        Self { requires: Some(requirement), ..self }
-    }
-
     fn healed_by(self, heal: impl AsyncFn(&mut Trial<'_>) -> Result + 'static) -> Self {
         Self { heal: Some(box_step(heal)), ..self }
     }
@@ -158,16 +106,40 @@ impl Fault {
         Self { verify: Some(box_step(verify)), ..self }
     }
 
+    fn lasting(self, duration_ms: u64) -> Self {
+        Self { duration: Millis(duration_ms), ..self }
+    }
+
+    fn stopping_holder(self) -> Self {
+        Self { stops_holder: true, ..self.paging(Paging::Allowed) }
+    }
+
     fn diagnosed_as(self, diagnosis: ExpectedDiagnosis) -> Self {
-        Self { diagnosis: Some(diagnosis), ..self }
+        let duration = self.duration.max(diagnosis.deadline());
+        Self { diagnosis: Some(diagnosis), duration, ..self }
     }
 
-    fn expecting_indicators(self, indicators: ExpectedIndicators) -> Self {
-        Self { indicators: Some(indicators), ..self }
+    fn indicated_by(self, tier: Tier, indicators: &[Indicator]) -> Self {
+        self.indicated_within(Millis::secs(60), tier, indicators)
     }
 
-    fn alerts(self, alerts: ExpectedAlerts) -> Self {
-        Self { alerts: Some(alerts), ..self }
+    fn indicated_within(mut self, timeout: Millis, tier: Tier, indicators: &[Indicator]) -> Self {
+        self.indicators.extend(indicators.iter().map(|indicator| (*indicator, timeout)));
+        Self { tier, ..self }
+    }
+
+    fn paging(self, paging: Paging) -> Self {
+        Self { paging, ..self }
+    }
+
+    fn alerting(mut self, alert: &'static str) -> Self {
+        self.alerts.must_fire = Some(alert);
+        self
+    }
+
+    fn allowing_stale(mut self, venue: Exchange, symbol: Option<&'static str>) -> Self {
+        self.alerts.may_be_stale.push((venue, symbol));
+        self
     }
 }
 

@@ -6,13 +6,11 @@
 
 mod candle_check;
 mod day_two;
-mod diagnosis;
 mod drain;
 mod drills;
 mod faults;
 mod feeds;
 mod history;
-mod indicators;
 mod invalid_clients;
 mod isolated_writes;
 mod judge;
@@ -43,9 +41,8 @@ mod writes;
 use clap::{Parser, ValueEnum};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::cli::listen_for_signals;
-use cryptorun_lab::probe::{Result, fail};
+use cryptorun_lab::probe::{OrFail, Result, fail};
 use cryptorun_platform::settings::{InvalidValue, parse_duration};
-use faults::Fault;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use verdict::{Tally, tally};
@@ -88,7 +85,7 @@ pub struct Arguments {
     /// Run only cases whose name contains this text; separate alternatives with `|`
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// Print the names of the faults that `diagnosis`, `indicators`, `soak-faults` or `chaos` injects, and exit
+    /// Print the names of the faults that `faults` or `chaos` injects, and exit
     #[arg(long)]
     list: bool,
     /// Use shorter faults and fewer rounds
@@ -147,10 +144,8 @@ enum Scenario {
     Traffic,
     /// Isolate the holder's region, which keeps serving its local readers from a fork
     IsolatedWrites,
-    /// Inject one fault at a time, and check its diagnosis
-    Diagnosis,
-    /// Check that each SLO, validation check and error counter fires under a matching fault and clears afterwards
-    Indicators,
+    /// Inject each fault of the fault table once, and check its diagnosis, indicators, alerts and pages, and the data
+    Faults,
     /// Check that unauthenticated and unauthorized clients are rejected
     Unauthenticated,
     /// Check that forged, replayed and single-handed approvals are refused and audited
@@ -165,20 +160,18 @@ enum Scenario {
     Recorded,
     /// Run with production timers, automatic failover, 100 pairs at four venues and Prometheus; no alarm may fire
     Soak,
-    /// Run the soak test with each venue fault in turn; only the matching alert may fire
-    SoakFaults,
     /// Run the soak test and kill the primary region; the cluster must fail over by itself and lose no trade
     SoakFailover,
     /// Run the soak test under the rule `*/USD`, and list and delist pairs; each is followed in time, and no alarm may fire
     Universe,
     /// Run `cryptorun start --simulated` in a fresh home folder, time the first scan, and restart it
     Start,
-    /// Run all scenarios except `chaos`, `indicators`, `recorded`, `start`, `universe` and the soaks
+    /// Run all scenarios except `chaos`, `faults`, `recorded`, `start`, `universe` and the soaks
     All,
 }
 
 impl Scenario {
-    const INCLUDED_IN_ALL: [Self; 19] = [
+    const INCLUDED_IN_ALL: [Self; 18] = [
         Self::Operators,
         Self::Unauthenticated,
         Self::Signatures,
@@ -194,23 +187,10 @@ impl Scenario {
         Self::KilledNodes,
         Self::Overload,
         Self::IsolatedWrites,
-        Self::Diagnosis,
         Self::StoppedPrimary,
         Self::RegionLost,
         Self::DayTwo,
     ];
-
-    /// Returns the rows of the fault table that this scenario runs.
-    fn faults(self) -> Vec<Fault> {
-        let is_run = |fault: &Fault| match self {
-            Self::Chaos => fault.measures_effect,
-            Self::Diagnosis => fault.diagnosis.is_some(),
-            Self::Indicators => fault.indicators.is_some(),
-            Self::SoakFaults => fault.alerts.is_some(),
-            _ => false,
-        };
-        faults::table().into_iter().filter(is_run).collect()
-    }
 
     async fn run(self, arguments: &Arguments) -> Result {
         match self {
@@ -219,8 +199,7 @@ impl Scenario {
             Self::RegionLost => region_lost::run(arguments).await,
             Self::StoppedPrimary => stopped_primary::run(arguments).await,
             Self::IsolatedWrites => isolated_writes::run(arguments).await,
-            Self::Diagnosis => diagnosis::run(arguments, &self.faults()).await,
-            Self::Indicators => indicators::run(arguments, &self.faults()).await,
+            Self::Faults => faults::run(arguments),
             Self::Unauthenticated => unauthenticated::run(arguments).await,
             Self::Signatures => signatures::run(arguments).await,
             Self::BackAndForth => switchovers::run(arguments).await,
@@ -233,11 +212,10 @@ impl Scenario {
             Self::Residency => residency::run(arguments).await,
             Self::Traffic => traffic::run(arguments).await,
             Self::DayTwo => day_two::run(arguments).await,
-            Self::Chaos => random_faults::run(arguments, &self.faults()).await,
+            Self::Chaos => random_faults::run(arguments).await,
             Self::Operators => operators::run(arguments).await,
             Self::Recorded => recorded::run(arguments).await,
             Self::Soak => soak::run_without_faults(arguments).await,
-            Self::SoakFaults => soak::faults::run(arguments, &self.faults()).await,
             Self::SoakFailover => soak::failover::run(arguments).await,
             Self::Universe => soak::universe::run(arguments).await,
             Self::Start => start::run(arguments).await,
@@ -262,16 +240,15 @@ impl Arguments {
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.list {
-        arguments.scenario.faults().iter().for_each(|fault| println!("{}", fault.name));
+        match arguments.scenario {
+            Scenario::Faults => faults::names().for_each(|name| println!("{name}")),
+            Scenario::Chaos => random_faults::KINDS.iter().for_each(|it| println!("{}", it.name)),
+            _ => {}
+        }
         return ExitCode::SUCCESS;
     }
-    let Some(shutdown) = listen_for_signals() else { return ExitCode::from(8) };
-    let ended = tokio::select! {
-        ended = arguments.scenario.run(&arguments) => ended,
-        // Cancelling the scenario drops its test clusters, which kills their processes.
-        () = shutdown.draining() => fail("stopped by a signal"),
-    };
-    let Tally { passed, failed, has_skipped, .. } = *tally();
+    let ended = until_signal(arguments.scenario.run(&arguments)).await;
+    let Tally { passed, failed, has_skipped } = *tally();
     println!("\n{passed} of {} checks passed", passed + failed);
     match ended {
         Err(failure) => {
@@ -284,15 +261,11 @@ async fn main() -> ExitCode {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeSet;
-
-    #[test]
-    fn every_fault_has_its_own_name_and_is_run_by_a_scenario() {
-        let run = Scenario::value_variants().iter().flat_map(|scenario| scenario.faults());
-        let names: BTreeSet<&str> = run.map(|fault| fault.name).collect();
-        assert_eq!(names.len(), faults::table().len());
+/// Runs `scenario` until it ends or a signal arrives. Cancelling it drops its labs, which kills their processes.
+async fn until_signal(scenario: impl Future<Output = Result>) -> Result {
+    let shutdown = listen_for_signals().or_fail("no signal handler")?;
+    tokio::select! {
+        ended = scenario => ended,
+        () = shutdown.draining() => fail("stopped by a signal"),
     }
 }

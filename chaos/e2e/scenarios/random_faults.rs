@@ -6,22 +6,29 @@
 
 mod approvers;
 mod clients;
+mod effects;
 mod final_checks;
 mod holders;
+mod kinds;
 
-use crate::faults::{Fault, FaultEffect, Trial};
+pub use kinds::KINDS;
+
+use crate::faults::Trial;
 use crate::verdict::{begin_case, check, check_ok, ok_or_fail, skip};
 use crate::world::{Baseline, LabConfig, TimeShim, World, launch, replace_in_config};
 use crate::{Arguments, judge};
 use clients::ClientLog;
 use cryptorun_core::types::time::Millis;
+use cryptorun_lab::demo::stages::warm_scope;
 use cryptorun_lab::demo::{Lab, REGIONS, Site};
 use cryptorun_lab::netns::{self, Namespaces};
-use cryptorun_lab::probe::{OrFail, Result, ensure, now, since};
+use cryptorun_lab::probe::{Result, ensure, now, since};
 use cryptorun_platform::random::{Random, SeededRandom};
+use effects::FaultEffect;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use holders::LeaseObserver;
+use kinds::FaultKind;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
@@ -37,7 +44,7 @@ struct InjectionCount {
 /// The counts by the name of the fault.
 type InjectionCounts = BTreeMap<&'static str, InjectionCount>;
 
-pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
+pub async fn run(arguments: &Arguments) -> Result {
     let namespaces = match netns::reexec_in_namespace() {
         Ok(()) => Some(Namespaces::create(&REGIONS)?),
         Err(error) => {
@@ -54,8 +61,8 @@ pub async fn run(arguments: &Arguments, faults: &[Fault]) -> Result {
         setup: arguments.real_times.then_some(&shorten_batch_interval),
         ..LabConfig::default()
     };
-    let is_wanted = |fault: &&Fault| arguments.selects(fault.name) && fault.is_possible(&config);
-    let kinds: Vec<&Fault> = faults.iter().filter(is_wanted).collect();
+    let is_wanted = |kind: &&FaultKind| arguments.selects(kind.name) && kind.is_possible(&config);
+    let kinds: Vec<&FaultKind> = KINDS.iter().filter(is_wanted).collect();
     ensure(!kinds.is_empty(), "no runnable fault kind matches --only")?;
     begin_case("chaos");
     let (seed, span) = (arguments.seed, arguments.span.unwrap_or(DEFAULT_DURATION));
@@ -76,7 +83,7 @@ fn shorten_batch_interval(lab: &Lab) -> Result {
     })
 }
 
-async fn inject_and_check(world: &World, kinds: &[&Fault], span: Millis) -> Result {
+async fn inject_and_check(world: &World, kinds: &[&FaultKind], span: Millis) -> Result {
     let (client_log, holders) = (ClientLog::default(), LeaseObserver::default());
     let finished = Cell::new(false);
     let clients =
@@ -101,7 +108,7 @@ async fn inject_and_check(world: &World, kinds: &[&Fault], span: Millis) -> Resu
 /// Injects one fault at a time until `span` has elapsed.
 async fn inject_faults(
     world: &World,
-    kinds: &[&Fault],
+    kinds: &[&FaultKind],
     span: Millis,
     client_log: &ClientLog,
 ) -> InjectionCounts {
@@ -133,22 +140,21 @@ async fn inject_faults(
 /// Injects and heals one fault, and waits for the cluster to recover. Returns the effect and the recovery time.
 async fn inject_one(
     world: &World,
-    fault: &Fault,
+    fault: &FaultKind,
     client_log: &ClientLog,
 ) -> Result<(FaultEffect, Millis)> {
-    let (status, mut trial) = (world.status().await?, Trial::begin(world, fault).await?);
-    let injected = fault.inject(&mut trial).await;
-    let healed = fault.heal(&mut trial).await;
+    let status = world.status().await?;
+    let trial = Trial::begin(world, fault.name, warm_scope()).await?;
+    let (effect, healed) = ((fault.inject)(&trial).await, world.heal());
     let before = Baseline { at: now(), status, promotions: Vec::new(), audit_seq: 0 };
     let recovery_time = world.wait_until_healthy(&before).await;
     world.outages.end_all();
-    let recovery_time = injected.and(healed).and(recovery_time)?;
+    let result = (effect?, healed.and(recovery_time)?);
     clients::verify_writes(world, client_log).await;
-    fault.verify(&mut trial).await?;
-    Ok((trial.effect.or_fail("the fault measured no effect")?, recovery_time))
+    Ok(result)
 }
 
-fn shuffled<'a>(kinds: &[&'a Fault], random: &SeededRandom) -> Vec<&'a Fault> {
+fn shuffled<'a>(kinds: &[&'a FaultKind], random: &SeededRandom) -> Vec<&'a FaultKind> {
     let mut remaining = kinds.to_vec();
     for at in (1..remaining.len()).rev() {
         remaining.swap(at, random.below(at as u64 + 1) as usize);

@@ -2,11 +2,12 @@
 //! production, with `status --check`, `slo --check`, and Prometheus with the shipped rules.
 
 pub mod failover;
-pub mod faults;
 mod prometheus;
 mod timeliness;
 pub mod universe;
 pub mod watch;
+
+pub use prometheus::Prometheus;
 
 use crate::verdict::{begin_case, begin_part};
 use crate::world::{LabConfig, World, launch};
@@ -16,7 +17,6 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::DemoOptions;
 use cryptorun_lab::probe::{Result, ensure, wait_for};
 use cryptorun_platform::clock::{Clock, SystemClock};
-use prometheus::Prometheus;
 use timeliness::Timeliness;
 use watch::SoakMonitor;
 
@@ -51,7 +51,7 @@ pub fn use_production_options(options: &mut DemoOptions) {
 
 /// Starts a test cluster for a soak test and runs `body` on it. Also starts Prometheus, unless `--no-prometheus` is
 /// set.
-async fn run_soak(
+pub async fn run_soak(
     name: &str,
     arguments: &Arguments,
     body: impl AsyncFnOnce(&World, Option<&Prometheus>) -> Result,

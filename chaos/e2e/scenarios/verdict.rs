@@ -2,24 +2,23 @@
 
 use cryptorun_lab::demo::report::Invariant;
 use cryptorun_lab::probe::Result;
+use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-static TALLY: Mutex<Tally> = Mutex::new(Tally {
-    passed: 0,
-    failed: 0,
-    has_skipped: false,
-    case: String::new(),
-    has_case_failed: false,
-});
+static TALLY: Mutex<Tally> = Mutex::new(Tally { passed: 0, failed: 0, has_skipped: false });
+
+// Each thread runs one case at a time.
+thread_local! {
+    static CASE: RefCell<String> = const { RefCell::new(String::new()) };
+    static HAS_CASE_FAILED: Cell<bool> = const { Cell::new(false) };
+}
 
 /// The results of this run so far.
 pub struct Tally {
     pub passed: usize,
     pub failed: usize,
     pub has_skipped: bool,
-    case: String,
-    has_case_failed: bool,
 }
 
 pub fn tally() -> MutexGuard<'static, Tally> {
@@ -34,19 +33,19 @@ pub fn skip(reason: impl Display) {
 
 /// Starts a new case. Later checks are reported under its name.
 pub fn begin_case(name: &str) {
-    tally().has_case_failed = false;
+    HAS_CASE_FAILED.set(false);
     begin_part(name);
 }
 
 /// Starts another part of the current test case, under a new name. Failures in earlier parts still count for the case,
 /// so the test cluster's folder is kept for debugging.
 pub fn begin_part(name: &str) {
-    name.clone_into(&mut tally().case);
+    CASE.set(name.to_owned());
     println!("\n== {name}");
 }
 
 pub fn has_case_failed() -> bool {
-    tally().has_case_failed
+    HAS_CASE_FAILED.get()
 }
 
 /// Records and prints the result of one check.
@@ -56,8 +55,9 @@ pub fn check(name: &str, passed: bool, evidence: impl Display) {
         true => tally.passed += 1,
         false => tally.failed += 1,
     }
-    tally.has_case_failed |= !passed;
-    println!("{}  {}: {name}: {evidence}", if passed { "pass" } else { "FAIL" }, tally.case);
+    HAS_CASE_FAILED.set(has_case_failed() || !passed);
+    let result = if passed { "pass" } else { "FAIL" };
+    CASE.with_borrow(|case| println!("{result}  {case}: {name}: {evidence}"));
 }
 
 /// Checks that `result` is `Ok`. Its value or its error is the evidence.

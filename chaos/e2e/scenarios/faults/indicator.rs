@@ -1,15 +1,17 @@
-//! Reads health indicators as an operator would: from commands, the audit log and metrics pages.
+//! Checks health indicators, and reads them as an operator would: from commands, the audit log and metrics pages.
 
-use super::Trial;
+use super::{Fault, HANG_TIMEOUT, READING_INTERVAL, Trial};
+use crate::verdict::check_ok;
 use crate::world::fetch_page;
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::wire::ScopeChecks;
-use cryptorun_lab::probe::{OrFail, Result, ensure, fail};
+use cryptorun_lab::probe::{OrFail, Result, ensure, fail, now, since};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
+use tokio::time::sleep;
 
 const ERRORS_TOTAL: &str = "cryptorun_data_consistency_errors_total";
 /// The values of the `check` label of [`ERRORS_TOTAL`]. A worker's metrics page must have exactly these.
@@ -41,7 +43,7 @@ pub enum Indicator {
 }
 
 /// The state of a health indicator. Each variant holds the observed value as text.
-pub enum IndicatorReading {
+enum IndicatorReading {
     Green(String),
     Red(String),
     /// The indicator is inconclusive or was not measured.
@@ -58,7 +60,7 @@ impl Indicator {
             .collect()
     }
 
-    pub async fn read(self, trial: &Trial<'_>) -> Result<IndicatorReading> {
+    async fn read(self, trial: &Trial<'_>) -> Result<IndicatorReading> {
         match self {
             Self::Slo(objective) => read_slo(trial, objective).await,
             Self::Breach(objective) => read_breach(trial, objective).await,
@@ -90,7 +92,7 @@ impl Indicator {
 
     /// Returns evidence that the indicator shows a problem now, or has shown one since the fault was injected. Fails
     /// otherwise.
-    pub async fn has_fired(self, trial: &Trial<'_>) -> Result<String> {
+    async fn has_fired(self, trial: &Trial<'_>) -> Result<String> {
         let evidence = match self.read(trial).await? {
             IndicatorReading::Red(evidence) => return Ok(evidence),
             IndicatorReading::Green(evidence) | IndicatorReading::Unknown(evidence) => evidence,
@@ -114,8 +116,52 @@ impl fmt::Display for Indicator {
     }
 }
 
+/// Waits for each expected indicator to fire, in the listed order, so that a general indicator is read only after a
+/// specific one has fired.
+pub async fn expect_red(trial: &Trial<'_>, fault: &Fault) {
+    for (indicator, timeout) in &fault.indicators {
+        let fired = loop {
+            match indicator.has_fired(trial).await {
+                Err(_) if since(trial.injected_at) <= *timeout => sleep(READING_INTERVAL).await,
+                fired => break fired.map(|it| format!("after {}: {it}", since(trial.injected_at))),
+            }
+        };
+        check_ok(&format!("{indicator} fires"), fired);
+    }
+}
+
+/// Waits until each expected indicator is healthy, in the listed order. An error counter counts as healthy once it
+/// stops increasing.
+pub async fn expect_not_red(
+    trial: &mut Trial<'_>,
+    fault: &Fault,
+    expectation: &str,
+    may_be_unknown: bool,
+) -> Result {
+    for (indicator, _) in &fault.indicators {
+        let begun = now();
+        let green = loop {
+            if let Indicator::ErrorCount(_) = indicator {
+                trial.error_counts = error_counts(trial).await?;
+                sleep(READING_INTERVAL * 4).await;
+            }
+            match indicator.read(trial).await {
+                Ok(IndicatorReading::Green(evidence)) => break Ok(evidence),
+                Ok(IndicatorReading::Unknown(evidence)) if may_be_unknown => break Ok(evidence),
+                _ if since(begun) <= HANG_TIMEOUT => sleep(READING_INTERVAL).await,
+                Ok(IndicatorReading::Red(seen) | IndicatorReading::Unknown(seen)) => {
+                    break fail(seen);
+                }
+                Err(failure) => break Err(failure),
+            }
+        };
+        check_ok(&format!("{indicator} {expectation}"), green);
+    }
+    Ok(())
+}
+
 /// Returns the monitored worker's error counts by label. Fails if the labels differ from [`ERROR_LABELS`].
-pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>> {
+async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>> {
     let page = fetch_page(trial.monitored_site.worker_health, "/metrics").await?;
     let sample = |line: &str| {
         let (label, count) =

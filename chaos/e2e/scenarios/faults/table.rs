@@ -1,16 +1,18 @@
-//! The fault table. To add a fault, add a row. Scenarios run their rows in this order.
+//! The fault table. To add a fault, add a row.
 
-use super::Indicator::{self, Breach, CheckFails, Command, ErrorCount, Slo};
-use super::Requirement::{Compiler, Namespaces};
-use super::{
-    ExpectedAlerts, ExpectedDiagnosis, ExpectedIndicators, Fault, Trial, cold, effects, warm,
+use super::ExpectedDiagnosis::{
+    ClockBad, Flapping, HolderLost, LinkCut, Nothing, OneWayLink, Overloaded,
+    ProviderDegradedLocal, ProviderOutage, RegionLost, SlowDisk,
 };
+use super::Indicator::{self, Breach, CheckFails, Command, ErrorCount, Slo};
+use super::{Fault, Paging, Trial, cold, warm};
+use crate::verdict::check_ok;
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::scope::Tier::{Cold, Hot, Warm};
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::REGIONS;
-use cryptorun_lab::probe::{POLL_INTERVAL, Result, since};
+use cryptorun_lab::probe::{OrFail, POLL_INTERVAL, Result, since};
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::{Direction, KillSignal, PairFault, VenueChannel, VenueFault};
 use std::iter::once;
@@ -38,80 +40,102 @@ const MAINTENANCE_MS: u64 = 100_000;
 const UNPROVEN_PAIR_DURATION: Millis = Millis::secs(150);
 const COVERAGE_COMMAND: Indicator = Command(&["data", "coverage"]);
 
-pub fn table() -> Vec<Fault> {
-    let sections = [
-        random_target_faults(),
-        diagnosis_faults(),
-        hot_tier_faults(),
-        cold_tier_faults(),
-        warm_tier_faults(),
-        venue_faults(),
-    ];
-    sections.into_iter().flatten().collect()
+/// Rounds that run in order on one cluster. The faults of a round are injected at the same time.
+pub struct Group {
+    pub setup: Setup,
+    pub rounds: Vec<Vec<Fault>>,
 }
 
-fn random_target_faults() -> Vec<Fault> {
+/// A kind of cluster. All but `Production` have short timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setup {
+    /// The cluster of the soak test, with Prometheus.
+    Production,
+    /// Kraken's two busy pairs, in all tiers.
+    WithTables,
+    /// The same at all four venues.
+    AllVenues,
+    /// Twelve of Kraken's pairs, without the cold tier.
+    WithoutTables,
+}
+
+/// Returns the groups, the slowest first.
+pub fn table() -> Vec<Group> {
+    let in_turn = |setup, faults: Vec<Fault>| Group {
+        setup,
+        rounds: faults.into_iter().map(|fault| vec![fault]).collect(),
+    };
     vec![
-        Fault::measured("kill -9 a node", effects::kill_node),
-        Fault::measured("kill -9 the leader", effects::kill_leader),
-        Fault::measured("kill -9 a worker", effects::kill_worker),
-        Fault::measured("kill -9 a region", effects::kill_region),
-        Fault::measured("stop a node", effects::freeze_node),
-        Fault::measured("stop a worker past its lease", effects::freeze_holder),
-        Fault::measured("cut a link", async |it| effects::cut_link(it, Direction::Both).await),
-        Fault::measured("cut a link one way", async |it| {
-            effects::cut_link(it, Direction::AToB).await
-        }),
-        Fault::measured("isolate a region", effects::isolate_region),
-        Fault::measured("flap a link", effects::flap_link),
-        Fault::measured("slow a link", effects::slow_link),
-        Fault::measured("lose packets of a link", effects::lose_packets).requiring(Namespaces),
-        Fault::measured("cut a node from its peers only", effects::cut_raft_traffic)
-            .requiring(Namespaces),
-        Fault::measured("cut a worker from all nodes only", effects::cut_worker_from_nodes)
-            .requiring(Namespaces),
-        Fault::measured("pull a region's cable", effects::unplug_region).requiring(Namespaces),
-        Fault::measured("transfer leadership", effects::transfer_leadership),
-        Fault::measured("switch over", effects::switch_over),
-        Fault::measured("restart all in order", effects::rolling_restart),
-        Fault::measured("lose a region until it is replaced", effects::lose_region),
-        Fault::measured("shift a wall clock", effects::shift_wall_clock).requiring(Compiler),
-        Fault::measured("change a clock's rate", effects::drift_clock).requiring(Compiler),
-        Fault::measured("slow a process's syncs", effects::slow_syncs).requiring(Compiler),
-        Fault::measured("fill a node's disk", effects::fill_node_disk).requiring(Namespaces),
-        Fault::measured("fill a worker's disk", effects::fill_worker_disk).requiring(Namespaces),
+        Group { setup: Setup::Production, rounds: venue_rounds() },
+        in_turn(Setup::WithTables, vec![stopped_holder()]),
+        in_turn(Setup::WithTables, warm_tier_faults()),
+        in_turn(Setup::WithTables, cold_tier_faults()),
+        in_turn(Setup::WithTables, hot_tier_faults()),
+        in_turn(Setup::WithoutTables, host_faults()),
+        in_turn(Setup::AllVenues, vec![wrong_prices()]),
+        // A link's earlier failures count towards flapping, so these faults do not share a cluster with `link cut`.
+        in_turn(
+            Setup::WithoutTables,
+            vec![
+                Fault::new("one-way link", async |it| {
+                    it.cut_replica_from(it.holder, Direction::AToB)
+                })
+                .diagnosed_as(OneWayLink),
+                Fault::periodic("flapping link", flap_link).diagnosed_as(Flapping),
+            ],
+        ),
+        in_turn(
+            Setup::WithoutTables,
+            vec![
+                Fault::new("frozen region", async |it| it.world.freeze(it.replica.name))
+                    .diagnosed_as(RegionLost)
+                    .paging(Paging::Allowed),
+            ],
+        ),
     ]
 }
 
-fn diagnosis_faults() -> Vec<Fault> {
-    let silence = ExpectedDiagnosis::ProviderOutage.duration();
+pub fn rows() -> impl Iterator<Item = Fault> {
+    table().into_iter().flat_map(|group| group.rounds).flatten()
+}
+
+pub fn names() -> impl Iterator<Item = &'static str> {
+    rows().map(|fault| fault.name)
+}
+
+/// Returns a fault that lasts until the cold tier's lag exceeds its warning threshold of ten minutes.
+fn stopped_holder() -> Fault {
+    let indicators = [Slo(Objective::ColdLag), CheckFails(Check::Staleness)];
+    // In a new cluster, one region holds both the warm and the cold scope.
+    Fault::new("stopped holder", stop_holder)
+        .stopping_holder()
+        .diagnosed_as(HolderLost)
+        .indicated_within(Millis::secs(150), Warm, &[Slo(Objective::WarmLag)])
+        .indicated_within(Millis::mins(12), Cold, &indicators)
+        .paging(Paging::Required)
+}
+
+fn host_faults() -> Vec<Fault> {
+    let silence = ProviderOutage.deadline();
     vec![
-        Fault::new("nothing", async |_trial| Ok(())).diagnosed_as(ExpectedDiagnosis::Nothing),
-        Fault::new("link_cut", async |it| it.cut_replica_from(it.third_region, Direction::Both))
-            .diagnosed_as(ExpectedDiagnosis::LinkCut),
-        Fault::new("holder_lost", stop_holder).diagnosed_as(ExpectedDiagnosis::HolderLost),
-        Fault::new("slow_disk", async |it| {
+        Fault::new("nothing", async |_trial| Ok(())).diagnosed_as(Nothing),
+        Fault::new("link cut", async |it| it.cut_replica_from(it.third_region, Direction::Both))
+            .diagnosed_as(LinkCut),
+        Fault::new("slow disk", async |it| {
             it.world.slow_syncs(&it.replica_worker(), SYNC_DELAY_MS)
         })
-        .requiring(Compiler)
-        .diagnosed_as(ExpectedDiagnosis::SlowDisk),
-        Fault::new("clock_bad", async |it| {
+        .diagnosed_as(SlowDisk),
+        Fault::new("region's clocks ahead", async |it| {
             it.world.skew_region_clocks(it.replica, QUARANTINED_OFFSET_MS)
         })
-        .requiring(Compiler)
-        .diagnosed_as(ExpectedDiagnosis::ClockBad),
-        Fault::new("provider_degraded_local", async move |it| it.stall_replica(silence).await)
-            .diagnosed_as(ExpectedDiagnosis::ProviderDegradedLocal),
-        Fault::new("provider_outage", async move |it| it.world.venue.stall(None, silence).await)
-            .diagnosed_as(ExpectedDiagnosis::ProviderOutage),
-        // This fault must run last in its test cluster, because the signs of overload persist for a minute.
-        Fault::periodic("overloaded", starve_node_of_cpu)
-            .diagnosed_as(ExpectedDiagnosis::Overloaded),
-        Fault::new("one_way_link", async |it| it.cut_replica_from(it.holder, Direction::AToB))
-            .diagnosed_as(ExpectedDiagnosis::OneWayLink),
-        Fault::periodic("flapping", flap_link).diagnosed_as(ExpectedDiagnosis::Flapping),
-        Fault::new("region_lost", async |it| it.world.freeze(it.replica.name))
-            .diagnosed_as(ExpectedDiagnosis::RegionLost),
+        .diagnosed_as(ClockBad)
+        .verified_by(check_quarantined),
+        Fault::new("silent connections in all regions", async move |it| {
+            it.world.venue.stall(None, silence).await
+        })
+        .diagnosed_as(ProviderOutage)
+        .paging(Paging::Required),
+        Fault::periodic("overloaded node", starve_node_of_cpu).diagnosed_as(Overloaded),
     ]
 }
 
@@ -119,71 +143,13 @@ fn hot_tier_faults() -> Vec<Fault> {
     // All regions lose the same trades, and cannot fetch them until the rate limit ends.
     let rate_limit = VenueFault::RateLimit { venue: Kraken, ms: 25_000, ban: false };
     let lost = VenueFault::Drop { channel: VenueChannel::Trade, frames: 15, client: None };
-    vec![
-        Fault::new("slow link", async |it| {
-            it.world.set_round_trip(REGIONS[1], REGIONS[2], SLOW_RTT_US)
-        })
-        .expecting_indicators(ExpectedIndicators::of(Hot, &[Slo(Objective::RoundTrip)])),
-        // Only the worker's clock is changed, so the nodes' clocks still agree.
-        Fault::new("worker clock ahead", async |it| {
-            it.world.skew_clock(&it.replica_worker(), 0, 2_000)
-        })
-        .requiring(Compiler)
-        .expecting_indicators(ExpectedIndicators::of(Hot, &[Slo(Objective::ClockSkew)])),
-        Fault::new("no feed and no other worker", starve_replica_of_trades)
-            .expecting_indicators(ExpectedIndicators::of(Hot, &[Slo(Objective::HotLag)])),
-        Fault::at_venue("frames lost while the venue refuses repairs", [rate_limit, lost])
-            .expecting_indicators(ExpectedIndicators::of(
-                Hot,
-                &[Slo(Objective::HotGaps), COVERAGE_COMMAND],
-            )),
-    ]
-}
-
-fn cold_tier_faults() -> Vec<Fault> {
-    let of = |red: &[Indicator]| ExpectedIndicators::of(Cold, red);
-    let unwritable =
-        of(&[CheckFails(Check::Writable), Command(&["replication", "status", "--check"])]);
-    vec![
-        Fault::new("symbol left out of the holder's cold scope", cold::omit_symbol)
-            .healed_by(cold::restore_symbol)
-            .expecting_indicators(of(&[
-                CheckFails(Check::Coverage),
-                ErrorCount("coverage"),
-                COVERAGE_COMMAND,
-            ])),
-        Fault::new("import while the followers are down", cold::import_without_followers)
-            .expecting_indicators(of(&[]))
-            .verified_by(cold::import_survives_failover),
-        Fault::new("read-only holder", cold::block_writes)
-            .healed_by(cold::fail_over_and_unblock)
-            .expecting_indicators(ExpectedIndicators { read_at_holder: true, ..unwritable }),
-        Fault::new("flipped bit in a Parquet file", cold::flip_bit_in_data_files)
-            .expecting_indicators(of(&[
-                CheckFails(Check::Files),
-                ErrorCount("corrupt"),
-                Slo(Objective::Integrity),
-            ])),
-        Fault::new("flipped bit in a table's log", cold::flip_bit_in_log)
-            .expecting_indicators(of(&[CheckFails(Check::Storage)])),
-        // This test cluster has no hot scope, so the event log check is reported under the worker's first scope, which
-        // is a warm scope.
-        Fault::new("flipped bit in the event log", cold::flip_bit_in_event_log)
-            .expecting_indicators(ExpectedIndicators::of(Warm, &[CheckFails(Check::EventLog)])),
-        Fault::new("file lost everywhere and marked lost", cold::delete_file_in_all_regions)
-            .healed_by(cold::mark_file_lost)
-            .expecting_indicators(of(&[
-                CheckFails(Check::Files),
-                Slo(Objective::Integrity),
-                Command(&["cold", "ls"]),
-            ])),
-    ]
-}
-
-/// Returns the faults that damage candles, or that stop or isolate workers.
-fn warm_tier_faults() -> Vec<Fault> {
-    let of = |red: &[Indicator]| ExpectedIndicators::of(Warm, red);
-    let isolated = of(&[
+    // The other pair keeps trading, so the scope's lag stays within its target.
+    let ms = UNPROVEN_PAIR_DURATION.0;
+    let unproven = [
+        VenueFault::Block { venue: Kraken, status: 503, ms, region: None, rest_only: true },
+        pair_fault(Kraken, "ETH/USD", PairFault::SilentTrades, ms),
+    ];
+    let isolated = [
         Breach(Objective::HotLag),
         Command(&["slo", "--check"]),
         Command(&["hot", "gaps"]),
@@ -191,70 +157,112 @@ fn warm_tier_faults() -> Vec<Fault> {
         Breach(Objective::WarmLag),
         CheckFails(Check::Staleness),
         ErrorCount("staleness"),
-    ]);
-    let cold_lag =
-        ExpectedIndicators::of(Cold, &[Slo(Objective::ColdLag), CheckFails(Check::Staleness)]);
+    ];
+    vec![
+        // This row is first, so that the replica holds no scope.
+        Fault::new("region and its feeds cut off", isolate_replica)
+            .diagnosed_as(RegionLost)
+            .indicated_within(Millis::secs(150), Warm, &isolated)
+            .paging(Paging::Required),
+        Fault::new("slow link", async |it| {
+            it.world.set_round_trip(REGIONS[1], REGIONS[2], SLOW_RTT_US)
+        })
+        .indicated_by(Hot, &[Slo(Objective::RoundTrip)]),
+        // Only the worker's clock is changed, so the nodes' clocks still agree.
+        Fault::new("worker clock ahead", async |it| {
+            it.world.skew_clock(&it.replica_worker(), 0, 2_000)
+        })
+        .indicated_by(Hot, &[Slo(Objective::ClockSkew)]),
+        Fault::at_venue("frames lost while the venue refuses repairs", [rate_limit, lost])
+            .indicated_by(Hot, &[Slo(Objective::HotGaps), COVERAGE_COMMAND]),
+        Fault::new("no feed and no other worker", starve_replica_of_trades)
+            .stopping_holder()
+            .indicated_by(Hot, &[Slo(Objective::HotLag)]),
+        Fault::at_venue("one pair cannot be proven", unproven)
+            .indicated_within(UNPROVEN_PAIR_DURATION, Warm, &[Slo(Objective::FreshPairs)])
+            .paging(Paging::Allowed),
+    ]
+}
+
+fn cold_tier_faults() -> Vec<Fault> {
+    let unwritable = [CheckFails(Check::Writable), Command(&["replication", "status", "--check"])];
+    let read_only =
+        Fault::new("read-only holder", cold::block_writes).healed_by(cold::fail_over_and_unblock);
+    vec![
+        Fault::new("symbol left out of the holder's cold scope", cold::omit_symbol)
+            .healed_by(cold::restore_symbol)
+            .stopping_holder()
+            .indicated_by(
+                Cold,
+                &[CheckFails(Check::Coverage), ErrorCount("coverage"), COVERAGE_COMMAND],
+            ),
+        Fault::new("import while the followers are down", cold::import_without_followers)
+            .stopping_holder()
+            .indicated_by(Cold, &[])
+            .verified_by(cold::import_survives_failover),
+        Fault {
+            read_at_holder: true,
+            ..read_only.stopping_holder().indicated_by(Cold, &unwritable)
+        },
+        Fault::new("flipped bit in a Parquet file", cold::flip_bit_in_data_files).indicated_by(
+            Cold,
+            &[CheckFails(Check::Files), ErrorCount("corrupt"), Slo(Objective::Integrity)],
+        ),
+        Fault::new("flipped bit in a table's log", cold::flip_bit_in_log)
+            .indicated_by(Cold, &[CheckFails(Check::Storage)]),
+        // This test cluster has no hot scope, so the event log check is reported under the worker's first scope, which
+        // is a warm scope.
+        Fault::new("flipped bit in the event log", cold::flip_bit_in_event_log)
+            .indicated_by(Warm, &[CheckFails(Check::EventLog)]),
+        Fault::new("file lost everywhere and marked lost", cold::delete_file_in_all_regions)
+            .healed_by(cold::mark_file_lost)
+            .indicated_by(
+                Cold,
+                &[CheckFails(Check::Files), Slo(Objective::Integrity), Command(&["cold", "ls"])],
+            ),
+    ]
+}
+
+fn warm_tier_faults() -> Vec<Fault> {
+    vec![
+        Fault::new("edited replica, then a switchover to it", warm::edit_and_switch_over)
+            .indicated_by(Warm, &[CheckFails(Check::Structure), ErrorCount("corrupt")])
+            .verified_by(warm::check_restored),
+        Fault::new("truncated row", warm::truncate_candle_row)
+            .indicated_by(Warm, &[CheckFails(Check::Schema), ErrorCount("schema")])
+            .verified_by(warm::check_restored),
+        Fault::new("plausible wrong row in one copy", warm::forge_in_replica)
+            .indicated_by(Warm, &[CheckFails(Check::Digest), ErrorCount("digest")])
+            .verified_by(warm::check_restored),
+        Fault::new("store rejects records", warm::reject_inserts)
+            .healed_by(warm::accept_inserts)
+            .indicated_by(
+                Warm,
+                &[CheckFails(Check::Chain), ErrorCount("chain"), Command(&["data", "checks"])],
+            ),
+        Fault::new("readers miss the cache", warm::read_absent_symbol)
+            .healed_by(warm::read_cached_candles)
+            .indicated_by(Warm, &[Slo(Objective::CacheHits)]),
+        // Since the switchover, the replica is the region that holds the cold scope.
+        Fault::new("data folder emptied", warm::empty_data_folder).stopping_holder(),
+        Fault::new("primary restarted with an empty disk", warm::wipe_holder).stopping_holder(),
+    ]
+}
+
+fn wrong_prices() -> Fault {
     let contradicted = [
         [Check::Recompute, Check::Cache, Check::Anomaly].map(CheckFails),
         ["recompute", "cache", "anomaly"].map(ErrorCount),
     ];
-    // The other pair keeps trading, so the scope's lag stays within its target.
-    let ms = UNPROVEN_PAIR_DURATION.0;
-    let unproven = [
-        VenueFault::Block { venue: Kraken, status: 503, ms, region: None, rest_only: true },
-        pair_fault(Kraken, "ETH/USD", PairFault::SilentTrades, ms),
-    ];
-    vec![
-        Fault::new("edited replica, then a switchover to it", warm::edit_and_switch_over)
-            .expecting_indicators(of(&[CheckFails(Check::Structure), ErrorCount("corrupt")]))
-            .verified_by(warm::check_restored),
-        Fault::new("truncated row", warm::truncate_candle_row)
-            .expecting_indicators(of(&[CheckFails(Check::Schema), ErrorCount("schema")]))
-            .verified_by(warm::check_restored),
-        Fault::new("plausible wrong row in one copy", warm::forge_in_replica)
-            .expecting_indicators(of(&[CheckFails(Check::Digest), ErrorCount("digest")]))
-            .verified_by(warm::check_restored),
-        Fault::new("store rejects records", warm::reject_inserts)
-            .healed_by(warm::accept_inserts)
-            .expecting_indicators(of(&[
-                CheckFails(Check::Chain),
-                ErrorCount("chain"),
-                Command(&["data", "checks"]),
-            ])),
-        Fault::new("readers miss the cache", warm::read_absent_symbol)
-            .healed_by(warm::read_cached_candles)
-            .expecting_indicators(of(&[Slo(Objective::CacheHits)])),
-        Fault::new("data folder emptied", warm::empty_data_folder).expecting_indicators(of(&[])),
-        Fault::new("primary restarted with an empty disk", warm::wipe_holder)
-            .expecting_indicators(of(&[])),
-        Fault::new("region and its feeds cut off", isolate_replica).expecting_indicators(
-            ExpectedIndicators { fire_timeout: Millis::secs(150), ..isolated },
-        ),
-        Fault::new("warm holder stopped", stop_holder).expecting_indicators(ExpectedIndicators {
-            fire_timeout: Millis::secs(150),
-            ..of(&[Slo(Objective::WarmLag)])
-        }),
-        Fault::new("cold holder stopped for ten minutes", stop_holder).expecting_indicators(
-            ExpectedIndicators { fire_timeout: Millis::mins(12), is_slow: true, ..cold_lag },
-        ),
-        Fault::at_venue("one pair cannot be proven", unproven).expecting_indicators(
-            ExpectedIndicators {
-                fire_timeout: UNPROVEN_PAIR_DURATION,
-                is_slow: true,
-                ..of(&[Slo(Objective::FreshPairs)])
-            },
-        ),
-        Fault::new("same wrong prices in every copy", warm::forge_candle_everywhere)
-            .healed_by(warm::restore_candle_everywhere)
-            .expecting_indicators(ExpectedIndicators {
-                all_venues: true,
-                ..of(&contradicted.concat())
-            })
-            .verified_by(warm::check_restored),
-    ]
+    Fault::new("same wrong prices in every copy", warm::forge_candle_everywhere)
+        .healed_by(warm::restore_candle_everywhere)
+        .indicated_by(Warm, &contradicted.concat())
+        .verified_by(warm::check_restored)
 }
 
-fn venue_faults() -> Vec<Fault> {
+/// Returns the faults of venues. Most of their time is spent on the periods of alert rules, so they share rounds. The
+/// faults of a round affect different venues or pairs, and raise different alerts.
+fn venue_rounds() -> Vec<Vec<Fault>> {
     use PairFault::{BadBook, BadRow, Delist, Refuse, RestartIds, SilentTrades, Suspend, TickSize};
     let at_all = |symbol, kind, ms| Exchange::ALL.map(|venue| pair_fault(venue, symbol, kind, ms));
     let skips = [(Coinbase, 1), (Okx, 150), (Kraken, 1_500), (Binance, 1_500)]
@@ -272,93 +280,90 @@ fn venue_faults() -> Vec<Fault> {
         rest_only: false,
     };
     let stall = VenueFault::Stall { ms: LONG_FAULT_MS, client: Some("us-west-2/kraken".into()) };
-    let degraded = |venue| {
-        ExpectedAlerts::only("CryptorunTicketDiagnosis provider_degraded_local", LONG_FAULT_MS)
-            .allowing_stale(venue, None)
-    };
-    let refused = ExpectedAlerts::only("CryptorunPairSetAside kraken refused", LONG_FAULT_MS);
-    let stale_eth = Exchange::ALL.map(|venue| (venue, Some("ETH/USD"))).into();
+    let degraded = "CryptorunTicketDiagnosis provider_degraded_local";
+    let tick_size = Fault::at_venue("tick size", at_all("ETH/USD", TickSize, SHORT_FAULT_MS / 2));
+    let tick_size = Exchange::ALL
+        .into_iter()
+        .fold(tick_size, |it, venue| it.allowing_stale(venue, Some("ETH/USD")));
+    let refuse = then_reconnect(pair_fault(Kraken, "ETH/USD", Refuse, LONG_FAULT_MS));
     vec![
-        Fault::at_venue("silent trades", at_all("C002/USD", SilentTrades, LONG_FAULT_MS))
-            .alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
-        Fault::at_venue("skipped ids", skips).alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
-        Fault::at_venue("restarted ids", at_all("C003/USD", RestartIds, 0))
-            .alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
-        Fault::at_venue("late acknowledgements", then_reconnect(late))
-            .alerts(ExpectedAlerts::none(LONG_FAULT_MS).allowing_stale(Kraken, None)),
-        Fault::at_venue("refused region", [blocked]).alerts(degraded(Binance)),
-        Fault::new("forgotten history", forget_missed_trades)
-            .alerts(ExpectedAlerts::only("CryptorunTradesLost okx", SHORT_FAULT_MS)),
-        Fault::at_venue("no trades at OKX", [VenueFault::Quiet { venue: Okx, ms: LONG_FAULT_MS }])
-            .alerts(ExpectedAlerts::none(LONG_FAULT_MS)),
-        Fault::at_venue("tick size", at_all("ETH/USD", TickSize, SHORT_FAULT_MS / 2)).alerts(
-            ExpectedAlerts { may_be_stale: stale_eth, ..ExpectedAlerts::none(SHORT_FAULT_MS) },
-        ),
-        pair_fault_with_alert(
-            "suspended pair",
-            Binance,
-            "ETH/USD",
-            Suspend,
-            "CryptorunPairHalted binance suspended",
-        ),
-        pair_fault_with_alert(
-            "delisted pair",
-            Okx,
-            "C002/USD",
-            Delist,
-            "CryptorunPairHalted okx delisted",
-        ),
-        pair_fault_with_alert(
-            "bad book",
-            Kraken,
-            "BTC/USD",
-            BadBook,
-            "CryptorunPairSetAside kraken book",
-        ),
-        Fault::at_venue(
-            "refused pair",
-            then_reconnect(pair_fault(Kraken, "ETH/USD", Refuse, LONG_FAULT_MS)),
-        )
-        .alerts(refused.allowing_stale(Kraken, None)),
-        rate_limit_fault("429", false),
-        rate_limit_fault("418", true),
-        maintenance_fault("maintenance at Kraken", Kraken),
-        maintenance_fault("maintenance at Coinbase", Coinbase),
-        Fault::at_venue("silent connection in one region", [stall]).alerts(degraded(Kraken)),
-        Fault::at_venue("unreadable row", [pair_fault(Binance, "BTC/USD", BadRow, 0)])
-            .alerts(ExpectedAlerts::only("CryptorunTradesLost binance", SHORT_FAULT_MS)),
+        vec![
+            long_fault("silent trades", at_all("C002/USD", SilentTrades, LONG_FAULT_MS)),
+            long_fault("skipped ids", skips),
+            long_fault("restarted ids", at_all("C003/USD", RestartIds, 0)),
+            tick_size.lasting(SHORT_FAULT_MS),
+        ],
+        vec![
+            long_fault("refused region", [blocked])
+                .alerting(degraded)
+                .allowing_stale(Binance, None),
+            set_aside("bad book", Kraken, "BTC/USD", BadBook)
+                .alerting("CryptorunPairSetAside kraken book"),
+            set_aside("delisted pair", Okx, "C002/USD", Delist)
+                .alerting("CryptorunPairHalted okx delisted"),
+            maintenance("maintenance at Coinbase", Coinbase),
+        ],
+        vec![
+            rate_limit("429", false),
+            long_fault("silent connection in one region", [stall])
+                .diagnosed_as(ProviderDegradedLocal)
+                .alerting(degraded)
+                .allowing_stale(Kraken, None),
+        ],
+        vec![
+            rate_limit("418", true),
+            long_fault("refused pair", refuse)
+                .alerting("CryptorunPairSetAside kraken refused")
+                .allowing_stale(Kraken, None),
+        ],
+        vec![
+            maintenance("maintenance at Kraken", Kraken),
+            set_aside("suspended pair", Binance, "ETH/USD", Suspend)
+                .alerting("CryptorunPairHalted binance suspended"),
+            long_fault("no trades at OKX", [VenueFault::Quiet { venue: Okx, ms: LONG_FAULT_MS }]),
+        ],
+        // This round is last, so that the tables are committed in the five minutes for which its alerts keep firing.
+        vec![
+            long_fault("late acknowledgements", then_reconnect(late)).allowing_stale(Kraken, None),
+            Fault::new("forgotten history", forget_missed_trades)
+                .lasting(SHORT_FAULT_MS)
+                .alerting("CryptorunTradesLost okx"),
+            Fault::at_venue("unreadable row", [pair_fault(Binance, "BTC/USD", BadRow, 0)])
+                .lasting(SHORT_FAULT_MS)
+                .alerting("CryptorunTradesLost binance"),
+        ],
     ]
 }
 
-fn pair_fault_with_alert(
-    name: &'static str,
-    venue: Exchange,
-    symbol: &'static str,
-    kind: PairFault,
-    alert: &'static str,
-) -> Fault {
-    let alerts = ExpectedAlerts::only(alert, LONG_FAULT_MS).allowing_stale(venue, Some(symbol));
-    Fault::at_venue(name, [pair_fault(venue, symbol, kind, LONG_FAULT_MS)]).alerts(alerts)
+fn long_fault(name: &'static str, faults: impl IntoIterator<Item = VenueFault>) -> Fault {
+    Fault::at_venue(name, faults).lasting(LONG_FAULT_MS)
 }
 
-fn rate_limit_fault(name: &'static str, ban: bool) -> Fault {
+fn set_aside(name: &'static str, venue: Exchange, symbol: &'static str, kind: PairFault) -> Fault {
+    long_fault(name, [pair_fault(venue, symbol, kind, LONG_FAULT_MS)])
+        .allowing_stale(venue, Some(symbol))
+}
+
+fn rate_limit(name: &'static str, ban: bool) -> Fault {
     let limit = VenueFault::RateLimit { venue: Binance, ms: LONG_FAULT_MS, ban };
     // Every region loses the same trades, so each region needs the REST API immediately.
     let lose = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
+    let mut fault = long_fault(name, once(limit).chain(clients_of(Binance).map(lose)));
     // The gap stays open until the rate limit ends, and its relative size depends on the affected pair.
-    let may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue"];
-    let alerts = ExpectedAlerts {
-        may_fire,
-        ..ExpectedAlerts::only("CryptorunVenueRateLimit binance", LONG_FAULT_MS)
-    };
-    Fault::at_venue(name, once(limit).chain(clients_of(Binance).map(lose)))
-        .alerts(alerts.allowing_stale(Binance, None))
+    fault.alerts.may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue"];
+    // Without the REST API, the candles of quiet pairs cannot be proven.
+    fault
+        .paging(Paging::Allowed)
+        .alerting("CryptorunVenueRateLimit binance")
+        .allowing_stale(Binance, None)
 }
 
-fn maintenance_fault(name: &'static str, venue: Exchange) -> Fault {
-    let alerts = ExpectedAlerts::only("CryptorunPageDiagnosis provider_outage", MAINTENANCE_MS);
+fn maintenance(name: &'static str, venue: Exchange) -> Fault {
     Fault::at_venue(name, [VenueFault::Maintenance { venue, ms: MAINTENANCE_MS }])
-        .alerts(alerts.allowing_stale(venue, None))
+        .lasting(MAINTENANCE_MS)
+        .alerting("CryptorunPageDiagnosis provider_outage")
+        .allowing_stale(venue, None)
+        .paging(Paging::Required)
 }
 
 fn pair_fault(venue: Exchange, symbol: &str, kind: PairFault, ms: u64) -> VenueFault {
@@ -414,4 +419,25 @@ async fn forget_missed_trades(trial: &mut Trial<'_>) -> Result {
     venue.inject_fault(&pair_fault(Okx, "ETH/USD", PairFault::SilentTrades, ms)).await?;
     sleep(Duration::from_secs(6)).await;
     venue.inject_fault(&pair_fault(Okx, "ETH/USD", PairFault::ForgetHistory, 0)).await
+}
+
+async fn check_quarantined(trial: &mut Trial<'_>) -> Result {
+    let audited = trial.world.audit_entries_after(trial.audit_start).await?;
+    let entry =
+        audited.iter().find(|it| it.action == "quarantine" && it.subject == trial.replica.name);
+    let detail = entry.map(|it| &it.detail).or_fail("no quarantine entry in the audit log");
+    check_ok("the skewed region is quarantined", detail);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_selects_one_fault_by_its_name() {
+        for name in names() {
+            assert_eq!(names().filter(|it| it.contains(name)).count(), 1, "{name}");
+        }
+    }
 }

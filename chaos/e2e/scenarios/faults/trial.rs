@@ -1,14 +1,13 @@
 //! The state of one test of a fault, including the regions that it targets, and helper operations that faults share.
 
 use super::warm::EditedCandle;
-use super::{Fault, FaultEffect};
 use crate::verdict::check;
-use crate::world::{World, cold_scope, is_done, promotion_command};
+use crate::world::{World, is_done, promotion_command};
 use cryptorun_core::model::promotion::State;
-use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::Site;
-use cryptorun_lab::demo::stages::{holder_of, warm_scope};
+use cryptorun_lab::demo::stages::holder_of;
 use cryptorun_lab::probe::{OrFail, Result, fail, now, wait_for};
 use cryptorun_lab::protocol::{Direction, KillSignal};
 use cryptorun_platform::clock::BootTime;
@@ -39,8 +38,6 @@ pub struct Trial<'a> {
     /// The region whose indicators are read.
     pub monitored_site: &'a Site,
     pub injected_at: BootTime,
-    /// The result of a fault that measures its own effect.
-    pub effect: Option<FaultEffect>,
     /// The worker's earlier error counts, by label. An error count indicator fires when its count rises above this
     /// baseline.
     pub error_counts: BTreeMap<String, u64>,
@@ -52,10 +49,7 @@ pub struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    pub async fn begin(world: &'a World, fault: &Fault) -> Result<Self> {
-        let indicators = fault.indicators.as_ref();
-        let is_cold = indicators.is_some_and(|it| it.tier == Tier::Cold);
-        let scope = if is_cold { cold_scope() } else { warm_scope() };
+    pub async fn begin(world: &'a World, name: &'static str, scope: ScopeId) -> Result<Self> {
         let holder = wait_for("a holder of the scope", HOLDER_TIMEOUT, async || {
             world.site(holder_of(&world.status().await?, &scope).or_fail("no holder")?)
         });
@@ -65,18 +59,13 @@ impl<'a> Trial<'a> {
             others.next().zip(others.next()).or_fail("too few regions")?;
         Ok(Self {
             world,
-            name: fault.name,
+            name,
             scope,
             holder,
             replica,
             third_region,
-            monitored_site: if indicators.is_some_and(|it| it.read_at_holder) {
-                holder
-            } else {
-                replica
-            },
+            monitored_site: replica,
             injected_at: now(),
-            effect: None,
             error_counts: BTreeMap::new(),
             edited_candle: None,
             damaged_file: PathBuf::new(),

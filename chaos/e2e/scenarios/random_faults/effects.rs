@@ -3,7 +3,7 @@
 //! Every injection returns evidence of its effect, because a fault without an effect tests nothing. The caller must
 //! undo the fault afterwards.
 
-use super::Trial;
+use crate::faults::Trial;
 use crate::world::{Disk, HEALTH_TIMEOUT, World, is_done, is_partitioned};
 use cryptorun_core::model::report::DiskState;
 use cryptorun_core::types::link_stats::Reach;
