@@ -11,8 +11,8 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from oracle.pages import Pager, start_pager
 from oracle.stage import Stage
-from signals import Pager, start_pager
 from world import REGIONS, Demo, check, demo, free_ports, wait_for
 
 EAST, WEST, EUROPE = REGIONS

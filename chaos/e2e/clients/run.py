@@ -52,23 +52,26 @@ def run_oracle(options: argparse.Namespace) -> None:
     import oracle
 
     faults = None if options.faults is None else [it for it in options.faults.split(",") if it != "none"]
-    chosen = oracle.Options(options.program, options.short, faults, options.stop_early, options.plan)
+    chosen = oracle.Options(options.program, options.short, options.outage, faults, options.stop_early, options.plan)
     oracle.run(options.seed, chosen)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=[*PARTS, "oracle", "scan-oracle", "signals", "backups"])
+    parser.add_argument("part", choices=[*PARTS, "oracle", "scan-oracle", "backups"])
     parser.add_argument("--program", type=Path, default=Path("target/release/cryptorun"))
     parser.add_argument("--size", type=int, help="the number of faults, hand-overs, rows or symbols")
     oracle = parser.add_argument_group("oracle")
     oracle.add_argument("--seed", type=seeds, default="1", help="a seed, or a range such as 1-20; also for other parts")
     oracle.add_argument("--short", action="store_true", help="inject faults for 85 s instead of 175 s")
+    oracle.add_argument("--outage", action="store_true", help="inject one or two long faults, and follow the advice")
     oracle.add_argument("--faults", metavar="NAME,...", help="inject these faults instead of drawn ones, or `none`")
     oracle.add_argument("--stop-early", action="store_true", help="end a seed at its first failure")
     oracle.add_argument("--plan", action="store_true", help="only print the schedules")
     oracle.add_argument("--parallel", type=int, default=5, help="the seeds of scan-oracle that run side by side")
     options = parser.parse_args()
+    if options.outage and (options.short or options.faults):
+        parser.error("--outage draws its own faults, so it excludes --short and --faults")
     try:
         if options.part == "oracle":
             return run_oracle(options)
@@ -76,7 +79,7 @@ def main() -> None:
             from oracle import scan
 
             return scan.run(options.program, options.seed, options.parallel, options.plan)
-        if options.part in ("signals", "backups"):
+        if options.part == "backups":
             importlib.import_module(options.part).run(options.program, options.seed)
             return None
         module, function, sizes = PARTS[options.part]

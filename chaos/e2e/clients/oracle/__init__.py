@@ -2,6 +2,7 @@
 
 `rules` has verdicts (a) and (b). Verdict (c): within `HEALED_WITHIN` of the last fault's end and without an operator,
 every region serves every closed candle as complete, and its tables have the same rows as the others'.
+`pages` has verdict (d).
 """
 
 import shlex
@@ -17,6 +18,8 @@ from pathlib import Path
 from world import REGIONS, Failure, demo
 
 from .faults import Fault
+from .outage import draw_outage, operate
+from .pages import Pages, start_pager
 from .reader import ROUTES, Follower, Poller, Unavailable
 from .rules import Read, Rules
 from .schedule import draw_schedule, losable
@@ -27,6 +30,8 @@ from .wrong_rest import PAIRS, REST_FAULTS
 
 # A quarantine ends a minute after the clock is right, and a venue's list of pairs is read once a minute.
 HEALED_WITHIN = 180
+# After an outage, a failover may have to finish, and the old holder to catch up.
+OUTAGE_HEALED_WITHIN = 480
 TABLES_EVERY = 15
 EXIT_SKIPPED = 77
 
@@ -35,6 +40,7 @@ EXIT_SKIPPED = 77
 class Options:
     program: Path
     is_short: bool
+    is_outage: bool
     faults: list[str] | None
     stops_early: bool
     only_prints: bool
@@ -43,7 +49,7 @@ class Options:
 def run(seeds: range, options: Options) -> None:
     failed, skipped = [], []
     for seed in seeds:
-        schedule = draw_schedule(seed, options.is_short, options.faults)
+        schedule = draw_outage(seed) if options.is_outage else draw_schedule(seed, options.is_short, options.faults)
         print(f"seed {seed}")
         for it in schedule:
             print(f"  {it.start:3} to {it.start + it.lasts:3} s  {it.name:16} {it.text}", flush=True)
@@ -64,7 +70,7 @@ def run(seeds: range, options: Options) -> None:
 def replay(seed: int, options: Options) -> str:
     forced = [] if options.faults is None else ["--faults", ",".join(options.faults) or "none"]
     words = ["python3", sys.argv[0], "oracle", "--program", str(options.program), "--seed", str(seed), *forced]
-    return shlex.join(words + ["--short"] * options.is_short)
+    return shlex.join(words + ["--short"] * options.is_short + ["--outage"] * options.is_outage)
 
 
 def run_seed(schedule: list[Fault], options: Options) -> list[str]:
@@ -72,6 +78,7 @@ def run_seed(schedule: list[Fault], options: Options) -> list[str]:
     launched, cpu = time.time(), time.process_time()
     pairs = PAIRS if any(it.name in REST_FAULTS for it in schedule) else len(SYMBOLS)
     with demo(options.program, "--no-history", f"--pairs={pairs}") as world:
+        world.set_notify_drivers({"pager": start_pager(world)})
         stage = Stage(world, launched)
         try:
             return Run(stage, schedule, options).play()
@@ -88,6 +95,7 @@ class Run:
         self.rules = rules = Rules(stage.truth, stage.verdicts)
         self.followers = [Follower(stage.world, *it) for it in zip(REGIONS, cycle([rules]), ["1m", "1m", "5m"])]
         self.tables = [Tables(stage.world, it, rules) for it in REGIONS]
+        self.pages = Pages(stage, len(schedule), options.is_outage)
         self.readers: list[Future[None]] = []
         self.skipped: list[str] = []
 
@@ -96,13 +104,15 @@ class Run:
         zero = self.verdicts.zero = ceil(time.time())
         stage.truth.losable = [(source, zero + start, zero + end) for source, start, end in losable(prepared)]
         focus = list(dict.fromkeys(it.sources[0] for it in prepared if it.sources))
-        with ThreadPoolExecutor(len(prepared) + 3 * len(REGIONS)) as pool:
+        with ThreadPoolExecutor(len(prepared) + 2 * len(REGIONS) + 3) as pool:
             try:
                 for region, follower in zip(REGIONS, self.followers, strict=True):
                     self.readers.append(pool.submit(Poller(stage.world, region, self.rules).run, focus, stage.stop))
                     self.readers.append(pool.submit(follower.run, stage.stop))
-                self.readers.append(pool.submit(self.sample_tables))
+                self.readers += [pool.submit(self.sample_tables), pool.submit(self.pages.run)]
                 faults = [pool.submit(self.inject, it) for it in prepared]
+                if self.options.is_outage:
+                    faults.append(pool.submit(operate, stage, self.pages))
                 # Even without faults, a whole minute is judged.
                 while time.time() < zero + MINUTE or not all(it.done() for it in faults):
                     self.supervise()
@@ -156,7 +166,7 @@ class Run:
             self.supervise()
         awaited = ""
         while True:
-            is_last = time.time() > healed + HEALED_WITHIN
+            is_last = time.time() > healed + (OUTAGE_HEALED_WITHIN if self.options.is_outage else HEALED_WITHIN)
             # Only the last round reads on after the first problem.
             problems = list(islice(self.unhealed(pollers, until), 20 if is_last else 1))
             if not problems:
@@ -175,6 +185,9 @@ class Run:
 
     def unhealed(self, pollers: list[Poller], until: float) -> Iterator[tuple[str, str]]:
         """Yields each region with a problem that it still has. The cheapest checks come first."""
+        # A short run does not wait for incidents to close.
+        if not self.options.is_short:
+            yield from (("all regions", it) for it in self.pages.unhealed())
         contents: dict[str, dict[str, set[object]]] = {it: {} for it in REGIONS}
         versions = sorted(self.stage.damaged_versions)
         for checks in (

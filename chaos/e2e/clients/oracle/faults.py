@@ -22,6 +22,8 @@ from .truth import DAY, HOUR, MINUTE, SYMBOLS, VENUES, WINDOW_HOURS, Source, flo
 WITH_HISTORY = [Source("binance", "C006/USD"), Source("coinbase", "C007/USD"), Source("okx", "C007/USD")]
 WITH_GAP, RARELY_TRADED = Source("kraken", "C007/USD"), Source("coinbase", "C006/USD")
 
+ProcessAction = Callable[[Stage, str], None]
+
 
 @dataclass
 class Fault:
@@ -379,20 +381,21 @@ def wrong_clock(draw: Draw, roles: list[str]) -> Fault:
     return Fault(f"{region} by {offset:+} s", start, lasts, act, prepare, holds="clock")
 
 
-def stopped(
-    draw: Draw, stop: Callable[[Stage, str], None], resume: Callable[[Stage, str], None], longest: int
-) -> Fault:
-    region, (start, lasts) = draw.region(), draw.span(1, longest)
+def stopped(draw: Draw, stop: ProcessAction, resume: ProcessAction, longest: int) -> Fault:
+    region, span = draw.region(), draw.span(1, longest)
     names = [f"{it}-{region}" for it in draw.choice([["worker"], ["worker"], ["node"], ["worker", "node"]])]
+    return replace(down(names, span, stop, resume), holds=region)
 
+
+def down(names: list[str], span: tuple[int, int], stop: ProcessAction, resume: ProcessAction) -> Fault:
     def act(stage: Stage) -> None:
         for it in names:
             stop(stage, it)
-        stage.sleep(lasts)
+        stage.sleep(span[1])
         for it in names:
             resume(stage, it)
 
-    return Fault(" and ".join(names), start, lasts, act, holds=region)
+    return Fault(" and ".join(names), *span, act)
 
 
 def kill(draw: Draw) -> Fault:
@@ -448,15 +451,17 @@ def failover(draw: Draw) -> Fault:
 
 
 def link_cut(draw: Draw) -> Fault:
-    a, (start, lasts), direction = draw.region(), draw.span(15, 90), draw.choice(["both", "both", "a_to_b", "b_to_a"])
-    b = draw.choice([None, *(it for it in REGIONS if it != a)])
+    a, span, direction = draw.region(), draw.span(15, 90), draw.choice(["both", "both", "a_to_b", "b_to_a"])
+    return cut(a, draw.choice([None, *(it for it in REGIONS if it != a)]), direction, span)
 
+
+def cut(a: str, b: str | None, direction: str, span: tuple[int, int]) -> Fault:
     def act(stage: Stage) -> None:
         stage.lab("link", act="cut", a=a, b=b, direction=direction)
-        stage.sleep(lasts)
+        stage.sleep(span[1])
         stage.lab("link", act="heal", a=a, b=b, direction=direction)
 
-    return Fault(f"{a} and {b or 'all others'}, {direction}", start, lasts, act)
+    return Fault(f"{a} and {b or 'all others'}, {direction}", *span, act)
 
 
 def worker_clock(draw: Draw) -> Fault:
