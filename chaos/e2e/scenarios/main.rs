@@ -41,7 +41,7 @@ mod writes;
 use clap::{Parser, ValueEnum};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::cli::listen_for_signals;
-use cryptorun_lab::probe::{OrFail, Result, fail};
+use cryptorun_lab::probe::{Result, fail};
 use cryptorun_platform::settings::{InvalidValue, parse_duration};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -88,6 +88,9 @@ pub struct Arguments {
     /// Print the names of the faults that `faults` or `chaos` injects, and exit
     #[arg(long)]
     list: bool,
+    /// Run only the fault table's group with this index; `faults` sets it for each of its child processes
+    #[arg(long, hide = true)]
+    group: Option<usize>,
     /// Use shorter faults and fewer rounds
     #[arg(long)]
     quick: bool,
@@ -199,7 +202,7 @@ impl Scenario {
             Self::RegionLost => region_lost::run(arguments).await,
             Self::StoppedPrimary => stopped_primary::run(arguments).await,
             Self::IsolatedWrites => isolated_writes::run(arguments).await,
-            Self::Faults => faults::run(arguments),
+            Self::Faults => faults::run(arguments).await,
             Self::Unauthenticated => unauthenticated::run(arguments).await,
             Self::Signatures => signatures::run(arguments).await,
             Self::BackAndForth => switchovers::run(arguments).await,
@@ -247,8 +250,13 @@ async fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    let ended = until_signal(arguments.scenario.run(&arguments)).await;
-    let Tally { passed, failed, has_skipped } = *tally();
+    let Some(shutdown) = listen_for_signals() else { return ExitCode::from(8) };
+    let ended = tokio::select! {
+        ended = arguments.scenario.run(&arguments) => ended,
+        // Cancelling the scenario drops its test clusters, which kills their processes.
+        () = shutdown.draining() => fail("stopped by a signal"),
+    };
+    let Tally { passed, failed, has_skipped, .. } = *tally();
     println!("\n{passed} of {} checks passed", passed + failed);
     match ended {
         Err(failure) => {
@@ -258,14 +266,5 @@ async fn main() -> ExitCode {
         Ok(()) if failed == 0 && has_skipped => ExitCode::from(77),
         Ok(()) if failed > 0 || passed == 0 => ExitCode::FAILURE,
         Ok(()) => ExitCode::SUCCESS,
-    }
-}
-
-/// Runs `scenario` until it ends or a signal arrives. Cancelling it drops its labs, which kills their processes.
-async fn until_signal(scenario: impl Future<Output = Result>) -> Result {
-    let shutdown = listen_for_signals().or_fail("no signal handler")?;
-    tokio::select! {
-        ended = scenario => ended,
-        () = shutdown.draining() => fail("stopped by a signal"),
     }
 }

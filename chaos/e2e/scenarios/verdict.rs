@@ -2,23 +2,24 @@
 
 use cryptorun_lab::demo::report::Invariant;
 use cryptorun_lab::probe::Result;
-use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-static TALLY: Mutex<Tally> = Mutex::new(Tally { passed: 0, failed: 0, has_skipped: false });
-
-// Each thread runs one case at a time.
-thread_local! {
-    static CASE: RefCell<String> = const { RefCell::new(String::new()) };
-    static HAS_CASE_FAILED: Cell<bool> = const { Cell::new(false) };
-}
+static TALLY: Mutex<Tally> = Mutex::new(Tally {
+    passed: 0,
+    failed: 0,
+    has_skipped: false,
+    case: String::new(),
+    has_case_failed: false,
+});
 
 /// The results of this run so far.
 pub struct Tally {
     pub passed: usize,
     pub failed: usize,
     pub has_skipped: bool,
+    case: String,
+    has_case_failed: bool,
 }
 
 pub fn tally() -> MutexGuard<'static, Tally> {
@@ -33,19 +34,19 @@ pub fn skip(reason: impl Display) {
 
 /// Starts a new case. Later checks are reported under its name.
 pub fn begin_case(name: &str) {
-    HAS_CASE_FAILED.set(false);
+    tally().has_case_failed = false;
     begin_part(name);
 }
 
 /// Starts another part of the current test case, under a new name. Failures in earlier parts still count for the case,
 /// so the test cluster's folder is kept for debugging.
 pub fn begin_part(name: &str) {
-    CASE.set(name.to_owned());
+    name.clone_into(&mut tally().case);
     println!("\n== {name}");
 }
 
 pub fn has_case_failed() -> bool {
-    HAS_CASE_FAILED.get()
+    tally().has_case_failed
 }
 
 /// Records and prints the result of one check.
@@ -55,9 +56,8 @@ pub fn check(name: &str, passed: bool, evidence: impl Display) {
         true => tally.passed += 1,
         false => tally.failed += 1,
     }
-    HAS_CASE_FAILED.set(has_case_failed() || !passed);
-    let result = if passed { "pass" } else { "FAIL" };
-    CASE.with_borrow(|case| println!("{result}  {case}: {name}: {evidence}"));
+    tally.has_case_failed |= !passed;
+    println!("{}  {}: {name}: {evidence}", if passed { "pass" } else { "FAIL" }, tally.case);
 }
 
 /// Checks that `result` is `Ok`. Its value or its error is the evidence.

@@ -1,53 +1,73 @@
 //! Runs the groups of the fault table on clusters side by side.
 //!
-//! Each lane is a thread, because a lab relays its regions' traffic on its own runtime, which another lab's reads of
-//! table files would stall.
+//! Each group runs in a child process. Labs cannot share a process: one lab's new processes would inherit the sockets
+//! with which another lab probes its ports, and its reads of table files would stall the other lab's relays.
 
 use super::table::{Group, Setup, rows, table};
 use super::{Fault, Indicator, round};
 use crate::soak::{Prometheus, run_soak};
-use crate::verdict::{begin_case, begin_part, check_empty, has_case_failed, note, ok_or_fail};
+use crate::verdict::{
+    begin_case, begin_part, check_empty, check_ok, has_case_failed, note, ok_or_fail,
+};
 use crate::world::{LabConfig, TimeShim, World, launch};
-use crate::{Arguments, judge, stored, until_signal};
+use crate::{Arguments, judge, stored};
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::probe::{OrFail, Result, ensure, now, since};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{panic, thread};
+use futures_util::{StreamExt as _, stream};
+use rustix::process::{Pid, Signal, kill_process};
+use std::env;
+use tokio::process::{Child, Command};
 
 /// The number of clusters that two cores carry.
 const LANES: usize = 3;
-/// The size of a main thread's stack, which the scenarios' futures need in a debug build.
-const STACK_BYTES: usize = 8 << 20;
 
-/// Blocks until all lanes have ended.
-pub fn run(arguments: &Arguments) -> Result {
+pub async fn run(arguments: &Arguments) -> Result {
+    if let Some(index) = arguments.group {
+        return run_group(table().into_iter().nth(index).or_fail("no such group")?, arguments)
+            .await;
+    }
     let faults: Vec<Fault> = rows().collect();
-    let is_any_selected = faults.iter().any(|fault| arguments.selects(fault.name));
-    ensure(is_any_selected, "no fault matches --only; --list prints the names")?;
+    let first_selected = |(index, group): (usize, Group)| {
+        let mut names = group.rounds.iter().flatten().map(|fault| fault.name);
+        Some((index, names.find(|name| arguments.selects(name))?))
+    };
+    let groups: Vec<_> = table().into_iter().enumerate().filter_map(first_selected).collect();
+    ensure(!groups.is_empty(), "no fault matches --only; --list prints the names")?;
     begin_case("faults");
     let required = Indicator::required();
     let fired = || faults.iter().flat_map(|fault| &fault.indicators);
     let without_row = required.iter().filter(|it| !fired().any(|(fired, _)| fired == *it));
     check_empty("every indicator has a row", without_row, format!("{} indicators", required.len()));
 
-    let next_group = AtomicUsize::new(0);
-    let lane = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(until_signal(async {
-            while let Some(group) =
-                table().into_iter().nth(next_group.fetch_add(1, Ordering::Relaxed))
-            {
-                run_group(group, arguments).await?;
-            }
-            Ok(())
-        }))
-    };
     // Only one cluster can use the given ports.
     let lanes = if arguments.base_port.is_some() { 1 } else { LANES };
-    thread::scope(|scope| {
-        let spawn = |_| thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, lane);
-        let lanes = (0..lanes).map(spawn).collect::<Result<Vec<_>, _>>()?;
-        lanes.into_iter().try_for_each(|it| it.join().unwrap_or_else(|it| panic::resume_unwind(it)))
-    })
+    let check_group = async |(index, first)| {
+        check_ok(
+            &format!("the group that starts with \"{first}\" passes"),
+            spawn_group(index).await,
+        );
+    };
+    stream::iter(groups).for_each_concurrent(lanes, check_group).await;
+    Ok(())
+}
+
+/// Runs this program again for one group, and returns the time that it took.
+async fn spawn_group(index: usize) -> Result<Millis> {
+    let (begun, mut command) = (now(), Command::new(env::current_exe()?));
+    command.args(env::args_os().skip(1)).arg(format!("--group={index}"));
+    let status = TerminateOnDrop(command.spawn()?).0.wait().await?;
+    ensure(status.success(), status).map(|()| since(begun))
+}
+
+/// Sends SIGTERM to a child that still runs. Unlike SIGKILL, it lets the child stop its lab.
+struct TerminateOnDrop(Child);
+
+impl Drop for TerminateOnDrop {
+    fn drop(&mut self) {
+        if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            let _ = kill_process(pid, Signal::TERM);
+        }
+    }
 }
 
 /// Runs the selected rounds of a group. They share a cluster until one of them fails a check.
@@ -83,7 +103,7 @@ async fn run_group(Group { setup, mut rounds }: Group, arguments: &Arguments) ->
         if has_case_failed() {
             ensure(!suspects.is_empty(), format!("the {cluster} did not become ready"))?;
             let (tool, program) =
-                (std::env::args().next().unwrap_or_default(), arguments.program.display());
+                (env::args().next().unwrap_or_default(), arguments.program.display());
             println!("repeat: {tool} faults --program {program} --only \"{}\"", suspects.join("|"));
         }
     }

@@ -14,7 +14,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 const SOURCE: &str = include_str!("time_shim.c");
 /// The environment variable that tells the preloaded library where the shared memory page with its process's settings
@@ -62,12 +61,10 @@ pub struct TimeShim {
 }
 
 impl TimeShim {
-    /// Builds a shim. If that fails, reports the dependent faults as skipped and returns `None`.
+    /// Builds the shim for this run. If that fails, reports the dependent faults as skipped and returns `None`.
     pub fn build_or_skip() -> Option<Rc<Self>> {
-        // Labs that run side by side have processes of the same names, so each shim needs its own folder.
-        static BUILT: AtomicUsize = AtomicUsize::new(0);
-        let (pid, number) = (std::process::id(), BUILT.fetch_add(1, Ordering::Relaxed));
-        let folder = std::env::temp_dir().join(format!("cryptorun-time-shim-{pid}-{number}"));
+        let folder =
+            std::env::temp_dir().join(format!("cryptorun-time-shim-{}", std::process::id()));
         let report =
             |failure: &ProbeError| skip(format!("faults that need a C compiler: {failure}"));
         Self::build(&folder).inspect_err(report).ok().map(Rc::new)
