@@ -250,6 +250,7 @@ impl Connection {
                             page(&latest),
                             now_us - LIST_LAG_US,
                             true,
+                            None,
                             out,
                         );
                     }

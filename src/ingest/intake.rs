@@ -13,6 +13,7 @@ mod listing;
 mod liveness;
 mod pairs;
 mod requests;
+mod witness;
 
 pub use bulk_proof::{BULK_PROOF_PAIRS_MIN, TICKER_LAG_US};
 
@@ -39,6 +40,7 @@ use bulk_proof::BulkProof;
 use listing::Listing;
 use liveness::Liveness;
 use requests::Requests;
+use witness::Witness;
 
 /// The time within which the venue must acknowledge a subscription request.
 pub const ACK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -149,6 +151,7 @@ pub struct Intake {
     liveness: Liveness,
     bulk: BulkProof,
     list_lag: LagAllowance,
+    witness: Witness,
     /// The latest venue time received on this connection.
     latest_venue_time_us: u64,
     next_ping: BootTime,
@@ -186,6 +189,7 @@ impl Intake {
             liveness: Liveness::default(),
             bulk: BulkProof::default(),
             list_lag: LagAllowance::new(LIST_LAG_US),
+            witness: Witness::default(),
             latest_venue_time_us: 0,
             next_ping: BootTime::default(),
             replace_at: None,
@@ -496,6 +500,10 @@ impl Intake {
                 response.and_then(|it| ok_or_log(fetch, decode_counts(id, &it.body, symbols)));
             return self.on_tickers(now, counts, at_us, out);
         }
+        let witness_us = (fetch.kind == FetchKind::LatestTrades)
+            .then(|| self.best_witness())
+            .flatten()
+            .map(|it| it.0);
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let page = || ok_or_log(fetch, venue.decode_trades(symbol, &response?.body));
         match fetch.kind {
@@ -510,7 +518,17 @@ impl Intake {
                         self.list_lag.observe(now.boot, lag_us);
                     }
                     let to_us = at_us.saturating_sub(self.list_lag.micros(now.boot));
-                    let confirmed = stream.on_latest_trades(now.boot, page, to_us, is_trusted, out);
+                    let unwitnessed = (stream.last_trade_time() < witness_us).then_some(at_us);
+                    let confirmed = stream.on_latest_trades(
+                        now.boot,
+                        page,
+                        to_us,
+                        is_trusted,
+                        unwitnessed,
+                        out,
+                    );
+                    self.on_possible_witness(now, symbol, out);
+                    self.find_witness(now, out);
                     self.on_confirmation(now, confirmed, at_us);
                 }
                 None => stream.confirmation_failed(now.boot),

@@ -168,6 +168,7 @@ impl Intake {
             return;
         }
         self.prove_in_bulk(now, out);
+        self.find_witness(now, out);
         let mut turns = 0;
         if now.boot >= self.liveness.next_confirmation {
             self.liveness.next_confirmation = now.boot + CONFIRM_EVERY;

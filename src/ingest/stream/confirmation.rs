@@ -72,6 +72,17 @@ pub(super) struct Confirmation {
     /// The last statement that rests on a ticker, and whether a trade has shown it to be wrong.
     proven_by_ticker: Option<Latest>,
     has_disproved_ticker: bool,
+    unwitnessed: Option<UnwitnessedList>,
+}
+
+/// A list that had no new trade, and counts once the lag of lists has been measured after it (`intake/witness.rs`).
+#[derive(Debug, Clone, Copy)]
+struct UnwitnessedList {
+    received_at: BootTime,
+    last_id: Option<u64>,
+    /// The venue's time of the response, and the time that it proves if lists lag no more than was known then.
+    at_us: u64,
+    to_us: u64,
 }
 
 /// The times that decide when a pair is confirmed.
@@ -146,7 +157,7 @@ impl Stream {
         };
         let Confirmation { due, not_before, latest_trade_known_at, requested, is_behind, .. } =
             self.confirmation;
-        if !is_needed || requested.is_some() || now < not_before {
+        if !is_needed || requested.is_some() || now < not_before || self.awaits_witness() {
             return None;
         }
         let is_idle = now >= due && !(self.is_latest_trade_known && self.is_watermark_blocked(now));
@@ -216,13 +227,16 @@ impl Stream {
     }
 
     /// Handles a REST response that lists the pair's latest trades and that is complete up to `to_us`, and emits
-    /// those that were missed. If the stream has had no recent stall (`trusted`), the pair's watermark follows the stream's time from then on.
+    /// those that were missed. If the stream has had no recent stall (`trusted`), the pair's watermark follows the
+    /// stream's time from then on. With `unwitnessed_at_us`, the response's own time, the list proves nothing before
+    /// [`Self::accept_list`].
     pub fn on_latest_trades(
         &mut self,
         now: BootTime,
         page: TradePage,
         to_us: u64,
         trusted: bool,
+        unwitnessed_at_us: Option<u64>,
         out: &mut Actions,
     ) -> ConfirmationResult {
         let Some(was_subscribed) = self.confirmation.requested.take() else {
@@ -250,7 +264,14 @@ impl Stream {
             None => last.at_us.saturating_add(HISTORY_MIN_US) < to_us,
         });
         if is_current && page.unreadable_rows == 0 && self.suspected_renumbering.is_none() {
-            self.report_no_newer_trade_before(to_us, out);
+            let last_id = self.sequence.last().map(|last| last.id);
+            match unwitnessed_at_us.filter(|_| to_us > self.confirmed_to_us) {
+                Some(at_us) => {
+                    let list = UnwitnessedList { received_at: now, last_id, at_us, to_us };
+                    self.confirmation.unwitnessed = Some(list);
+                }
+                None => self.report_no_newer_trade_before(to_us, out),
+            }
         }
         self.move_watermark_to(now, to_us, out);
         let confirmation = &mut self.confirmation;
@@ -273,6 +294,35 @@ impl Stream {
             self.renew_silent_subscription(now);
         }
         if newest > streamed_to { ConfirmationResult::Behind } else { ConfirmationResult::CaughtUp }
+    }
+
+    pub(crate) fn awaits_witness(&self) -> bool {
+        self.confirmation.unwitnessed.is_some()
+    }
+
+    /// Lets a list that had arrived by `measured_at` prove the time before its own, less `lag_us`.
+    pub(crate) fn accept_list(&mut self, measured_at: BootTime, lag_us: u64, out: &mut Actions) {
+        let list = self.confirmation.unwitnessed.take_if(|it| it.received_at <= measured_at);
+        if let Some(list) = list.filter(|it| it.last_id == self.sequence.last().map(|last| last.id))
+            && self.suspected_renumbering.is_none()
+        {
+            self.report_no_newer_trade_before(
+                list.to_us.min(list.at_us.saturating_sub(lag_us)),
+                out,
+            );
+        }
+    }
+
+    pub(crate) fn last_trade_time(&self) -> Option<u64> {
+        self.sequence.last().map(|last| last.at_us)
+    }
+
+    /// Returns the time of the pair's last trade, if its list can show a lag.
+    pub(crate) fn witness_time(&self) -> Option<u64> {
+        let is_usable = self.is_traded()
+            && self.is_subscribed(Channel::Trade)
+            && self.confirmation.failures == 0;
+        self.last_trade_time().filter(|_| is_usable)
     }
 
     /// Returns the time of the first streamed trade that a list of the latest trades lacks at its end.

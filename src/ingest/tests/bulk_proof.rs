@@ -37,6 +37,8 @@ struct Market {
     /// The times of each pair's trades. A trade's id is its position plus one.
     trades: Vec<Vec<u64>>,
     tickers: Tickers,
+    /// How far the lists of trades trail the market.
+    list_lag_ms: u64,
     /// The stream omits the trades of these pairs.
     is_silent: fn(usize) -> bool,
     requests: usize,
@@ -55,6 +57,7 @@ impl Market {
             pairs,
             trades: vec![vec![at_ms - 600_000]; PAIRS],
             tickers: Tickers::Current,
+            list_lag_ms: 0,
             is_silent: |_| false,
             requests: 0,
             proven_to_ms: vec![0; PAIRS],
@@ -104,7 +107,7 @@ impl Market {
     }
 
     fn respond(&mut self) {
-        let Self { harness, pairs, trades, tickers, .. } = self;
+        let Self { harness, pairs, trades, tickers, list_lag_ms, .. } = self;
         harness.receive_frame(r#"{"channel":"heartbeat"}"#);
         for request in harness.requests() {
             for name in request["params"]["symbol"].as_array().into_iter().flatten() {
@@ -120,7 +123,8 @@ impl Market {
             let row = |(id, at_ms): (u64, &u64)| {
                 json!(["100", id.to_string(), *at_ms as f64 / 1e3, "b", "m", "", id])
             };
-            let rows: Vec<Value> = (1..).zip(all).map(row).collect();
+            let rows: Vec<Value> =
+                (1..).zip(all).filter(|it| *it.1 + *list_lag_ms <= now_ms).map(row).collect();
             json!({ "result": { "P": rows, "last": "0" } })
         };
         harness.respond(FetchKind::LatestTrades, list);
@@ -151,6 +155,18 @@ fn quiet_pairs_cost_few_requests_also_across_midnight() {
     for minute in 0..10 {
         let (requests, age) = market.run(60);
         assert!(requests <= 20 && age <= 35, "minute {minute}: {requests} requests, {age} s");
+    }
+}
+
+#[test]
+fn no_late_list_proves_a_time_in_which_the_stream_has_hidden_a_trade() {
+    for (onset, lag_ms) in (120..220).step_by(11).zip([5_000, 12_000, 30_000].into_iter().cycle()) {
+        let mut market = Market::open(NOON_MS);
+        (market.tickers, market.is_silent) = (Tickers::Empty, |pair| pair >= BUSY_PAIRS);
+        market.run(onset);
+        market.list_lag_ms = lag_ms;
+        let (_, age) = market.run(100);
+        assert!(age <= 100, "{onset} s, {lag_ms} ms: {age} s");
     }
 }
 

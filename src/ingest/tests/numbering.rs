@@ -99,7 +99,14 @@ impl Market {
             FetchKind::Trades => self.stream.on_gap_page(now, page, self.venue.as_ref(), out),
             FetchKind::SeriesStart => self.stream.on_series_start_page(now, Some(page), out),
             _ => {
-                _ = self.stream.on_latest_trades(now, page, self.now_us() - LIST_LAG_US, true, out)
+                _ = self.stream.on_latest_trades(
+                    now,
+                    page,
+                    self.now_us() - LIST_LAG_US,
+                    true,
+                    None,
+                    out,
+                )
             }
         }
         self.stream.request_missing_trades(now, self.venue.as_ref(), out);
