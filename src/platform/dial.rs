@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -85,15 +85,16 @@ impl Endpoint {
     }
 }
 
-/// Returns the TLS settings for outside services. `SSL_CERT_FILE` and `SSL_CERT_DIR` select the
-/// system's CAs.
-pub(crate) fn public_tls() -> io::Result<rustls::ClientConfig> {
+/// Returns the TLS settings for outside services, which also trust the CAs `own`. `SSL_CERT_FILE` and `SSL_CERT_DIR`
+/// select the system's CAs.
+pub(crate) fn public_tls(own: &[CertificateDer<'static>]) -> io::Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
     let system = rustls_native_certs::load_native_certs();
     for error in &system.errors {
         tracing::warn!(%error, "cannot load a system CA");
     }
     roots.add_parsable_certificates(system.certs);
+    own.iter().try_for_each(|it| roots.add(it.clone())).map_err(io::Error::other)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -112,7 +113,7 @@ pub struct TcpDial {
 impl TcpDial {
     /// Reads the system's CAs and the proxy variables of the environment.
     pub fn new() -> io::Result<Self> {
-        let tls = TlsConnector::from(Arc::new(public_tls()?));
+        let tls = TlsConnector::from(Arc::new(public_tls(&[])?));
         Ok(Self { tls, proxies: Matcher::from_env(), poll_interval: None })
     }
 

@@ -1,4 +1,4 @@
-//! HTTP requests to services outside the cluster, such as venues and webhooks.
+//! HTTP requests to services outside the cluster, such as venues, webhooks and buckets.
 //!
 //! Proxies, CAs and TLS versions are those of [`crate::dial`]. Redirects are not followed: a request
 //! may carry a bearer token. Errors name the host but not the path, which may be a secret.
@@ -9,7 +9,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::types::time::WallTime;
 use hyper::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
-use hyper::{Request, Response};
+use hyper::{Request, Response, Uri};
+use rustls::pki_types::CertificateDer;
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -24,6 +25,7 @@ pub trait Web: Send + Sync + 'static {
 }
 
 /// [`Web`] implementation that uses the real network.
+#[derive(Clone, Debug)]
 pub struct WebClient {
     proxied: reqwest::Client,
     loopback: reqwest::Client,
@@ -32,9 +34,19 @@ pub struct WebClient {
 impl WebClient {
     /// Reads the system's CAs and the proxy variables of the environment.
     pub fn new() -> io::Result<Self> {
-        let tls = public_tls()?;
+        Self::with(&[], None)
+    }
+
+    /// Like [`Self::new`], but also trusts the CAs `own`, and may limit the time to connect.
+    pub fn with(
+        own: &[CertificateDer<'static>],
+        connect_max: Option<Duration>,
+    ) -> io::Result<Self> {
+        let tls = public_tls(own)?;
         let builder = || {
-            reqwest::Client::builder()
+            connect_max
+                .into_iter()
+                .fold(reqwest::Client::builder(), reqwest::ClientBuilder::connect_timeout)
                 .tls_backend_preconfigured(tls.clone())
                 .user_agent(USER_AGENT)
                 .redirect(reqwest::redirect::Policy::none())
@@ -43,15 +55,23 @@ impl WebClient {
         let proxied = builder().build().map_err(to_io_error)?;
         Ok(Self { proxied, loopback: builder().no_proxy().build().map_err(to_io_error)? })
     }
+
+    /// Returns the client that reaches `uri`.
+    pub fn client_for(&self, uri: &Uri) -> &reqwest::Client {
+        let is_loopback = Endpoint::of(&uri.to_string()).is_ok_and(|to| to.is_loopback());
+        if is_loopback { &self.loopback } else { &self.proxied }
+    }
 }
 
 #[async_trait]
 impl Web for WebClient {
     async fn send(&self, request: Request<Bytes>, body_max: usize) -> io::Result<Response<Bytes>> {
-        let is_loopback = Endpoint::of(&request.uri().to_string()).is_ok_and(|to| to.is_loopback());
-        let client = if is_loopback { &self.loopback } else { &self.proxied };
-        let request = request.try_into().map_err(to_io_error)?;
-        let mut received = client.execute(request).await.map_err(to_io_error)?;
+        let client = self.client_for(request.uri());
+        // Only the builder turns `user:password@` in a URL into a header.
+        let (head, body) = request.into_parts();
+        let request =
+            client.request(head.method, head.uri.to_string()).headers(head.headers).body(body);
+        let mut received = request.send().await.map_err(to_io_error)?;
         let mut body = Vec::new();
         while let Some(chunk) = received.chunk().await.map_err(to_io_error)? {
             if body.len() + chunk.len() > body_max {
@@ -94,6 +114,25 @@ fn to_io_error(error: reqwest::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn login_in_a_url_is_sent_as_a_header() {
+        use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://ana:p%40ss@{}/hook", server.local_addr().unwrap());
+        let receive = async {
+            let (mut stream, mut head) =
+                (BufReader::new(server.accept().await.unwrap().0), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            head
+        };
+        let (client, request) =
+            (WebClient::new().unwrap(), Request::post(url).body(Bytes::new()).unwrap());
+        let (head, response) = tokio::join!(receive, client.send(request, 0));
+        assert!(head.contains("authorization: Basic YW5hOnBAc3M=\r\n"), "{head}");
+        assert_eq!(response.unwrap().status(), 204);
+    }
 
     #[test]
     fn retry_after_is_seconds_or_a_date_on_the_servers_clock() {

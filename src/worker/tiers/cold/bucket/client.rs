@@ -14,12 +14,16 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::pem::{PemBlocks, decode_text};
 use cryptorun_platform::segments::Owner;
 use cryptorun_platform::tls::error_chain;
+use cryptorun_platform::web::WebClient;
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+};
 use object_store::path::Path as Key;
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, CredentialProvider, Error, GetOptions, GetRange,
-    ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
+    BackoffConfig, ClientOptions, CredentialProvider, Error, GetOptions, GetRange, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
 };
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -351,28 +355,33 @@ fn is_permanent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::ResourceBusy)
 }
 
-fn build_client(settings: &BucketSettings) -> io::Result<AmazonS3> {
-    // This fails only if a crypto provider is already installed, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let endpoint = endpoint(settings, |name| std::env::var(name).ok());
-    let is_plain = endpoint.as_ref().is_some_and(|it| it.url.starts_with("http://"));
-    let mut options = ClientOptions::new()
-        .with_allow_http(is_plain)
-        .with_connect_timeout(CONNECT_TIMEOUT)
-        // `Bucket::run_request` sets each request's timeout according to its size.
-        .with_timeout_disabled();
-    if let Some(path) = &settings.ca {
-        let read = PemBlocks::read(path).map_err(|error| io::Error::other(error_chain(&error)))?;
-        if read.certificates.is_empty() {
-            return Err(error_with_path(
-                path,
-                io::Error::other("it has no certificate in PEM format"),
-            ));
-        }
-        for authority in &read.certificates {
-            options = options.with_root_certificate(Certificate::from_der(authority)?);
-        }
+/// Gives buckets the proxies and CAs that venues and webhooks have.
+#[derive(Clone, Debug)]
+struct Connections(WebClient);
+
+impl HttpConnector for Connections {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
     }
+}
+
+#[async_trait]
+impl HttpService for Connections {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        HttpService::call(self.0.client_for(request.uri()), request).await
+    }
+}
+
+fn build_client(settings: &BucketSettings) -> io::Result<AmazonS3> {
+    let endpoint = endpoint(settings, |name| std::env::var(name).ok());
+    let own = settings.ca.as_deref().map(|path| {
+        let read = PemBlocks::read(path).map_err(|error| io::Error::other(error_chain(&error)))?;
+        let none =
+            || error_with_path(path, io::Error::other("it has no certificate in PEM format"));
+        Some(read.certificates).filter(|it| !it.is_empty()).ok_or_else(none)
+    });
+    // `Bucket::run_request` sets each request's timeout according to its size.
+    let web = WebClient::with(&own.transpose()?.unwrap_or_default(), Some(CONNECT_TIMEOUT))?;
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
     // Always set credentials explicitly: without any, the library queries the instance metadata service.
     let with_keys = match &settings.credentials {
@@ -396,7 +405,7 @@ fn build_client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     let mut builder = with_keys
         .with_bucket_name(&settings.bucket)
         .with_region(&settings.region)
-        .with_client_options(options)
+        .with_http_connector(Connections(web))
         .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT })
         // Not every S3-compatible store supports bulk deletes.
         .with_disable_bulk_delete(true);
