@@ -214,7 +214,7 @@ async fn read(
     let status = status.await.ok()?.ok()?;
     let id = crate::nemesis::register_scope(REGISTERS[register]);
     let scope = status.scopes.into_iter().find(|scope| scope.scope == id)?;
-    Some((scope.pause.map(|pause| pause.reason), status.at.index))
+    Some((scope.pause.map(|pause| pause.reason.raw().to_owned()), status.at.index))
 }
 
 /// Performs random operator actions until the run stops, such as requesting, approving or denying promotions.

@@ -635,7 +635,7 @@ pub fn rule() -> RuleChange {
             taken: stamp_at(9),
         },
         requester: Actor::Person("ana".into()),
-        reason: Some("lost two".to_owned()),
+        reason: Some("lost two".into()),
         opened: stamp_at(70),
         expires: Some((LogTime(1000), WallTime(2000))),
         people_needed: 2,
@@ -680,7 +680,7 @@ fn promotion() -> Promotion {
         from: east(),
         to: west(),
         requester: Actor::Controller,
-        reason: Some("gone".to_owned()),
+        reason: Some("gone".into()),
         opened: stamp_at(10),
         expires_log: LogTime(1_800_010),
         expires_wall: WallTime(1_735_691_400_010),
@@ -773,7 +773,7 @@ pub fn records() -> Vec<Record> {
         region: west(),
         rule: RuleId(2),
         by: "ana".into(),
-        reason: Some("disks".to_owned()),
+        reason: Some("disks".into()),
         people: rule().approvals,
         at,
         until_log: LogTime(7_200_070),
@@ -782,7 +782,12 @@ pub fn records() -> Vec<Record> {
         stage: Stage::Away,
     }));
     let (promotion, reason) = (PromotionId(7), "nobody answers".to_owned());
-    kept.push(Record::Glass(BrokenGlass { promotion, by: "ana".into(), reason, at }));
+    kept.push(Record::Glass(BrokenGlass {
+        promotion,
+        by: "ana".into(),
+        reason: reason.into(),
+        at,
+    }));
     kept.push(Record::Scheduled(Scheduled {
         scope: warm_scope(),
         to: west(),
@@ -798,7 +803,7 @@ pub fn records() -> Vec<Record> {
         scope: warm_scope(),
         order: Order { id: 812, forks: Hash([5; 32]) },
         by: "ana".into(),
-        reason: "looked at them".to_owned(),
+        reason: "looked at them".into(),
         at,
         ended: Some((End::Settled { fates, trades: 7, at: position() }, at)),
     }));

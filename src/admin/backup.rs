@@ -117,8 +117,7 @@ impl<'a> BackupCommand<'a> {
         let platform = Platform::real(settings.data.clone());
         let (known, region) = (KnownAssignment::load(&*platform.disk), &settings.region);
         if access == BackupAccess::Create
-            && settings.may_have_resident_rows(known.as_ref())
-            && !destination.is_in(region)
+            && !settings.may_copy_folder_to(&destination.outlet(region), known.as_ref())
         {
             return Err(Failure::usage_hint(
                 format!(

@@ -82,6 +82,13 @@ impl Interruption {
     }
 }
 
+impl PriceBreak {
+    /// Returns the name by which the tables know the source.
+    pub fn source(&self) -> String {
+        format!("{}:{}", self.venue, self.symbol)
+    }
+}
+
 impl BreakCause {
     pub fn as_str(self) -> &'static str {
         match self {
@@ -102,7 +109,7 @@ impl BreakEvidence<'_> {
         if !is_large_step(prices[0], prices[1]) {
             return None;
         }
-        let (pause, times_us) = (times_of(earlier).end..later.candle.open_us, times_of(later));
+        let (pause, times_us) = (earlier.times_us().end..later.candle.open_us, later.times_us());
         let cause =
             self.interruption_within(earlier.candle.open_us..times_us.end).or_else(|| {
                 let is_linked = earlier.links_gaps() || later.links_gaps();
@@ -121,7 +128,7 @@ impl BreakEvidence<'_> {
 
     /// Returns the break between a candle's open and its close.
     pub fn within(&self, candle: &IntervalCandle) -> Option<FoundBreak> {
-        let (prices, times_us) = ([candle.candle.open, candle.candle.close], times_of(candle));
+        let (prices, times_us) = ([candle.candle.open, candle.candle.close], candle.times_us());
         let is_large = is_large_step(prices[0], prices[1]);
         let cause = is_large.then(|| self.interruption_within(times_us.clone()))??;
         Some(FoundBreak { cause, times_us, prices })
@@ -137,11 +144,7 @@ impl BreakEvidence<'_> {
 fn is_unusual(pause: &Range<u64>, earlier: &[IntervalCandle]) -> bool {
     let usual = &earlier[earlier.len().saturating_sub(USUAL_CANDLES.end)..];
     let pauses =
-        usual.windows(2).map(|two| two[1].candle.open_us.saturating_sub(times_of(&two[0]).end));
+        usual.windows(2).map(|two| two[1].candle.open_us.saturating_sub(two[0].times_us().end));
     usual.len() >= USUAL_CANDLES.start
         && pause.end - pause.start > pauses.max().unwrap_or(0).saturating_mul(HALT_FACTOR)
-}
-
-fn times_of(candle: &IntervalCandle) -> Range<u64> {
-    candle.candle.open_us..candle.candle.open_us + candle.interval.micros()
 }

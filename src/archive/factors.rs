@@ -4,7 +4,7 @@
 //! without candles counts as a quiet market only if it is known to have had no trades.
 
 use crate::interval::Interval;
-use crate::responses::FactorRow;
+use crate::responses::{FactorQualities, FactorRow};
 use crate::series::IntervalCandle;
 use crate::tables::candles::CandleOrigin;
 use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
@@ -171,7 +171,13 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     row.turnover_24h = verdicts.record("turnover_24h", turnover);
     let verdict: DataVerdict = verdicts.factors.keys().copied().collect();
     let (complete, quality) = (verdict.is_proven(), Some(verdict.quality()));
-    Some(FactorRow { complete, quality, reason: verdicts.text(), ..row })
+    Some(FactorRow {
+        complete,
+        quality,
+        reason: verdicts.text(),
+        qualities: verdicts.qualities(),
+        ..row
+    })
 }
 
 impl Verdicts {
@@ -185,6 +191,14 @@ impl Verdicts {
         let (value, verdict) = factor.unwrap_or((None, self.without_history));
         self.factors.entry(verdict).or_default().push(name);
         value.filter(|_| !verdict.voids_values())
+    }
+
+    fn qualities(&self) -> FactorQualities {
+        let mut qualities = FactorQualities::default();
+        for (name, quality) in qualities.by_factor() {
+            *quality = self.factors.iter().find(|it| it.1.contains(&name)).map(|it| it.0.quality());
+        }
+        qualities
     }
 
     fn text(&self) -> String {
@@ -367,7 +381,7 @@ mod tests {
     fn candle(at_us: u64, price: i128, quantity: i128) -> IntervalCandle {
         let trade = TableTrade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
         let candle = MinuteSum::of(&trade).finish(|_| true);
-        IntervalCandle { interval: Interval::Minute, candle, closed: true, verdict: PROVEN }
+        IntervalCandle::new(Interval::Minute, candle, true, PROVEN)
     }
 
     fn hour(n: u64, price: i128, quantity: i128) -> IntervalCandle {

@@ -2,6 +2,7 @@
 
 pub use crate::imports::ImportStatus;
 
+use crate::breaks::PriceBreak;
 use crate::tables::candles::CandleOrigin;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::Quality;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The origin and age of the rows in a response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataOrigin {
     /// The region of the worker that responded.
@@ -46,6 +47,9 @@ pub struct DataOrigin {
     /// Reasons why the rows may mislead although each is right, such as a range that predates the recorded universe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The price breaks among the rows, except those that a user has dismissed. No return across one is real.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub price_breaks: Vec<PriceBreak>,
 }
 
 /// A minute whose candle is not served.
@@ -102,10 +106,13 @@ pub struct DataCandle {
     /// Where the candle came from. A candle with parts of several origins has the one with the least authority.
     #[serde(default)]
     pub origin: CandleOrigin,
+    /// Whether a price break lies between the previous candle's close and this one's.
+    #[serde(default)]
+    pub price_break: bool,
 }
 
 /// The response of `GET /v1/data/candles`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataCandles {
     #[serde(flatten)]
@@ -134,7 +141,7 @@ pub struct DataTrade {
 }
 
 /// The response of `GET /v1/data/trades`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DataTrades {
     #[serde(flatten)]
@@ -245,6 +252,49 @@ pub struct FactorRow {
     /// Whether the row describes the market at `time`, and so is ranked. Other rows follow the current ones.
     #[serde(default)]
     pub current: Option<bool>,
+    /// For a past time, when the minute before `as_of` was written as closed. No scan showed the row earlier. Null for
+    /// fetched and imported history, and after seven days.
+    #[serde(default, with = "rfc3339::optional")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, format = DateTime))]
+    pub known_at: Option<WallTime>,
+    #[serde(flatten)]
+    pub qualities: FactorQualities,
+}
+
+/// The quality of each factor's own inputs. All are `unknown` or worse if `as_of` is old.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FactorQualities {
+    pub price_quality: Option<Quality>,
+    pub return_1h_quality: Option<Quality>,
+    pub return_4h_quality: Option<Quality>,
+    pub return_12h_quality: Option<Quality>,
+    pub return_24h_quality: Option<Quality>,
+    pub return_7d_quality: Option<Quality>,
+    pub rsi_quality: Option<Quality>,
+    pub atr_quality: Option<Quality>,
+    pub vwap_quality: Option<Quality>,
+    pub relative_volume_quality: Option<Quality>,
+    pub turnover_24h_quality: Option<Quality>,
+}
+
+impl FactorQualities {
+    /// Returns each quality with the name of its factor.
+    pub fn by_factor(&mut self) -> [(&'static str, &mut Option<Quality>); 11] {
+        [
+            ("price", &mut self.price_quality),
+            ("return_1h", &mut self.return_1h_quality),
+            ("return_4h", &mut self.return_4h_quality),
+            ("return_12h", &mut self.return_12h_quality),
+            ("return_24h", &mut self.return_24h_quality),
+            ("return_7d", &mut self.return_7d_quality),
+            ("rsi", &mut self.rsi_quality),
+            ("atr", &mut self.atr_quality),
+            ("vwap", &mut self.vwap_quality),
+            ("relative_volume", &mut self.relative_volume_quality),
+            ("turnover_24h", &mut self.turnover_24h_quality),
+        ]
+    }
 }
 
 impl FactorRow {

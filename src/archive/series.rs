@@ -11,6 +11,7 @@ use crate::tables::trades::{TableTrade, Taker, TradeValues};
 use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::symbol::Symbol;
 use std::borrow::Cow;
+use std::ops::Range;
 
 const ONE: i128 = 1_000_000_000_000_000_000;
 /// The largest value of a `DECIMAL(38,18)`.
@@ -25,6 +26,8 @@ pub struct IntervalCandle {
     pub closed: bool,
     /// Proven exactly if `candle.complete` is true.
     pub verdict: DataVerdict,
+    /// Whether a price break lies between the previous candle's close and this one's. Only rows for readers have it.
+    pub price_break: bool,
 }
 
 impl IntervalCandle {
@@ -35,7 +38,11 @@ impl IntervalCandle {
         verdict: DataVerdict,
     ) -> Self {
         let candle = TableCandle { complete: verdict.is_proven(), ..candle };
-        Self { interval, candle, closed, verdict }
+        Self { interval, candle, closed, verdict, price_break: false }
+    }
+
+    pub fn times_us(&self) -> Range<u64> {
+        self.candle.open_us..self.candle.open_us + self.interval.micros()
     }
 
     /// Returns whether the trades before and after this candle are stored, so that adjacent spans without candles had

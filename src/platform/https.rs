@@ -204,27 +204,31 @@ impl HttpsClient {
         Err(HttpError::NotEvents { endpoint: endpoint.to_owned(), response: Box::new(response) })
     }
 
-    /// Streams a response body of any length. The stream fails if no bytes arrive for `idle`. If the status is not 200,
-    /// returns the complete response instead.
+    /// Returns a response's headers, and streams its body of any length. The stream fails if no bytes arrive for `idle`.
+    /// If the status is not 200, returns the complete response instead.
     pub async fn download(
         &self,
         endpoint: &str,
         path: &str,
         idle: Duration,
-    ) -> Result<Result<BoxStream<'static, Result<Bytes, Cause>>, Response>, HttpError> {
+    ) -> Result<
+        Result<(hyper::HeaderMap, BoxStream<'static, Result<Bytes, Cause>>), Response>,
+        HttpError,
+    > {
         let deadline = Deadline { at: Instant::now() + idle, timeout: idle };
         let (answer, connection) =
             self.send_request(endpoint, HttpsRequest::get(path), deadline).await?;
         if answer.status() != StatusCode::OK {
             return Ok(Err(read_response(endpoint, answer, deadline).await?));
         }
+        let (head, body) = answer.into_parts();
         // The stream owns the connection, because dropping the connection would close it.
-        let state = (http_body_util::BodyDataStream::new(answer.into_body()), connection);
+        let state = (http_body_util::BodyDataStream::new(body), connection);
         let chunks = try_unfold(state, move |(mut body, connection)| async move {
             let next = timeout(idle, body.next()).await.map_err(|_| Cause::Timeout(idle))?;
             Ok(next.transpose().map_err(Cause::Http)?.map(|bytes| (bytes, (body, connection))))
         });
-        Ok(Ok(chunks.boxed()))
+        Ok(Ok((head.headers, chunks.boxed())))
     }
 
     async fn send_request(

@@ -104,17 +104,18 @@ impl ClientArgs {
         ];
         let typed = settings.into_iter().filter_map(|(option, variable, value)| {
             let value = value.filter(|value| std::env::var(variable).as_ref() != Ok(value))?;
-            Some(format!(" {option} {}", shell_quote(&value)))
+            Some(format!(" {option} {}", shell_quote(value)))
         });
         typed.collect()
     }
 }
 
 /// Quotes a word for the shell, if necessary.
-pub fn shell_quote(word: &str) -> String {
+pub fn shell_quote(word: impl std::fmt::Display) -> String {
+    let word = word.to_string();
     let plain = |c: char| c.is_alphanumeric() || "-_./:,@%+=[]".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
-        true => word.to_owned(),
+        true => word,
         false => format!("'{}'", word.replace('\'', "'\\''")),
     }
 }

@@ -304,7 +304,7 @@ pub fn promotion() -> Promotion {
         from: region("us-east-1"),
         to: region("us-west-2"),
         requester: Actor::Person("ana".into()),
-        reason: Some("kernel update".to_owned()),
+        reason: Some("kernel update".into()),
         opened: at(0),
         expires_log: LogTime(600_000) + Millis::mins(30),
         expires_wall: WallTime(NOW) + Millis::mins(30),
@@ -339,7 +339,7 @@ pub fn promotion() -> Promotion {
 /// Returns the sample promotion P-3 after the user ben approved it.
 pub fn running_promotion() -> Promotion {
     let mut p = promotion();
-    let why = Some("seen".to_owned());
+    let why = Some("seen".into());
     p.approvals.insert("ben".into(), Approval { at: at(9_000), reason: why, certificate: None });
     p.agreed = Some(at(9_000));
     p.state = State::Running;

@@ -114,6 +114,13 @@ pub fn health_routes(api: WorkerApi) -> Router {
     health::routes().fallback(no_route).with_state(api)
 }
 
+/// Returns the paths of all routes that read.
+#[cfg(feature = "test-util")]
+pub fn readable_paths() -> Vec<&'static str> {
+    let reads = routes::route_table().into_iter().filter(|it| it.method == axum::http::Method::GET);
+    reads.map(|it| it.path).collect()
+}
+
 #[derive(Deserialize)]
 struct ScopeQuery {
     scope: Option<String>,

@@ -15,6 +15,7 @@ mod origins;
 pub mod provenance;
 pub mod reads;
 pub mod service_levels;
+pub mod steps;
 pub mod timelines;
 pub mod worker_state;
 

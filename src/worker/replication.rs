@@ -5,6 +5,7 @@
 pub mod access;
 pub mod follower;
 pub mod forks;
+pub mod outlets;
 pub mod peers;
 pub mod probe;
 pub mod protocol;

@@ -128,6 +128,10 @@ pub struct TestWorkersState {
     pub data_dir: Option<tempfile::TempDir>,
     /// The scopes' member regions; defaults to all three.
     pub members: Option<Vec<&'static str>>,
+    /// The scopes whose directives keep them in `EU`.
+    pub resident: BTreeSet<ScopeId>,
+    /// Whether workers send each other live trades.
+    pub shares_live_trades: bool,
     /// The `seal_every` setting, which is the interval between warm batches; defaults to two seconds.
     pub seal_every: Option<&'static str>,
     /// The `scrub_every` setting, which is the interval between scans for damaged data; defaults to ten seconds. These
@@ -404,6 +408,7 @@ impl TestWorkers {
                     reconcile: order.map(|it| it.1),
                     proof: state.proof.clone().filter(|it| it.scope == *scope),
                     merged_at: state.merged_at,
+                    residency: state.resident.contains(scope).then(|| EU.into()),
                     partition_writes: state.partition_writes,
                     retention: state.retention.get(scope).copied(),
                     cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
@@ -537,11 +542,12 @@ impl Peers for FakeConnections {
         service.call(&from, kind, body).await.map_err(|error| CallError::Refused(error.0))
     }
 
-    /// Opens a stream only for file transfers and trade comparisons. Workers cannot share live trades, so a region gets
-    /// another region's trades only by repairing a gap.
+    /// By default, opens a stream only for file transfers and trade comparisons. A region then gets another region's
+    /// trades only by repairing a gap.
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let ((service, from), (own, other)) = (self.connect(to)?, Duplex::pair(4));
-        if ![FILES_STREAM_KIND, COMPARE_STREAM_KIND].contains(&kind) {
+        let is_live = ![FILES_STREAM_KIND, COMPARE_STREAM_KIND].contains(&kind);
+        if is_live && !self.workers.state().shares_live_trades {
             return Err(CallError::Unreachable);
         }
         tokio::spawn(async move { service.stream(&from, kind, other).await });
@@ -604,7 +610,7 @@ impl Venues for FakeConnections {
         ));
         let repairs = async move {
             while let Some(RegionUpdate { region, update }) = pending_updates.recv().await {
-                let Update::Repaired(trades) = update else { continue };
+                let (Update::Repaired(trades) | Update::Trades(trades)) = update else { continue };
                 for trade in trades {
                     drop(events.send(FeedEvent::Trade(trade, Via::Region(region.clone()))).await);
                 }

@@ -122,6 +122,44 @@ fn only_the_platform_layer_knows_the_operating_system() {
     assert!(!inside.is_empty() && outside.is_empty(), "move this into platform::os: {outside:?}");
 }
 
+/// The worker's test of residency covers the exits in these files. A new one needs a guard, and a place in that test.
+#[test]
+fn only_known_parts_of_the_worker_open_connections() {
+    const CLIENTS: [&str; 8] = [
+        "object_store",
+        "cryptorun_fanout",
+        "HttpsClient",
+        "WebClient",
+        "TcpDial",
+        "TcpStream",
+        "UdpSocket",
+        "Peers",
+    ];
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/worker");
+    let connects = |file: &std::path::PathBuf| {
+        let source = std::fs::read_to_string(file).unwrap();
+        let code = source.lines().filter(|it| !it.trim_start().starts_with("//"));
+        let source = code.collect::<Vec<_>>().join("\n");
+        let words = source.split(|c: char| !c.is_alphanumeric() && c != '_');
+        words.into_iter().any(|it| CLIENTS.contains(&it)) || source.contains("process::Command")
+    };
+    let files = source_files(&root).into_iter().filter(connects);
+    let names = files.map(|it| it.strip_prefix(&root).unwrap().display().to_string());
+    let names: BTreeSet<_> = names.filter(|it| !it.contains("test")).collect();
+    let known = [
+        "app/assembly.rs",
+        "app/run.rs",
+        "app/settings.rs",
+        "app/settings/services.rs",
+        "replication/peers.rs",
+        "tiers/cold/bucket/client.rs",
+        "tiers/fanout.rs",
+        "tiers/venues.rs",
+        "tiers/venues/memory.rs",
+    ];
+    assert_eq!(names, known.map(str::to_owned).into());
+}
+
 #[test]
 fn layers_below_the_crate_root_are_checked() {
     let upward = |source| upward_imports(&["tiers"], TIER_LAYERS, &["tiers", "hot", "lag"], source);

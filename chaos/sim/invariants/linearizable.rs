@@ -63,8 +63,8 @@ impl Invariant for Linearizable {
                     let scope = seen.machine.scopes().get(&crate::nemesis::register_scope(group));
                     let pause = scope.and_then(|scope| scope.pause.as_ref());
                     let known = self.values[n].last_key_value().and_then(|(_, v)| v.as_deref());
-                    if pause.map(|pause| pause.reason.as_str()) != known {
-                        let value = pause.map(|pause| pause.reason.clone());
+                    if pause.map(|pause| pause.reason.raw()) != known {
+                        let value = pause.map(|pause| pause.reason.raw().to_owned());
                         if let Some(value) =
                             value.as_ref().filter(|v| self.rejected_values.contains(*v))
                         {

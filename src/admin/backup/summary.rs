@@ -184,8 +184,7 @@ impl RestoredSummary {
             text += "their tables and forks are also still in use; versions that are newer than the backup become a fork\n";
         }
         if self.backup.has_cluster_state {
-            text +=
-                &format!("the cluster's state is in {}\n", shell_quote(&state.to_string_lossy()));
+            text += &format!("the cluster's state is in {}\n", shell_quote(state.display()));
         }
         text
     }

@@ -13,6 +13,7 @@ use cryptorun_control::settings::sources_beside;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::pki::{self, PkiError};
+use cryptorun_view::args::shell_quote;
 use cryptorun_view::contexts::BUNDLE_FILE;
 use cryptorun_view::signing::KEY_FILE;
 use serde_json::json;
@@ -264,8 +265,10 @@ impl<'a> Bundles<'a> {
         }
         let cluster = self.out.join("cluster.yaml");
         let command = match is_first {
-            true => format!("cryptorun cluster init --config {} --wait", cluster.display()),
-            false => format!("cryptorun config apply {}", cluster.display()),
+            true => {
+                format!("cryptorun cluster init --config {} --wait", shell_quote(cluster.display()))
+            }
+            false => format!("cryptorun config apply {}", shell_quote(cluster.display())),
         };
         steps.extend(has_changed(&cluster).then_some((cluster, command)));
         // The user's own CA returns certificates directly to the users, so this folder never learns of them.

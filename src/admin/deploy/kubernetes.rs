@@ -190,7 +190,7 @@ pub fn write_chart_and_services(bundles: &mut Bundles<'_>) -> Result<(), DeployE
 pub fn helm_command(out: &Path, bundle: &Path, region: &str) -> String {
     let [chart, values, secrets] =
         [out.join(CHART_FOLDER), bundle.join(VALUES_FILE), bundle.join(SECRETS_FILE)]
-            .map(|path| shell_quote(&path.to_string_lossy()));
+            .map(|path| shell_quote(path.display()));
     format!(
         "helm upgrade --install cryptorun {chart} --kube-context {region} -f {values} -f {secrets}"
     )
@@ -199,7 +199,7 @@ pub fn helm_command(out: &Path, bundle: &Path, region: &str) -> String {
 /// Returns the command that installs or updates a service's Secret in a region.
 pub fn kubectl_command(bundle: &Path, region: &str) -> String {
     let path = bundle.join(SERVICE_SECRET_FILE);
-    format!("kubectl --context {region} apply -f {}", shell_quote(&path.to_string_lossy()))
+    format!("kubectl --context {region} apply -f {}", shell_quote(path.display()))
 }
 
 fn secret_name(owner: &str) -> String {

@@ -4,6 +4,7 @@ use super::Process;
 use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_platform::listener::listen;
 use cryptorun_platform::tls::{Expect, Protocol, TlsStore};
+use cryptorun_view::args::shell_quote;
 use rustix::fs::{Access, access, statvfs};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -37,7 +38,9 @@ pub(super) fn check_disk(process: &Process<'_>) -> Option<Finding> {
     {
         let message =
             format!("belongs to user {}, but the process runs as user {uid}", found.uid());
-        return Some(probe.fail(message, format!("chown -R {uid} {}", path.display())));
+        return Some(
+            probe.fail(message, format!("chown -R {uid} {}", shell_quote(path.display()))),
+        );
     }
     let free = match statvfs(folder) {
         Ok(space) => space.f_bavail.saturating_mul(space.f_frsize),

@@ -8,6 +8,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{InitRequest, RuleAsked, RuleRequest, SessionStatus};
+use cryptorun_view::args::shell_quote;
 use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::{Failure, settings_failure};
 use cryptorun_view::render::text::list;
@@ -43,7 +44,7 @@ pub async fn configure(
     };
     let (edits, others): (Vec<Edit>, Vec<Edit>) =
         current.edits_to(&wanted).unwrap_or_default().into_iter().partition(is_own);
-    let review = format!("cryptorun config apply {}", file.display());
+    let review = format!("cryptorun config apply {}", shell_quote(file.display()));
     if !others.is_empty() {
         say!("the running configuration differs from deploy.yaml; to compare them: {review}");
     }

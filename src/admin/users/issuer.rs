@@ -54,7 +54,7 @@ impl Issuer {
         ];
         let given = given
             .into_iter()
-            .filter_map(|(name, it)| Some(format!(" {name} {}", shell_quote(&it?))));
+            .filter_map(|(name, it)| Some(format!(" {name} {}", shell_quote(it?))));
         let options = client.explicit_options() + &given.collect::<String>();
         let Some(folder) = client.ca.clone().filter(|path| path.is_dir()) else {
             return Self::of_deployment(args, client, user, options);
@@ -124,7 +124,7 @@ impl Issuer {
             let earlier = std::fs::read_to_string(&cert).map_err(cannot_write(&cert))?;
             let copy = issued::record(&self.folder, Origin::Deployment, &self.identity, &earlier);
             let [ca, copy] =
-                [&self.folder, &copy.map_err(failed)?].map(|it| shell_quote(&it.to_string_lossy()));
+                [&self.folder, &copy.map_err(failed)?].map(|it| shell_quote(it.display()));
             warning = Some(format!(
                 "{user}'s earlier certificate stays valid; if its key is lost, run: cryptorun pki revoke {ca} {copy}"
             ));

@@ -196,7 +196,7 @@ impl Joining {
         let name = guest.id.filter(|_| SystemClock.wall() < until).map(|id| id.id);
         let name = name.ok_or_else(|| {
             // The roster may already have this key, and a new invitation would otherwise get another.
-            let key = shell_quote(&self.folder.join(KEY_FILE).to_string_lossy());
+            let key = shell_quote(self.folder.join(KEY_FILE).display());
             let hint =
                 format!("ask for a new one, and keep your key by joining with: --ssh-key {key}");
             refused(format!("the invitation expired at {until}"), hint)

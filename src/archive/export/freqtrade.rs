@@ -1,5 +1,7 @@
 //! Converts an Arrow stream of candles into freqtrade's data folder: `EXCHANGE/BASE_QUOTE-INTERVAL.feather`.
 //!
+//! The files cannot mark a price break, and freqtrade would book one as a return. So a file begins after the last break.
+//!
 //! Invariant: no file is replaced before the whole stream has been converted.
 
 use crate::file::FileError;
@@ -32,7 +34,6 @@ pub struct FreqtradeExport {
     interval: Interval,
     decoder: StreamDecoder,
     files: BTreeMap<PathBuf, StagedFeather>,
-    counts: FreqtradeCounts,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,13 +42,15 @@ pub struct FreqtradeCounts {
     pub candles: u64,
     /// The written candles that may lack trades, for which the files have no column.
     pub incomplete: u64,
+    /// The candles that were left out, because they are not after the last price break.
+    pub before_breaks: u64,
 }
 
 impl FreqtradeExport {
     pub fn create(folder: &Path, interval: Interval) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
-        let (decoder, files, counts) = Default::default();
-        Ok(Self { folder: folder.to_owned(), interval, decoder, files, counts })
+        let (decoder, files) = Default::default();
+        Ok(Self { folder: folder.to_owned(), interval, decoder, files })
     }
 
     /// Converts the next bytes of a response with floating-point numbers.
@@ -66,26 +69,34 @@ impl FreqtradeExport {
             file.writer.finish()?;
             file.flush()?.sync_all()?;
         }
-        let files = self.files.len();
+        let mut sum = FreqtradeCounts { files: self.files.len(), ..FreqtradeCounts::default() };
         for (path, file) in self.files {
+            sum.candles += file.counts.candles;
+            sum.incomplete += file.counts.incomplete;
+            sum.before_breaks += file.counts.before_breaks;
             file.path.persist(path).map_err(io::Error::from)?;
         }
-        Ok(FreqtradeCounts { files, ..self.counts })
+        Ok(sum)
     }
 
     fn write_batch(&mut self, batch: &RowBatch) -> Result<(), FileError> {
         let venues = batch.labels("venue", |it| Some(it.to_owned()))?;
-        let (symbols, complete) = (batch.symbols()?, batch.flags("complete")?);
+        let (symbols, breaks) = (batch.symbols()?, batch.flags("price_break")?);
         let mut rows_by_source = BTreeMap::<_, Vec<usize>>::new();
         // freqtrade would take an open candle for a final one.
         for row in batch.flags("closed")?.set_indices() {
             rows_by_source.entry((&venues[row], &symbols[row])).or_default().push(row);
-            self.counts.candles += 1;
-            self.counts.incomplete += u64::from(!complete.value(row));
         }
-        rows_by_source.into_iter().try_for_each(|((venue, symbol), rows)| {
-            self.file_of(venue, symbol)?.append(batch, &rows)
-        })
+        for ((venue, symbol), rows) in rows_by_source {
+            let file = self.file_of(venue, symbol)?;
+            // The break may lie within its candle.
+            let skipped = rows.iter().rposition(|row| breaks.value(*row)).map_or(0, |at| at + 1);
+            if skipped > 0 {
+                file.restart(skipped as u64)?;
+            }
+            file.append(batch, &rows[skipped..])?;
+        }
+        Ok(())
     }
 
     fn file_of(&mut self, venue: &str, symbol: &Symbol) -> Result<&mut StagedFeather, FileError> {
@@ -110,6 +121,7 @@ struct StagedFeather {
     path: TempPath,
     writer: FileWriter<Vec<u8>>,
     last_time_us: i64,
+    counts: FreqtradeCounts,
 }
 
 impl StagedFeather {
@@ -117,21 +129,31 @@ impl StagedFeather {
         fs::create_dir_all(folder)?;
         // A default temporary file is private, and freqtrade often runs as another user, in a container.
         let file = tempfile::Builder::new().make_in(folder, |path| File::create_new(path))?;
-        let date = ("date", DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into())));
-        let columns = [date].into_iter().chain(VALUE_COLUMNS.map(|it| (it, DataType::Float64)));
-        let fields: Vec<_> = columns.map(|(name, of)| Field::new(name, of, true)).collect();
-        let lz4 =
-            IpcWriteOptions::default().try_with_compression(Some(CompressionType::LZ4_FRAME))?;
-        let writer = FileWriter::try_new_with_options(Vec::new(), &Schema::new(fields), lz4)?;
-        Ok(Self { source, path: file.into_temp_path(), writer, last_time_us: i64::MIN })
+        let (path, writer, counts) = (file.into_temp_path(), feather_writer()?, Default::default());
+        Ok(Self { source, path, writer, last_time_us: i64::MIN, counts })
+    }
+
+    /// Discards the candles so far, and counts them with `skipped` others.
+    fn restart(&mut self, skipped: u64) -> Result<(), FileError> {
+        File::create(&self.path)?;
+        let before_breaks = self.counts.before_breaks + self.counts.candles + skipped;
+        self.counts = FreqtradeCounts { before_breaks, ..FreqtradeCounts::default() };
+        self.writer = feather_writer()?;
+        Ok(())
     }
 
     fn append(&mut self, batch: &RowBatch, rows: &[usize]) -> Result<(), FileError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
         let all_times_us = batch.times()?;
         let times_us = || rows.iter().map(|row| all_times_us[*row]);
         if times_us().any(|at_us| at_us <= replace(&mut self.last_time_us, at_us)) {
             return Err(FileError::Malformed { column: "time" });
         }
+        let complete = batch.flags("complete")?;
+        self.counts.candles += rows.len() as u64;
+        self.counts.incomplete += rows.iter().filter(|row| !complete.value(**row)).count() as u64;
         let dates = TimestampMillisecondArray::from_iter_values(times_us().map(|it| it / 1000));
         let mut columns: Vec<ArrayRef> = vec![Arc::new(dates.with_timezone("UTC"))];
         for name in VALUE_COLUMNS {
@@ -149,6 +171,14 @@ impl StagedFeather {
         file.write_all(&take(self.writer.get_mut()))?;
         Ok(file)
     }
+}
+
+fn feather_writer() -> Result<FileWriter<Vec<u8>>, FileError> {
+    let date = ("date", DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into())));
+    let columns = [date].into_iter().chain(VALUE_COLUMNS.map(|it| (it, DataType::Float64)));
+    let fields: Vec<_> = columns.map(|(name, of)| Field::new(name, of, true)).collect();
+    let lz4 = IpcWriteOptions::default().try_with_compression(Some(CompressionType::LZ4_FRAME))?;
+    Ok(FileWriter::try_new_with_options(Vec::new(), &Schema::new(fields), lz4)?)
 }
 
 fn ccxt_name(venue: &str) -> &str {
@@ -172,7 +202,8 @@ mod tests {
     use arrow_array::types::TimestampMillisecondType;
     use arrow_ipc::reader::FileReader;
 
-    /// Encodes the candles of these sources and hours. Hour 2 is incomplete, and hour 3 is open.
+    /// Encodes the candles of these sources and hours. Hour 2 is incomplete, and hour 3 is open. `NEW/USD` has a price
+    /// break in hour 1.
     fn response(rows: &[(&'static str, &str, u64)]) -> Vec<u8> {
         let (format, numbers) = (ExportFormat::Arrow, Numbers::Float);
         let options = ExportOptions { format, numbers, compression: None };
@@ -180,6 +211,7 @@ mod tests {
         let mut bytes = Vec::new();
         for &(venue, symbol, hour) in rows {
             let mut row = IntervalCandle { closed: hour < 3, ..IntervalCandle::example() };
+            row.price_break = (symbol, hour) == ("NEW/USD", 1);
             let it = &mut row.candle;
             (it.venue, it.symbol) = (venue.into(), Symbol::parse_exact(symbol).unwrap());
             (it.open_us, it.complete) = (hour * 3_600_000_000, hour < 2);
@@ -201,12 +233,17 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let us = |hour| ("binance", "BTC/USD", hour);
         let rows = [us(1), ("binance.com", "BTC/USD", 1), us(2), ("..", "../..", 1), us(3)];
+        let rows = [&rows[..], &[0, 1, 2].map(|hour| ("okx", "NEW/USD", hour))].concat();
         let counts = export(folder.path(), &response(&rows)).unwrap();
-        assert_eq!(counts, FreqtradeCounts { files: 3, candles: 4, incomplete: 1 });
+        assert_eq!(
+            counts,
+            FreqtradeCounts { files: 4, candles: 5, incomplete: 2, before_breaks: 2 }
+        );
         for (name, expected_ms) in [
             ("binanceus/BTC_USD-1h.feather", &[3_600_000, 7_200_000][..]),
             ("binance/BTC_USD-1h.feather", &[3_600_000]),
             ("__/_____-1h.feather", &[3_600_000]),
+            ("okx/NEW_USD-1h.feather", &[7_200_000]),
         ] {
             let (file, mut times_ms) = (File::open(folder.path().join(name)).unwrap(), Vec::new());
             for batch in FileReader::try_new(file, None).unwrap() {

@@ -3,7 +3,7 @@
 use super::ExportCell::{
     Boolean, Decimal, Float, Integer, OptionalBoolean, OptionalDecimal, OptionalTime, Text, Time,
 };
-use super::{Column, ExportRow};
+use super::{Column, ExportCell, ExportRow};
 use crate::interval::Interval;
 use crate::responses::FactorRow;
 use crate::series::{IntervalCandle, MinuteSum};
@@ -51,6 +51,7 @@ impl ExportRow for IntervalCandle {
         ("reason", |it| Text(it.verdict.reason())),
         ("taker_buy_volume", |it| OptionalDecimal(it.candle.taker_buy_volume)),
         ("origin", |it| Text(it.candle.origin.as_str())),
+        ("price_break", |it| Boolean(it.price_break)),
     ];
 
     fn example() -> Self {
@@ -75,7 +76,7 @@ impl ExportRow for FactorRow {
         ("vwap", |it| Float(it.vwap)),
         ("relative_volume", |it| Float(it.relative_volume)),
         ("complete", |it| Boolean(it.complete)),
-        ("quality", |it| Text(it.quality.map_or("", Quality::as_str))),
+        ("quality", |it| quality(it.quality)),
         ("reason", |it| Text(&it.reason)),
         ("staleness", |it| Integer(Some(it.staleness.0))),
         ("status", |it| Text(&it.status)),
@@ -97,6 +98,18 @@ impl ExportRow for FactorRow {
         ("time", |it| OptionalTime(it.time.map(|at| at.0 * 1000))),
         ("in_universe", |it| OptionalBoolean(it.in_universe)),
         ("current", |it| OptionalBoolean(it.current)),
+        ("known_at", |it| OptionalTime(it.known_at.map(|at| at.0 * 1000))),
+        ("price_quality", |it| quality(it.qualities.price_quality)),
+        ("return_1h_quality", |it| quality(it.qualities.return_1h_quality)),
+        ("return_4h_quality", |it| quality(it.qualities.return_4h_quality)),
+        ("return_12h_quality", |it| quality(it.qualities.return_12h_quality)),
+        ("return_24h_quality", |it| quality(it.qualities.return_24h_quality)),
+        ("return_7d_quality", |it| quality(it.qualities.return_7d_quality)),
+        ("rsi_quality", |it| quality(it.qualities.rsi_quality)),
+        ("atr_quality", |it| quality(it.qualities.atr_quality)),
+        ("vwap_quality", |it| quality(it.qualities.vwap_quality)),
+        ("relative_volume_quality", |it| quality(it.qualities.relative_volume_quality)),
+        ("turnover_24h_quality", |it| quality(it.qualities.turnover_24h_quality)),
     ];
 
     fn example() -> Self {
@@ -153,10 +166,14 @@ impl ExportRow for CoverageRow {
         ("lost_trades", |it| Integer(Some(it.lost_trades))),
         ("confirmed_to", |it| Time(it.confirmed_to_us)),
         ("staleness", |it| Integer(it.staleness_ms)),
-        ("quality", |it| Text(it.quality.map_or("", Quality::as_str))),
+        ("quality", |it| quality(it.quality)),
     ];
 
     fn example() -> Self {
         Self::default()
     }
+}
+
+fn quality(quality: Option<Quality>) -> ExportCell<'static> {
+    Text(quality.map_or("", Quality::as_str))
 }

@@ -7,7 +7,7 @@ use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::wire::{CandleRow, ReconcileRequest, ReconciledRow, ReconciliationPlan};
 use cryptorun_view::args::ScopeArgs;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{format_time, list, one_line};
+use cryptorun_view::render::text::{format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
 use std::time::{Duration, Instant};
 
@@ -150,7 +150,7 @@ fn format_reconciliation(known: &Reconciliation) -> String {
         Some((end, _)) => end.to_string(),
         None => "waits for the scope's holder".to_owned(),
     };
-    format!("{scope} {} by {by}: {}\n  {end}\n", format_time(at.wall), one_line(reason))
+    format!("{scope} {} by {by}: {reason}\n  {end}\n", format_time(at.wall))
 }
 
 fn format_plan(plan: &ReconciliationPlan, terminal: &TerminalInfo) -> String {

@@ -1,15 +1,19 @@
 //! The options that select data from a worker's read API.
 
 use super::copies::connect_to_scope;
+use crate::commands::warm::explain_older_worker;
 use crate::{Context, Failure};
+use bytes::Bytes;
 use clap::Args;
 use cryptorun_archive::responses::DataOrigin;
+use cryptorun_client::api::transport::Download;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::client::{CliClient, query};
 use cryptorun_view::render::text::{format_time, one_line};
+use futures_util::stream::BoxStream;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -87,8 +91,23 @@ pub fn origin_line(origin: &DataOrigin) -> String {
 }
 
 /// Prints a response's warnings on standard error, which keeps them out of JSON and CSV.
-pub fn print_warnings(origin: &DataOrigin, context: &mut Context) {
-    for warning in &origin.warnings {
-        context.screen.print_stderr(format_args!("warning: {}", one_line(warning)));
+pub fn print_warnings(warnings: impl IntoIterator<Item = impl AsRef<str>>, context: &mut Context) {
+    for warning in warnings {
+        context.screen.print_stderr(format_args!("warning: {}", one_line(warning.as_ref())));
     }
+}
+
+/// Starts to download rows that are passed on unread, and prints their warnings.
+pub async fn download_rows(
+    worker: &CliClient,
+    path: &str,
+    context: &mut Context,
+) -> Result<BoxStream<'static, Result<Bytes, String>>, Failure> {
+    let Download { headers, chunks } = worker.download(path).await.map_err(explain_older_worker)?;
+    let lists = headers.iter().filter(|(name, _)| name == "x-cryptorun-warnings");
+    print_warnings(
+        lists.flat_map(|(_, list)| list.split(" | ")).filter(|it| !it.is_empty()),
+        context,
+    );
+    Ok(chunks)
 }

@@ -82,7 +82,7 @@ async fn fetch_rows<T: DeserializeOwned>(
     hint: &str,
 ) -> Result<T, Failure> {
     let (mut parts, mut body) =
-        (worker.download(path).await.map_err(explain_older_worker)?, Vec::new());
+        (worker.download(path).await.map_err(explain_older_worker)?.chunks, Vec::new());
     while let Some(part) = parts.try_next().await.map_err(incomplete_response)? {
         body.extend(part);
         if body.len() > RESPONSE_BYTES_MAX {

@@ -94,6 +94,7 @@ async fn symbol_is_requested_by_its_canonical_name() {
         Json(Candles {
             proven_to: None,
             withheld: Vec::new(),
+            warnings: Vec::new(),
             authority: "primary".to_owned(),
             token: Default::default(),
             position: Default::default(),

@@ -72,7 +72,7 @@ async fn read_command_fails_when_stdout_is_unwritable() {
 #[tokio::test]
 async fn control_characters_and_newlines_in_reasons_are_escaped() {
     let forged = "ok\u{1b}[2J\r\u{202e}\nP-3 done";
-    let asked = Promotion { reason: Some(forged.to_owned()), ..promotion() };
+    let asked = Promotion { reason: Some(forged.into()), ..promotion() };
     let response = promotion_status(asked.clone());
     let cluster = MockCluster::with_routes([
         ("/v1/promotions/P-3", serve(response)),

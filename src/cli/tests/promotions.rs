@@ -276,7 +276,8 @@ async fn resume_of_an_unpaused_scope_succeeds() {
             let (until_log, until_wall) = (at(9).log, at(9).wall);
             answer.scopes.iter_mut().for_each(|scope| {
                 let (owner, reason) = (owner.clone(), reason.clone());
-                scope.pause = Some(Pause { owner, reason, at: at(0), until_log, until_wall });
+                scope.pause =
+                    Some(Pause { owner, reason: reason.into(), at: at(0), until_log, until_wall });
             });
         }
         MockCluster::with_routes([("/v1/pauses", delete(refused)), ("/v1/status", serve(answer))])

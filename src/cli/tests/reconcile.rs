@@ -22,6 +22,7 @@ pub fn row(trades: u64) -> CandleRow {
         quality: None,
         reason: String::new(),
         clock: None,
+        price_break: false,
         venue: "kraken".to_owned(),
         symbol: "BTC/USD".to_owned(),
         open_time: WallTime(NOW),
@@ -61,7 +62,7 @@ fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>)
         scope: warm_scope(),
         order: Order { id: 900, forks },
         by: "ana".into(),
-        reason: "looked".to_owned(),
+        reason: "looked".into(),
         at: at(0),
         ended: Some((End::Settled { fates, trades: 3, at: Position::START }, at(400))),
     };

@@ -443,6 +443,7 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
         let candles = Candles {
             proven_to: None,
             withheld: Vec::new(),
+            warnings: Vec::new(),
             authority: authority.to_owned(),
             token: Token { incarnation: 0, epoch: 3 },
             position: Position { seq: 812, hash: Hash::ZERO },

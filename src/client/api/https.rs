@@ -57,9 +57,10 @@ impl Transport for Https {
         idle: Duration,
     ) -> Result<Result<Download, Reply>, SendError> {
         let body = self.client.download(endpoint, path, idle).await.map_err(to_send_error)?;
-        Ok(body
-            .map(|parts| parts.map(|part| part.map_err(|it| it.to_string())).boxed())
-            .map_err(to_reply))
+        Ok(body.map_err(to_reply).map(|(headers, parts)| Download {
+            headers: to_pairs(&headers),
+            chunks: parts.map(|part| part.map_err(|it| it.to_string())).boxed(),
+        }))
     }
 
     async fn events(&self, endpoint: &str, path: &str) -> Result<Result<Events, Reply>, SendError> {
@@ -84,12 +85,13 @@ impl Transport for Https {
 }
 
 fn to_reply(reply: https::Response) -> Reply {
-    let text = |value: &hyper::header::HeaderValue| value.to_str().unwrap_or_default().to_owned();
-    Reply {
-        status: reply.status.as_u16(),
-        headers: reply.headers.iter().map(|(n, v)| (n.as_str().to_owned(), text(v))).collect(),
-        body: reply.body,
-    }
+    Reply { status: reply.status.as_u16(), headers: to_pairs(&reply.headers), body: reply.body }
+}
+
+fn to_pairs(headers: &hyper::HeaderMap) -> Vec<(String, String)> {
+    let text =
+        |value: &hyper::header::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    headers.iter().map(|(name, value)| (name.as_str().to_owned(), text(value))).collect()
 }
 
 /// Converts an HTTP error, keeping only its cause because the caller adds the endpoint.

@@ -108,8 +108,13 @@ impl Event {
 /// A stream of events, which continues until the connection closes or fails.
 pub type Events = BoxStream<'static, Result<Event, String>>;
 
-/// A stream of body chunks, which continues until the body ends or the connection fails.
-pub type Download = BoxStream<'static, Result<Bytes, String>>;
+/// A response whose body is still arriving.
+pub struct Download {
+    /// The headers as pairs of name and value, with names in lower case.
+    pub headers: Vec<(String, String)>,
+    /// The parts of the body, until it ends or the connection fails.
+    pub chunks: BoxStream<'static, Result<Bytes, String>>,
+}
 
 /// Sends HTTP requests to an endpoint.
 #[async_trait]
@@ -134,7 +139,8 @@ pub trait Transport: Send + Sync {
     ) -> Result<Result<Download, Reply>, SendError> {
         let reply = self.send(endpoint, &Request::new(Method::Get, path), idle).await?;
         Ok(if reply.status == 200 {
-            Ok(Box::pin(futures_util::stream::iter([Ok(reply.body)])))
+            let chunks = Box::pin(futures_util::stream::iter([Ok(reply.body)]));
+            Ok(Download { headers: reply.headers, chunks })
         } else {
             Err(reply)
         })

@@ -41,7 +41,7 @@ async fn markup_and_invisible_characters_stay_text_in_every_view() {
     let world = TestConsole::start(|script| {
         let promotion = &mut script.promotion.promotion;
         (promotion.reason, promotion.requester) =
-            (Some(HOSTILE_TEXT.to_owned()), Actor::Person(HOSTILE_TEXT.into()));
+            (Some(HOSTILE_TEXT.into()), Actor::Person(HOSTILE_TEXT.into()));
         script.status.todo.push(HOSTILE_TEXT.to_owned());
         script.audit(HOSTILE_TEXT, HOSTILE_TEXT);
         super::data::serve(script, vec![super::data::source(HOSTILE_TEXT)], Vec::new());

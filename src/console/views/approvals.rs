@@ -12,6 +12,7 @@ use crate::server::Console;
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::{Actor, OperatorId, Role};
+use cryptorun_core::types::text::raw_reason;
 use cryptorun_core::wire::{PromotionStatus, RuleStatus, StatementStatus};
 use cryptorun_view::render::promotion::{approval_progress, reason, short_state};
 use cryptorun_view::render::text::list;
@@ -176,7 +177,7 @@ fn rule(
             dl.fields {
                 dt { "Change" } dd { strong { (what) } }
                 @if let Some(it) = statement { (roster_changes(&snapshot.roster_changes(&it.statement))) }
-                dt { "Reason" } dd { (rule.reason.as_deref().unwrap_or("none given")) }
+                dt { "Reason" } dd { (raw_reason(&rule.reason)) }
                 dt { "Requested by" } dd { (rule.requester) ", " (time(rule.opened.wall)) }
                 dt { "Approvals" } dd {
                     (rule.approvals.len()) " of " (rule.people_needed)

@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(world.holder(), Some("us-east-1".into()));
         let [first] = moves(&world)[..] else { panic!("{:?}", moves(&world)) };
         assert!(first.approvals.is_empty() && first.people_needed == 0);
-        let reason = first.reason.as_deref().unwrap();
+        let reason = first.reason.as_ref().unwrap().raw();
         assert!(reason.starts_with("stand in: us-west-2 has heard no venue for 3"), "{reason}");
 
         world.report_overrides.insert(HOME.into(), |report| set_feed(report, true));

@@ -6,6 +6,7 @@ use crate::model::decision::Choice;
 use crate::model::promotion::Kind;
 use crate::model::scope::Scope;
 use crate::types::region::RegionName;
+use crate::types::text::raw_reason;
 
 /// Returns the target and the reason of a scope's due switchover, or `None` while a predicate blocks it.
 pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
@@ -13,6 +14,6 @@ pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String
     let by = Requester::PreApproved(due.by.clone());
     let request = MoveRequest::new(Kind::Switchover, &scope.id, &due.to, by);
     let is_allowed = decide::decide(machine, &request).is_ok_and(|it| it.choice != Choice::Refuse);
-    let why = due.reason.as_deref().unwrap_or("none given");
+    let why = raw_reason(&due.reason);
     is_allowed.then(|| (due.to.clone(), format!("for {} ({}): {why}", due.at, due.rule)))
 }

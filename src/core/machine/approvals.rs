@@ -33,7 +33,7 @@ impl Machine {
         // With signed approvals, the requester signs after the request and need not give a reason either.
         if promotion.reason.is_none()
             && promotion.requester != *context.actor
-            && promotion.approvals.values().all(|a| is_blank(&a.reason))
+            && promotion.approvals.values().all(|a| a.is_without_reason())
             && is_blank(&approve.reason)
         {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", promotion.id) });
@@ -42,7 +42,7 @@ impl Machine {
         self.record_signature(context, request);
         let approval = promotion::Approval {
             at: context.at,
-            reason: approve.reason.clone(),
+            reason: approve.reason.clone().map(Into::into),
             certificate: approve.certificate.clone(),
         };
         self.change_promotion(context, promotion.id, |p| {

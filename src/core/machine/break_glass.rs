@@ -72,7 +72,7 @@ impl Machine {
         });
         let detail = format!("without {missing} more: {reason}");
         self.append_audit(context, "break_glass", &id.to_string(), &detail);
-        let glass = BrokenGlass { promotion: id, by, reason: reason.to_owned(), at: context.at };
+        let glass = BrokenGlass { promotion: id, by, reason: reason.into(), at: context.at };
         context.mark_record_changed(RecordKey::Glass(id));
         self.unreviewed_break_glass.insert(id, glass);
         self.start_promotion(context, id);

@@ -32,6 +32,7 @@ use crate::model::severity::Severity;
 use crate::model::wording::plain;
 use crate::types::feature::OVERDUE_REPORTS_SINCE;
 use crate::types::region::RegionName;
+use crate::types::text::raw_reason;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -304,7 +305,7 @@ fn add_drained_regions(machine: &Machine, found: &mut Vec<Diagnosis>) {
         for other in found.iter_mut().filter(|other| other.class.concerns(&drain.region)) {
             other.severity = Severity::Info;
         }
-        let why = drain.reason.as_deref().unwrap_or("none given");
+        let why = raw_reason(&drain.reason);
         found.push(Diagnosis {
             class: Class::Drained { region: drain.region.clone() },
             severity: Severity::Info,

@@ -8,6 +8,7 @@ use crate::model::promotion::{Kind, Promotion, PromotionOutcome, State};
 use crate::model::scope::Scope;
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
+use crate::types::text::raw_reason;
 use crate::types::time::{Millis, Stamp};
 
 /// Delay before a drain retries a failed switchover.
@@ -96,7 +97,7 @@ pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String
             .is_none()
             .then(|| drain.region.clone())?,
     };
-    let why = drain.reason.as_deref().unwrap_or("none given");
+    let why = raw_reason(&drain.reason);
     let direction = match drain.stage {
         Stage::Away => "is drained",
         Stage::Back => "takes back what left it",

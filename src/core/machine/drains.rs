@@ -13,6 +13,7 @@ use crate::model::scope::{PAUSE_MAX, Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::{Link, RegionName};
 use crate::types::text::comma_list;
+use crate::types::text::raw_reason;
 use crate::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
@@ -103,7 +104,7 @@ impl Machine {
             left,
             stage: Stage::Away,
         };
-        let why = rule.reason.as_deref().unwrap_or("none given");
+        let why = raw_reason(&rule.reason);
         let detail = format!("until {} by {}: {why}", drain.until_wall, rule.id);
         context.mark_record_changed(RecordKey::Drain(region.clone()));
         self.drains.insert(region.clone(), drain);

@@ -36,7 +36,7 @@ impl Machine {
         let (by, people) = match context.actor {
             Actor::Person(id) => {
                 self.require_role(id, Role::Operator, &request.scope, Some(&request.to))?;
-                let (at, reason) = (context.at, request.reason.clone());
+                let (at, reason) = (context.at, request.reason.clone().map(Into::into));
                 let approval = promotion::Approval { at, reason, certificate: None };
                 // With signed approvals only a signature counts, and the statement follows from the request.
                 let own = self.roster().is_none().then(|| (id.clone(), approval));
@@ -119,7 +119,11 @@ impl Machine {
             from: decision.from.clone(),
             to: request.to.clone(),
             requester: context.actor.clone(),
-            reason: request.reason.clone().filter(|reason| !reason.trim().is_empty()),
+            reason: request
+                .reason
+                .clone()
+                .filter(|reason| !reason.trim().is_empty())
+                .map(Into::into),
             opened: context.at,
             expires_log: context.now() + limits.approval,
             expires_wall: context.at.wall + limits.approval,
@@ -149,7 +153,10 @@ impl Machine {
                 .approvals
                 .iter()
                 .map(|(who, a)| {
-                    (who.clone(), sentence::format_approval(&promotion, a.reason.as_deref()))
+                    (
+                        who.clone(),
+                        sentence::format_approval(&promotion, a.reason.as_ref().map(|it| it.raw())),
+                    )
                 })
                 .collect(),
         };

@@ -72,7 +72,7 @@ impl Machine {
             scope: request.scope.clone(),
             order: Order { id: context.index, forks: kept },
             by,
-            reason: request.reason.clone(),
+            reason: request.reason.as_str().into(),
             at: context.at,
             ended: None,
         };
@@ -126,7 +126,7 @@ impl Machine {
             }
             return;
         }
-        let decision_text = format!("reconciled: {fates}; {}", known.reason);
+        let decision_text = format!("reconciled: {fates}; {}", known.reason.raw());
         for id in open.into_iter().filter(|_| all) {
             let decided = Some((known.by.clone(), decision_text.clone(), context.at));
             self.change_review(context, id, |review| review.decided = decided);

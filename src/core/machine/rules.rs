@@ -16,6 +16,7 @@ use crate::model::rules::{self, RuleChange, RuleDiff, RuleId, RuleState};
 use crate::model::statement::ProposalId;
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::feature::{COMMAND_ENCODING_SINCE, MASKED_SECRETS_SINCE, SUPERSEDING_SINCE};
+use crate::types::text::{FreeText, raw_reason};
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
@@ -127,7 +128,7 @@ impl Machine {
         };
         let expires = lifetime.map(|span| (context.now() + span, context.at.wall + span));
         let is_signed = self.is_signed_change(&change);
-        let reason = reason.filter(|reason| !reason.trim().is_empty());
+        let reason = reason.filter(|reason| !reason.trim().is_empty()).map(FreeText::from);
         let approval = Approval { at: context.at, reason: reason.clone(), certificate: None };
         let config = self.cluster.as_ref().map(|cluster| &cluster.config);
         let rule = RuleChange {
@@ -142,11 +143,7 @@ impl Machine {
             state: RuleState::Waiting,
             ended: None,
         };
-        let asked = format!(
-            "{}: {}",
-            self.audited_change(&rule),
-            rule.reason.as_deref().unwrap_or("none given")
-        );
+        let asked = format!("{}: {}", self.audited_change(&rule), raw_reason(&rule.reason));
         context.mark_record_changed(RecordKey::Rule(id));
         self.rules.insert(id, rule);
         self.restate_rule(context, id);
@@ -170,7 +167,7 @@ impl Machine {
         }
         // With signed approvals, the requester signs after the request and need not give a reason either.
         let has_reason =
-            rule.reason.is_some() || rule.approvals.values().any(|it| !is_blank(&it.reason));
+            rule.reason.is_some() || rule.approvals.values().any(|it| !it.is_without_reason());
         if !has_reason && is_blank(&approve.reason) && rule.requester != *context.actor {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", rule.id) });
         }
@@ -185,7 +182,7 @@ impl Machine {
         self.record_signature(context, ProposalId::Rule(rule.id));
         let approval = Approval {
             at: context.at,
-            reason: approve.reason.clone(),
+            reason: approve.reason.clone().map(Into::into),
             certificate: approve.certificate.clone(),
         };
         let mut missing = 0;

@@ -69,7 +69,7 @@ impl Machine {
         statement.push("loss limit", bound.loss_ceiling.audit_text(scope));
         statement.push("plan", bound.plan);
         statement.push("requested by", requester);
-        reason.iter().for_each(|reason| statement.push("reason", reason));
+        reason.iter().for_each(|reason| statement.push("reason", reason.raw()));
         statement.push("expires", promotion.expires_wall);
         statement.push("nonce", self.new_nonce(request));
         self.store_statement(context, request, SignedStatement::unsigned(statement));
@@ -145,7 +145,7 @@ impl Machine {
         let mut statement = self.begin_statement(rule.change.action(), ProposalId::Rule(rule.id));
         self.write_change(&rule.change.redacted(rule.id), &mut statement);
         statement.push("requested by", &rule.requester);
-        rule.reason.iter().for_each(|reason| statement.push("reason", reason));
+        rule.reason.iter().for_each(|reason| statement.push("reason", reason.raw()));
         statement
             .push("expires", rule.expires.map_or("never".to_owned(), |(_, wall)| wall.to_string()));
         statement.push("nonce", nonce);
@@ -202,7 +202,7 @@ impl Machine {
             self.begin_statement(action::REVIEW, ProposalId::Promotion(glass.promotion));
         statement.push("moved by", &glass.by);
         statement.push("moved at", glass.at.wall);
-        statement.push("reason", &glass.reason);
+        statement.push("reason", glass.reason.raw());
         statement
     }
 

@@ -98,7 +98,7 @@ impl Machine {
     ) {
         let pause = Pause {
             owner: rule.to_string(),
-            reason: "retiring after its last batch".to_owned(),
+            reason: "retiring after its last batch".into(),
             at: context.at,
             until_log: context.now() + RETIRE_WITHIN,
             until_wall: context.at.wall + RETIRE_WITHIN,

@@ -129,7 +129,7 @@ impl Machine {
         }
         let record = Pause {
             owner: owner.to_string(),
-            reason: pause.reason.clone(),
+            reason: pause.reason.as_str().into(),
             at: context.at,
             until_log: context.now() + pause.span,
             until_wall: context.at.wall + pause.span,

@@ -6,6 +6,7 @@
 
 use crate::model::promotion::PromotionId;
 use crate::model::users::OperatorId;
+use crate::types::text::FreeText;
 use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 pub struct BrokenGlass {
     pub promotion: PromotionId,
     pub by: OperatorId,
-    pub reason: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub reason: FreeText,
     pub at: Stamp,
 }

@@ -16,6 +16,7 @@ use crate::model::rules::{self, RuleId};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
+use crate::types::text::FreeText;
 use crate::types::time::{LogTime, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,8 @@ pub struct Drain {
     pub rule: RuleId,
     /// The user who made the request.
     pub by: OperatorId,
-    pub reason: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub reason: Option<FreeText>,
     /// The approvers. Their approval covers each switchover of the drain.
     pub people: BTreeMap<OperatorId, Approval>,
     /// The start of the drain.

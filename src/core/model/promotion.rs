@@ -15,6 +15,7 @@ use crate::model::wording::plain;
 use crate::types::parse::ParseError;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
+use crate::types::text::FreeText;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
@@ -165,7 +166,8 @@ impl BoundFacts {
 pub struct Approval {
     pub at: Stamp,
     /// The reason, if one was given.
-    pub reason: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub reason: Option<FreeText>,
     /// The serial number of the approver's certificate, in hex.
     pub certificate: Option<String>,
 }
@@ -286,7 +288,8 @@ pub struct Promotion {
     pub to: RegionName,
     pub requester: Actor,
     /// The requester's reason, if one was given.
-    pub reason: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub reason: Option<FreeText>,
     /// The time of the request.
     pub opened: Stamp,
     /// The expiry of the request in log time. The request expires as soon as this time or `expires_wall` has passed.
@@ -325,11 +328,19 @@ pub struct Promotion {
     pub ended: Option<Stamp>,
 }
 
+impl Approval {
+    pub fn is_without_reason(&self) -> bool {
+        self.reason.as_ref().is_none_or(|it| it.raw().trim().is_empty())
+    }
+}
+
 impl Promotion {
     /// Returns the reason as users read it. A user's own words are not changed.
-    pub fn shown_reason(&self) -> Option<String> {
+    pub fn shown_reason(&self) -> Option<FreeText> {
         let is_generated = self.requester == Actor::Controller && !self.is_preapproved();
-        self.reason.as_ref().map(|it| if is_generated { plain(it) } else { it.clone() })
+        self.reason
+            .as_ref()
+            .map(|it| if is_generated { plain(it.raw()).into() } else { it.clone() })
     }
 
     /// Returns the number of approvals still needed.
@@ -356,7 +367,7 @@ impl Promotion {
 
     /// Returns whether a drill requested the promotion. Only the reason says so, because this is a released format.
     pub fn is_of_drill(&self) -> bool {
-        is_drill_request(&self.requester, self.reason.as_deref())
+        is_drill_request(&self.requester, self.reason.as_ref().map(FreeText::raw))
     }
 
     pub fn was_rolled_back(&self) -> bool {

@@ -14,6 +14,7 @@ use crate::model::scope::ScopeId;
 use crate::model::users::OperatorId;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
+use crate::types::text::FreeText;
 use crate::types::time::{Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -138,7 +139,8 @@ pub struct Reconciliation {
     pub order: Order,
     /// The user who made the request.
     pub by: OperatorId,
-    pub reason: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub reason: FreeText,
     pub at: Stamp,
     /// The result and its time; absent while the order waits for the holder.
     pub ended: Option<(End, Stamp)>,

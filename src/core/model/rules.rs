@@ -16,6 +16,7 @@ use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::parse::ParseError;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
+use crate::types::text::FreeText;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -225,7 +226,8 @@ pub struct RuleChange {
     pub change: RuleDiff,
     /// The requester. Without signed approvals, a user's own request counts as an approval.
     pub requester: Actor,
-    pub reason: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub reason: Option<FreeText>,
     /// The time of the request.
     pub opened: Stamp,
     /// The expiry in log time and in wall time, of which the first to pass applies; absent if the request does not
@@ -244,7 +246,7 @@ pub fn inherited_approvals(
     rule: RuleId,
     at: Stamp,
 ) -> BTreeMap<OperatorId, Approval> {
-    let reason = Some(format!("agreed to {rule}"));
+    let reason = Some(FreeText::from(format!("agreed to {rule}")));
     let name = |approval: &Approval| Approval { at, reason: reason.clone(), ..approval.clone() };
     people.iter().map(|(approver, approval)| (approver.clone(), name(approval))).collect()
 }

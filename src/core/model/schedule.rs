@@ -9,6 +9,7 @@ use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
+use crate::types::text::FreeText;
 use crate::types::time::{Millis, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,7 +31,8 @@ pub struct Scheduled {
     pub rule: RuleId,
     /// The user who made the request.
     pub by: OperatorId,
-    pub reason: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub reason: Option<FreeText>,
     /// The approvals, by user.
     pub people: BTreeMap<OperatorId, Approval>,
     /// The time at which the attempts were abandoned.

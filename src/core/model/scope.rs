@@ -7,6 +7,7 @@ use crate::types::name::Name;
 use crate::types::parse::ParseError;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
+use crate::types::text::FreeText;
 use crate::types::text::comma_list;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
 use crate::types::token::Token;
@@ -338,7 +339,8 @@ impl Reservation {
 pub struct Pause {
     /// The user who made the request.
     pub owner: String,
-    pub reason: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub reason: FreeText,
     /// The time at which the pause began.
     pub at: Stamp,
     /// The end of the pause in log time. The pause expires only once both `until_log` and `until_wall` have passed.

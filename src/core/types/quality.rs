@@ -62,6 +62,8 @@ pub enum UnprovenReason {
     Contradicted,
     /// The prices before and after a large step may be those of different assets.
     PriceBreak,
+    /// A candle differs from the trades that this region received.
+    Disputed,
     /// Trades are known to be missing and may still be recovered.
     Repairing,
     /// A candle is damaged, or was written while the writer's clock was in quarantine.
@@ -148,6 +150,7 @@ impl UnprovenReason {
             Self::Unavailable => "not available",
             Self::Contradicted => "contradicted by the venue",
             Self::PriceBreak => "price break",
+            Self::Disputed => "differs from its trades",
             Self::Repairing => "being repaired",
             Self::Withheld => "withheld",
             Self::Lost => "trades lost",
@@ -172,6 +175,7 @@ impl UnprovenReason {
             | Self::Unavailable
             | Self::Contradicted
             | Self::PriceBreak
+            | Self::Disputed
             | Self::Repairing
             | Self::Withheld => Quality::Unknown,
             Self::Lost => Quality::Lost,

@@ -1,6 +1,37 @@
 //! Formatting and serialization of ids and names as text, and escaping of untrusted text.
 
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::fmt;
+
+/// Text that a user has typed, such as a reason. It is stored as typed, and prints as one line without hidden characters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FreeText(String);
+
+impl FreeText {
+    /// Returns the text as typed, for bytes that are hashed or signed, and for formats that have their own escapes.
+    pub fn raw(&self) -> &str {
+        &self.0
+    }
+}
+
+impl<T: Into<String>> From<T> for FreeText {
+    fn from(text: T) -> Self {
+        Self(text.into())
+    }
+}
+
+impl fmt::Display for FreeText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&one_line(&self.0))
+    }
+}
+
+/// Returns an optional reason as typed, or the words that stored sentences have in its place.
+pub fn raw_reason(reason: &Option<FreeText>) -> &str {
+    reason.as_ref().map_or("none given", FreeText::raw)
+}
 
 /// Formats items as `a, b, c`.
 pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> String {

@@ -95,9 +95,30 @@ pub struct CandleRow {
     /// Why the quality is not `proven`; otherwise empty.
     #[serde(default)]
     pub reason: String,
+    /// Whether a price break lies between the previous candle's close and this one's.
+    #[serde(default)]
+    pub price_break: bool,
     /// `drift` or `quarantined` if the writer's clock was off when it wrote this row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<String>,
+}
+
+/// `GET /v1/residency` of a worker: an outside service that could receive the rows of a resident scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ResidentDestination {
+    /// A scope that the worker serves, or whose rows it still has.
+    pub scope: ScopeId,
+    /// The region that the rows may not leave.
+    pub residency: RegionName,
+    /// `broker`, `bucket` or `backups`.
+    pub kind: String,
+    /// The kind of broker, a bucket's address or a folder.
+    pub name: String,
+    /// The region that the worker's settings declare, or `an undeclared region`.
+    pub region: RegionName,
+    /// Whether the worker sends the scope's rows there.
+    pub gets_rows: bool,
 }
 
 /// `GET /v1/warm/cache` of a worker: candle reads in the last five minutes.
@@ -183,6 +204,9 @@ pub struct Candles {
     /// The open times of rows that are left out because they are damaged or quarantined.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withheld: Vec<WallTime>,
+    /// Reasons why the rows may mislead although each is right, such as a price break among them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// `GET /v1/hot/trades`: one source in one region. `GET /v1/hot/streams` lists all sources without rows.

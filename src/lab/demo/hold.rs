@@ -68,7 +68,7 @@ pub async fn serve_until_shutdown(lab: &Lab, options: &DemoOptions, shutdown: &S
         }
         println!("\nheld until Ctrl-C; in another terminal:");
         let [env, program] = [&lab.folder.join("demo.env"), &options.program]
-            .map(|path| shell_quote(&path.display().to_string()));
+            .map(|path| shell_quote(path.display()));
         println!("  . {env}\n  {program} replication status\n  {program} warm scan");
     }
     shutdown.draining().await;
@@ -145,6 +145,6 @@ fn env_file_text(lab: &Lab, identity: &str, endpoints: &[String]) -> String {
         ("LAB", lab.control.to_string()),
     ];
     variables
-        .map(|(name, value)| format!("export CRYPTORUN_{name}={}\n", shell_quote(&value)))
+        .map(|(name, value)| format!("export CRYPTORUN_{name}={}\n", shell_quote(value)))
         .concat()
 }

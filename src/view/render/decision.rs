@@ -245,7 +245,7 @@ fn format_request(ask: &SimulatedAsk) -> String {
         ask.to,
         ask.loss,
         ask.until.since(ask.at),
-        ask.reason
+        super::text::one_line(&ask.reason)
     )
 }
 

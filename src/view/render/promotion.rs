@@ -89,7 +89,7 @@ pub fn approve_line(status: &PromotionStatus) -> String {
 }
 
 pub fn reason(p: &Promotion) -> String {
-    p.shown_reason().as_deref().map_or("none given".to_owned(), one_line)
+    p.shown_reason().map_or("none given".to_owned(), |it| it.to_string())
 }
 
 pub fn short_state(p: &Promotion) -> String {
@@ -233,8 +233,7 @@ pub fn details(status: &PromotionStatus) -> String {
     let mut text = format_approval_terms(status);
     text.push_str(&format!("  {:<10}{}\n", "evidence", p.evidence.short()));
     for (who, approval) in &p.approvals {
-        let why =
-            approval.reason.as_deref().map(|r| format!(": {}", one_line(r))).unwrap_or_default();
+        let why = approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         text.push_str(&format!("  {:<10}{who} {}{why}\n", "approved", approval.at.wall));
     }
     if let Some(at) = p.agreed {

@@ -394,7 +394,7 @@ fn notes(status: &Status) -> String {
         let name = &scope.scope;
         if let Some(pause) = &scope.pause {
             let (owner, until, reason) =
-                (&pause.owner, format_time(pause.until_wall), super::text::one_line(&pause.reason));
+                (&pause.owner, format_time(pause.until_wall), &pause.reason);
             text.push_str(&format!("paused {name} by {owner} until {until}: {reason}\n"));
         }
         if let Some(run) = &scope.last_run {

@@ -239,7 +239,7 @@ impl KeyFile {
 
     /// Returns the real path for a suggested command.
     fn quoted(&self) -> String {
-        shell_quote(&self.real_path().to_string_lossy())
+        shell_quote(self.real_path().display())
     }
 
     fn real_path(&self) -> PathBuf {

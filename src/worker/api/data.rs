@@ -1,4 +1,4 @@
-//! Routes for this region's coverage, validation results, conflicts and service levels.
+//! Routes for this region's coverage, validation results, conflicts, outlets and service levels.
 
 use super::reads::response::{encode_rows, export_options, with_encoding};
 use super::{ApiCall, ApiResult, Params};
@@ -10,8 +10,11 @@ use axum::response::Response;
 use cryptorun_archive::export::{CoverageRow, ExportFormat, Numbers};
 use cryptorun_archive::file::FileError;
 use cryptorun_core::model::checks::CheckStatus;
-use cryptorun_core::wire::{ScopeChecks, SloSample, SourceCoverage, TradeConflict};
+use cryptorun_core::wire::{
+    ResidentDestination, ScopeChecks, SloSample, SourceCoverage, TradeConflict,
+};
 use serde::Deserialize;
+use std::collections::BTreeMap;
 
 #[derive(Deserialize)]
 pub(super) struct CoverageQuery {
@@ -64,6 +67,20 @@ pub(super) async fn checks(ApiCall { api, peer }: ApiCall) -> Json<Vec<ScopeChec
 pub(super) async fn conflicts(ApiCall { api, peer }: ApiCall) -> Json<Vec<TradeConflict>> {
     let may_leave = |conflict: &&Conflict| api.may_send(&conflict.kept.source, &peer);
     Json(api.coverage.conflicts().iter().filter(may_leave).map(Conflict::to_api).collect())
+}
+
+/// Lists the outside services of each resident scope, also of a retired one.
+pub(super) async fn residency(ApiCall { api, .. }: ApiCall) -> Json<Vec<ResidentDestination>> {
+    let mut homes = BTreeMap::new();
+    for (scope, handle) in api.handles.iter() {
+        let sources = handle.sources.snapshot();
+        homes.extend(sources.residents.scopes().map(|it| (it.clone(), api.region.clone())));
+        homes.extend(api.access.residency(scope).map(|home| (scope.clone(), home)));
+    }
+    let outlets = homes.iter().flat_map(|(scope, home)| {
+        api.outlets.iter().filter_map(move |it| it.describe(scope, home))
+    });
+    Json(outlets.collect())
 }
 
 pub(super) async fn service_levels(ApiCall { api, peer }: ApiCall) -> Json<Vec<SloSample>> {

@@ -5,13 +5,14 @@ pub(super) mod factors;
 pub(super) mod live;
 mod parameters;
 pub(super) mod response;
-mod warnings;
+pub(super) mod warnings;
 
 use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::candles::{LiveSource, is_source_selected};
+use crate::query::factors::Memberships;
 use crate::query::history::TableSnapshot;
 use crate::query::limit::{CandleChunks, RowLimit};
 use crate::query::reads::ReadableScopes;
@@ -84,10 +85,14 @@ pub(super) async fn candles(
         origin.warnings.extend(warnings::before_history(&reader, interval, &selection));
     }
     api.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
-    let mut chunks = api
-        .run_on_read_pool(move || CandleChunks::new(reader, interval, &selection, limit))
-        .await?;
-    let batches = api.batches_of_rows(move || chunks.next_chunk());
+    let sources = scopes.main.sources.snapshot();
+    let open = move || {
+        let members = Memberships::new(&sources);
+        Ok((CandleChunks::new(&reader, &members, interval, &selection, limit)?, reader))
+    };
+    let (mut chunks, reader) = api.run_on_read_pool(open).await?;
+    warnings::add_breaks(&mut origin, Ok(std::mem::take(&mut chunks.breaks)));
+    let batches = api.batches_of_rows(move || chunks.next_chunk(&reader));
     api.respond::<IntervalCandle>(export_options(q.format, q.numbers, &headers), &origin, batches)
         .await
 }
@@ -119,7 +124,9 @@ pub(super) async fn trades(
         && api.check_tier(&peer, Tier::Hot).is_ok()
         && selection.times.end.saturating_add(Interval::Hour.micros()) > written_us;
     let summary = api.summary_of_trades(&scopes, &history, &selection, reads_live);
-    let origin = api.data_origin(&scopes, Some(&history), summary);
+    let mut origin = api.data_origin(&scopes, Some(&history), summary);
+    let with_candles = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
+    warnings::add_breaks(&mut origin, api.price_breaks(&with_candles, selection.clone(), at).await);
     let newest = |source: &Source| {
         history.ids.get(&source.to_string())?.within(&IdSet::span(0, synthetic_id_at(0) - 1)).last()
     };
@@ -136,7 +143,7 @@ pub(super) async fn trades(
 impl WorkerApi {
     /// Returns the warm and cold scopes of `group` that the caller may read. The warm scope is included only if
     /// `wants_warm` is set.
-    fn readable_group_scopes(
+    pub(super) fn readable_group_scopes(
         &self,
         peer: &Peer,
         group: Option<&str>,

@@ -75,6 +75,7 @@ pub(super) fn route_table() -> Vec<Route> {
         GET get "/v1/data/coverage" Reader None => data::coverage;
         GET get "/v1/data/checks" Reader None => data::checks;
         GET get "/v1/data/conflicts" Reader Some(Hot) => data::conflicts;
+        GET get "/v1/residency" Reader None => data::residency;
         GET get "/v1/slo" Reader None => data::service_levels;
         GET get "/v1/journal" Reader None => forks::journal;
         GET get "/v1/beliefs" Reader None => super::lease_history;

@@ -1,5 +1,6 @@
 //! Routes for this region's warm candles, their digest and their cache statistics.
 
+use super::reads::warnings;
 use super::{
     ApiCall, ApiResult, DEFAULT_ROW_LIMIT, ErrorResponse, POSITION_WAIT_MAX, Params, ROWS_MAX,
     ScopeData, ScopeQuery, parse_source, problem, with_headers,
@@ -7,13 +8,18 @@ use super::{
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
 use crate::query::minutes::{self, ServedMinutes};
+use crate::query::steps::{BreakMarks, LargeSteps};
 use crate::storage::fenced_log::fence::Sink;
+use crate::tiers::cold::closed::to_table_candle;
 use crate::tiers::warm::batch::state_name;
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::store::CandleDigest;
 use axum::Json;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
+use cryptorun_archive::file::scan::Selection;
+use cryptorun_archive::interval::Interval;
+use cryptorun_archive::series::IntervalCandle;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -62,7 +68,7 @@ pub(super) async fn candles(
     }
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
     let is_local = peer.id.region == api.region.as_str();
-    let ServedMinutes { rows, withheld_us, position, proven_to, other_sources } =
+    let ServedMinutes { rows, previous, withheld_us, position, proven_to, other_sources } =
         minutes::latest(&api, candles, &source, from..to, limit, is_local).await?;
     if !other_sources.is_empty() {
         return Err(unknown_symbol_error(&source.symbol, &other_sources));
@@ -81,7 +87,30 @@ pub(super) async fn candles(
         let text = format!("the data is {age} old, and the request allows at most {max}");
         return Err(problem(409, "too_stale", text));
     }
+    // Most requests are for the latest candles, and are served from memory unless their prices have a large step.
+    let mut steps = LargeSteps::default();
+    let as_row = |it: &Candle| {
+        IntervalCandle::new(Interval::Minute, to_table_candle(it), true, DataVerdict::default())
+    };
+    let mut marked: Vec<_> = rows.iter().map(|(it, _)| as_row(it)).collect();
+    steps.add(&Vec::from_iter(previous.iter().map(as_row)));
+    steps.add(&marked);
+    let mut breaks = Vec::new();
+    if let Some((first, last)) = marked.first().zip(marked.last())
+        && (!steps.is_empty() || previous.is_none() && from > 0)
+    {
+        let scopes = api.readable_group_scopes(&peer, Some(&handle.sink.scope().group), true)?;
+        let times = first.candle.open_us..last.times_us().end;
+        let selection = Selection::of_sources([&source.to_string()]).during(times);
+        breaks = api.price_breaks(&scopes, selection, None).await?;
+    }
+    BreakMarks::new(&breaks).apply(&mut marked);
+    let row = |((candle, verdict), marked): (&(Candle, DataVerdict), &IntervalCandle)| CandleRow {
+        price_break: marked.price_break,
+        ..candle_row(candle, *verdict)
+    };
     let answer = CandlesAnswer {
+        warnings: warnings::of_breaks(&breaks).into_iter().collect(),
         withheld: withheld_us.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
         authority: provenance.authority.to_owned(),
         token: provenance.token,
@@ -89,7 +118,7 @@ pub(super) async fn candles(
         staleness: provenance.staleness,
         proven_to,
         watermark: provenance.watermark,
-        rows: rows.iter().map(|(candle, verdict)| candle_row(candle, *verdict)).collect(),
+        rows: rows.iter().zip(&marked).map(row).collect(),
     };
     let headers = [
         ("x-cryptorun-authority", provenance.authority.to_owned()),
@@ -158,6 +187,7 @@ pub(super) fn candle_row(candle: &Candle, verdict: DataVerdict) -> CandleRow {
         complete: verdict.is_proven(),
         quality: Some(verdict.quality()),
         reason: verdict.reason().to_owned(),
+        price_break: false,
         clock: match candle.clock {
             ClockState::Ok => None,
             ClockState::Drift => Some("drift".to_owned()),

@@ -231,6 +231,7 @@ impl Worker {
             client,
             roster,
             access,
+            outlets: settings.outlets().into(),
             regions,
             log,
             hot,

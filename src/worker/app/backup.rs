@@ -31,6 +31,7 @@ pub use restore::Restored;
 pub use verify::DamagedFile;
 
 use crate::app::run::owner_tag;
+use crate::replication::outlets::{Outlet, OutletKind};
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::cold::storage::{DiskStorage, host_disk};
 use cryptorun_core::types::region::RegionName;
@@ -85,11 +86,15 @@ pub struct Backups {
 }
 
 impl Destination {
-    /// Returns whether the backups are known to stay in the worker's region. A folder is on the worker's host.
-    pub fn is_in(&self, region: &RegionName) -> bool {
+    /// Describes where the backups go. A folder is on the host of the worker, which is in `own`.
+    pub fn outlet(&self, own: &RegionName) -> Outlet {
         match self {
-            Self::Folder(_) => true,
-            Self::Bucket(bucket) => bucket.location() == region.as_str(),
+            Self::Folder(folder) => Outlet {
+                kind: OutletKind::Backups,
+                name: folder.display().to_string(),
+                region: own.clone(),
+            },
+            Self::Bucket(bucket) => bucket.outlet(OutletKind::Backups),
         }
     }
 }

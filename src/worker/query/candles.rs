@@ -111,8 +111,14 @@ impl CandleReader {
                 let by_watermark =
                     proof.map_or(0, |it| first_unclosed_minute(it.watermark) * MINUTE_US);
                 let stored = (extent, proofs);
-                let timeline =
-                    timelines::of_candles(hot, source, stored, damaged, history.as_ref(), now);
+                let timeline = timelines::of_candles(
+                    hot,
+                    source,
+                    stored,
+                    (candles.damage(), damaged),
+                    history.as_ref(),
+                    now,
+                );
                 live_sources.push(LiveSource {
                     source: source.clone(),
                     first_us: extent.map_or(now.0 * 1000, |it| it.first_us),

@@ -2,6 +2,7 @@
 
 pub mod breaks;
 mod inputs;
+mod known_at;
 mod membership;
 pub mod past;
 mod windows;
@@ -83,6 +84,9 @@ impl Factors {
             row.reason =
                 if row.reason.is_empty() { reason } else { format!("{reason}; {}", row.reason) };
             row.current = Some(false);
+            for (_, quality) in row.qualities.by_factor() {
+                *quality = (*quality).max(Some(Quality::Unknown));
+            }
             (row.complete, row.quality) = (false, row.quality.max(Some(Quality::Unknown)));
         }
         row
@@ -174,7 +178,7 @@ impl StoredHistory {
             ids: [history.map(|it| &it.ids), history.map(|it| &it.stale_minutes)]
                 .map(|it| it?.get(&name).cloned()),
             external: history.and_then(|it| it.external.get(&name).cloned()),
-            break_decisions: breaks::decisions_of(reader, source).to_vec(),
+            break_decisions: breaks::decisions_of(reader, &name).to_vec(),
         }
     }
 }

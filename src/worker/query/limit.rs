@@ -1,15 +1,20 @@
-//! Streams the selected candles in windows of time, and limits the rows of each source.
+//! Streams the selected candles in windows of time, limits the rows of each source, and marks price breaks.
 
 use super::QueryError;
 use super::candles::CandleReader;
+use super::factors::Memberships;
+use super::steps::{BreakMarks, LargeSteps};
+use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::TableCandle;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Approximate number of rows held in memory at a time.
 const CHUNK_ROWS: u64 = 100_000;
+/// The number of windows in which the candle before a response is sought before days are read instead.
+const NEAR_WINDOWS: u32 = 2;
 
 /// Limits the number of rows returned per source.
 #[derive(Clone, Copy)]
@@ -19,10 +24,19 @@ pub enum RowLimit {
     Last(u64),
 }
 
+/// The rows of a response. Its price breaks are known before the first row is sent.
 pub struct CandleChunks {
-    reader: CandleReader,
+    windows: Windows,
+    read_ahead: VecDeque<Vec<IntervalCandle>>,
+    marks: BreakMarks,
+    pub breaks: Vec<PriceBreak>,
+}
+
+/// The part of a read that remains.
+#[derive(Clone)]
+struct Windows {
     interval: Interval,
-    /// The remaining selection. Its start time advances as windows are read.
+    /// Its start time advances as windows are read.
     selection: Selection,
     /// The sources that may have further rows.
     remaining_by_source: BTreeMap<String, RemainingRows>,
@@ -36,13 +50,73 @@ struct RemainingRows {
 }
 
 impl CandleChunks {
-    /// Prepares a chunked read. Blocks for [`RowLimit::Last`], which reads backwards to find each source's first row.
+    /// Prepares a chunked read. Blocks.
     pub fn new(
-        reader: CandleReader,
+        reader: &CandleReader,
+        members: &Memberships<'_>,
         interval: Interval,
         selection: &Selection,
         limit: RowLimit,
     ) -> Result<Self, QueryError> {
+        let (mut windows, mut steps) = Windows::open(reader, interval, selection, limit)?;
+        let (mut read_ahead, mut count) = (VecDeque::new(), 0);
+        while count < CHUNK_ROWS
+            && let Some(rows) = windows.next(reader)?
+        {
+            steps.add(&rows);
+            count += rows.len() as u64;
+            read_ahead.push_back(rows);
+        }
+        let rest = match limit {
+            RowLimit::All => windows.clone().with_longer_candles(),
+            RowLimit::First(_) | RowLimit::Last(_) => windows.clone(),
+        };
+        rest.add_to(reader, &mut steps)?;
+        let breaks = steps.breaks(reader, members, windows.selection.times.end)?;
+        Ok(Self { windows, read_ahead, marks: BreakMarks::new(&breaks), breaks })
+    }
+
+    pub fn next_chunk(
+        &mut self,
+        reader: &CandleReader,
+    ) -> Result<Option<Vec<IntervalCandle>>, QueryError> {
+        let mut rows = match self.read_ahead.pop_front() {
+            None => self.windows.next(reader)?,
+            rows => rows,
+        };
+        rows.iter_mut().for_each(|rows| self.marks.apply(rows));
+        Ok(rows)
+    }
+}
+
+/// Returns the price breaks of the selected sources and times, for a response that has no candles. Blocks.
+pub fn breaks_during(
+    reader: &CandleReader,
+    members: &Memberships<'_>,
+    selection: &Selection,
+) -> Result<Vec<PriceBreak>, QueryError> {
+    let (start, end) = (Interval::Minute.floor(selection.times.start), selection.times.end);
+    let interval = match end.min(reader.now_us()).saturating_sub(start) {
+        length if length <= Interval::Hour.micros() => Interval::Minute,
+        length if length <= Interval::Week.micros() => Interval::Hour,
+        _ => Interval::Day,
+    };
+    let whole = selection.during(interval.floor(start)..end);
+    let (windows, mut steps) = Windows::open(reader, interval, &whole, RowLimit::All)?;
+    windows.add_to(reader, &mut steps)?;
+    let mut breaks = steps.breaks(reader, members, end)?;
+    breaks.retain(|it| it.time.0.saturating_mul(1000) >= start);
+    Ok(breaks)
+}
+
+impl Windows {
+    /// Also returns the steps after each source's last candle before its rows, because a reader may join two responses.
+    fn open(
+        reader: &CandleReader,
+        interval: Interval,
+        selection: &Selection,
+        limit: RowLimit,
+    ) -> Result<(Self, LargeSteps), QueryError> {
         let rows = match limit {
             RowLimit::All => u64::MAX,
             RowLimit::First(rows) | RowLimit::Last(rows) => rows,
@@ -57,14 +131,15 @@ impl CandleChunks {
         let selection = selection.during(interval.ceil(selection.times.start)..end);
         let window_us =
             rows.min(intervals_max(remaining_by_source.len())).max(1) * interval.micros();
-        let mut chunks = Self { reader, interval, selection, remaining_by_source, window_us };
-        if matches!(limit, RowLimit::Last(_)) {
-            chunks.find_starts()?;
-        }
-        Ok(chunks)
+        let mut windows = Self { interval, selection, remaining_by_source, window_us };
+        let previous = match limit {
+            RowLimit::Last(rows) => windows.start_at_last(reader, rows)?,
+            _ => windows.read_back(reader, windows.selection.times.start.min(end), 0)?.previous,
+        };
+        Ok((windows, LargeSteps::after(&previous)))
     }
 
-    pub fn next_chunk(&mut self) -> Result<Option<Vec<IntervalCandle>>, QueryError> {
+    fn next(&mut self, reader: &CandleReader) -> Result<Option<Vec<IntervalCandle>>, QueryError> {
         let Some(first_us) = self.remaining_by_source.values().map(|it| it.from_us).min() else {
             return Ok(None);
         };
@@ -80,7 +155,7 @@ impl CandleChunks {
             .filter(|(_, it)| it.from_us < end)
             .map(|(source, _)| source);
         let mut rows =
-            self.reader.read(self.interval, &Selection::of_sources(due).during(start..end))?;
+            reader.read(self.interval, &Selection::of_sources(due).during(start..end))?;
         let mut is_kept = Vec::with_capacity(rows.len());
         for of_source in rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
             let mut wanted = self.remaining_by_source.get_mut(&of_source[0].candle.source());
@@ -91,46 +166,105 @@ impl CandleChunks {
         let mut is_kept = is_kept.into_iter();
         rows.retain(|_| is_kept.next().unwrap_or(false));
         self.remaining_by_source.retain(|_, it| it.rows > 0);
-        self.window_us = self.next_window_us(self.window_us, self.remaining_by_source.len());
+        self.window_us =
+            next_window_us(self.interval, self.window_us, self.remaining_by_source.len());
         Ok(Some(rows))
     }
 
-    /// For [`RowLimit::Last`], moves each source's start time to the first row to return.
-    fn find_starts(&mut self) -> Result<(), QueryError> {
-        let mut short: BTreeMap<String, u64> =
-            self.remaining_by_source.iter().map(|(source, it)| (source.clone(), it.rows)).collect();
-        let (mut end, mut window_us) = (self.selection.times.end, self.window_us);
-        let mut has_rows = BTreeSet::new();
-        while end > self.selection.times.start && !short.is_empty() {
-            let start = end.saturating_sub(window_us).max(self.selection.times.start);
-            let window = Selection::of_sources(short.keys()).during(start..end);
-            let rows = self.reader.read(self.interval, &window)?;
-            for of_source in rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
-                let source = of_source[0].candle.source();
-                let Some(lacking) = short.get_mut(&source) else { continue };
-                let taken =
-                    usize::try_from(*lacking).map_or(of_source.len(), |it| it.min(of_source.len()));
-                *lacking -= taken as u64;
-                if let Some(wanted) =
-                    self.remaining_by_source.get_mut(&source).filter(|_| *lacking == 0)
-                {
-                    wanted.from_us = of_source[of_source.len() - taken].candle.open_us;
-                }
-                has_rows.insert(source);
-            }
-            short.retain(|source, lacking| {
-                *lacking > 0 && self.remaining_by_source[source].from_us < start
-            });
-            (end, window_us) = (start, self.next_window_us(window_us, short.len()));
+    fn add_to(mut self, reader: &CandleReader, steps: &mut LargeSteps) -> Result<(), QueryError> {
+        while let Some(rows) = self.next(reader)? {
+            steps.add(&rows);
         }
-        self.remaining_by_source.retain(|source, _| has_rows.contains(source));
         Ok(())
     }
 
-    /// Returns the next window's length. Windows grow so that sparse sources need few reads.
-    fn next_window_us(&self, window_us: u64, sources: usize) -> u64 {
-        window_us.saturating_mul(4).min(intervals_max(sources) * self.interval.micros())
+    /// Changes to an interval that shows the same large steps in fewer rows.
+    fn with_longer_candles(mut self) -> Self {
+        let (times, is_short) = (&mut self.selection.times, self.interval < Interval::Hour);
+        if !times.is_empty() {
+            let interval = if is_short { Interval::Hour } else { self.interval.max(Interval::Day) };
+            *times = interval.floor(times.start)..interval.ceil(times.end);
+            self.remaining_by_source
+                .values_mut()
+                .for_each(|it| it.from_us = interval.floor(it.from_us));
+            self.window_us = intervals_max(self.remaining_by_source.len()) * interval.micros();
+            self.interval = interval;
+        }
+        self
     }
+
+    /// Moves each source's start to the first of its last `rows` rows, and returns the candles before those.
+    fn start_at_last(
+        &mut self,
+        reader: &CandleReader,
+        rows: u64,
+    ) -> Result<Vec<IntervalCandle>, QueryError> {
+        let LastRows { starts_us, previous } =
+            self.read_back(reader, self.selection.times.end, rows)?;
+        self.remaining_by_source.retain(|source, it| {
+            starts_us.get(source).inspect(|start_us| it.from_us = **start_us).is_some()
+        });
+        Ok(previous)
+    }
+
+    /// Reads backwards from `end` until each source has `rows` rows and one more, or has no earlier ones.
+    fn read_back(
+        &self,
+        reader: &CandleReader,
+        mut end: u64,
+        rows: u64,
+    ) -> Result<LastRows, QueryError> {
+        let mut lacking: BTreeMap<&String, u64> =
+            self.remaining_by_source.keys().map(|source| (source, rows)).collect();
+        let mut found = LastRows::default();
+        let mut window_us =
+            rows.saturating_add(1).min(intervals_max(lacking.len())) * self.interval.micros();
+        let (mut interval, mut round) = (self.interval, 0);
+        loop {
+            let first_of = |source: &String| self.remaining_by_source[source].from_us;
+            lacking.retain(|source, _| first_of(source) < end);
+            let Some(mut first_us) = lacking.keys().map(|it| first_of(it)).min() else {
+                return Ok(found);
+            };
+            // Only the close of the candle before is needed, and it may lie years back or not exist.
+            if round >= NEAR_WINDOWS
+                && interval < Interval::Day
+                && lacking.values().all(|it| *it == 0)
+            {
+                match Interval::Day.floor(end) {
+                    day if day == end => {
+                        (interval, window_us) = (Interval::Day, Interval::Week.micros())
+                    }
+                    day => first_us = first_us.max(day),
+                }
+            }
+            let start = interval.floor(end.saturating_sub(window_us).max(first_us));
+            let window = Selection::of_sources(lacking.keys().copied()).during(start..end);
+            let candles = reader.read(interval, &window)?;
+            for own in candles.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
+                let source = own[0].candle.source();
+                let Some(count) = lacking.get_mut(&source) else { continue };
+                let (earlier, taken) = own.split_at(
+                    own.len().saturating_sub(usize::try_from(*count).unwrap_or(usize::MAX)),
+                );
+                *count -= taken.len() as u64;
+                if let Some(previous) = earlier.last() {
+                    found.previous.push(previous.clone());
+                    lacking.remove(&source);
+                }
+                found.starts_us.extend(taken.first().map(|it| (source, it.candle.open_us)));
+            }
+            (end, window_us, round) =
+                (start, next_window_us(interval, window_us, lacking.len()), round + 1);
+        }
+    }
+}
+
+/// For each source, the start of its last few rows, and the candle before them.
+#[derive(Default)]
+struct LastRows {
+    starts_us: BTreeMap<String, u64>,
+    previous: Vec<IntervalCandle>,
 }
 
 impl RemainingRows {
@@ -139,6 +273,11 @@ impl RemainingRows {
         self.rows -= u64::from(is_wanted);
         is_wanted
     }
+}
+
+/// Returns the next window's length. Windows grow so that sparse sources need few reads.
+fn next_window_us(interval: Interval, window_us: u64, sources: usize) -> u64 {
+    window_us.saturating_mul(4).min(intervals_max(sources) * interval.micros())
 }
 
 fn intervals_max(sources: usize) -> u64 {

@@ -18,6 +18,8 @@ use std::sync::Arc;
 pub struct ServedMinutes {
     /// A candle is `complete` exactly if its verdict is proven.
     pub rows: Vec<(Candle, DataVerdict)>,
+    /// The candle before the first row, if it is in the requested times.
+    pub previous: Option<Candle>,
     pub withheld_us: Vec<u64>,
     pub position: Position,
     /// The time up to which all the source's trades are known to be stored; `None` if the warm log's records do not
@@ -41,7 +43,7 @@ pub async fn latest(
     // Retry until the completeness information (`extents`) is not newer than the candles, so that it never covers
     // trades that the candles lack.
     let (extents, CandlesAtPosition { mut rows, at: position, other_sources }) = loop {
-        let found = candles.latest(source, times.clone(), limit).await?;
+        let found = candles.latest(source, times.clone(), limit + 1).await?;
         let extents = match candles.extents_at(found.at) {
             Some(extents) => extents,
             None => candles.read_extents(Arc::clone(ledger)).await?,
@@ -53,16 +55,23 @@ pub async fn latest(
     let isolated =
         candles.isolated_rows().freshness().filter(|_| is_local).map(|(proofs, _)| proofs);
     if isolated.is_some() {
-        rows = candles.isolated_rows().overlay(rows, source, (times.start, times.end), limit);
+        rows = candles.isolated_rows().overlay(rows, source, (times.start, times.end), limit + 1);
     }
+    let previous = (rows.len() > limit).then(|| rows.remove(0));
     let proofs = isolated.as_deref().unwrap_or(&extents.proofs);
     let from_us =
         rows.first().filter(|_| rows.len() >= limit).map_or(times.start, |row| row.open_us);
     let (rows, withheld_us) =
         candles.filter_for_reader(rows, source, &ledger.not_issued(source), from_us..times.end);
     let known = (extents.sources.get(source), proofs);
-    let timeline =
-        timelines::of_candles(&worker.hot, source, known, withheld_us.clone(), None, now);
+    let timeline = timelines::of_candles(
+        &worker.hot,
+        source,
+        known,
+        (candles.damage(), withheld_us.clone()),
+        None,
+        now,
+    );
     let assess = |row: Candle| {
         let (times, is_closed) =
             (row.open_us..row.open_us + row.interval_us, row.state != CandleState::Open);
@@ -75,5 +84,5 @@ pub async fn latest(
     };
     let proven_to = proofs.newest().and(timeline.proven_to());
     let rows = rows.into_iter().map(assess).collect();
-    Ok(ServedMinutes { rows, withheld_us, position, proven_to, other_sources })
+    Ok(ServedMinutes { rows, previous, withheld_us, position, proven_to, other_sources })
 }

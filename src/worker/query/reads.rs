@@ -6,7 +6,9 @@ use crate::ingest::model::{IdRange, Source, Trade};
 use crate::query::QueryError;
 use crate::query::cache::FileCache;
 use crate::query::candles::{CandleReader, is_source_selected};
+use crate::query::factors::Memberships;
 use crate::query::history::TableSnapshot;
+use crate::query::limit::breaks_during;
 use crate::query::timelines::{self, QualitySummary};
 use crate::run_blocking;
 use crate::tiers::cold::last_replicated_seq;
@@ -14,6 +16,7 @@ use crate::tiers::cold::writer::to_table_trade;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::hot::HotTier;
 use cryptorun_archive::RecordBatch;
+use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::export::{ExportRow, to_batch};
 use cryptorun_archive::file::scan::{Selection, parse_source};
 use cryptorun_archive::interval::Interval;
@@ -123,6 +126,21 @@ impl WorkerState {
         Ok((reader, history))
     }
 
+    /// Returns the price breaks of the selected sources and times.
+    pub(crate) async fn price_breaks(
+        &self,
+        scopes: &ReadableScopes,
+        selection: Selection,
+        at: Option<WallTime>,
+    ) -> Result<Vec<PriceBreak>, QueryError> {
+        let (reader, _) = self.candle_reader(scopes, &selection, at).await?;
+        let sources = scopes.main.sources.snapshot();
+        self.run_on_read_pool(move || {
+            breaks_during(&reader, &Memberships::new(&sources), &selection)
+        })
+        .await
+    }
+
     /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
     pub(crate) fn summary_of_trades(
         &self,
@@ -206,6 +224,7 @@ impl WorkerState {
             withheld,
             watermark: provenance.watermark,
             warnings: Vec::new(),
+            price_breaks: Vec::new(),
             tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),
         }
     }

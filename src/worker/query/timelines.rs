@@ -7,6 +7,7 @@ use crate::ingest::model::{IdRange, Source};
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Bridge, ExternalCover, Hole, Timeline};
+use crate::tiers::warm::damage::DamagedCandles;
 use crate::tiers::warm::extent::Extent;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
@@ -35,13 +36,13 @@ pub fn candles_overdue_after(of_trades: Millis) -> Millis {
     Millis(of_trades.0 + Objective::WarmLag.thresholds().target)
 }
 
-/// Returns the data quality over time of a source's candles. `damaged_us` are the open times of the candles that fail
-/// their checksum.
+/// Returns the data quality over time of a source's candles. `withheld_us` are the open times of the candles that are
+/// not served.
 pub fn of_candles(
     hot: &HotTier,
     source: &Source,
     (extent, proofs): (Option<&Extent>, &Proofs),
-    damaged_us: Vec<u64>,
+    (damage, withheld_us): (&DamagedCandles, Vec<u64>),
     history: Option<&TableSnapshot>,
     now: WallTime,
 ) -> Timeline {
@@ -96,7 +97,8 @@ pub fn of_candles(
     };
     timeline
         .with_hidden_tables(history.is_some_and(|it| it.is_hidden))
-        .with_withheld_minutes(quarantined.chain(damaged_us))
+        .with_withheld_minutes(quarantined.chain(withheld_us))
+        .with_disputed_minutes(damage.disputed_times(source))
         .with_imported(ranges_imported_without_ids(in_tables))
         .with_external(external)
         .with_bridge(bridged.map(|it| it.1))

@@ -3,6 +3,7 @@
 use crate::query::reads::ReadPool;
 use crate::query::service_levels::ServiceLevels;
 use crate::replication::access::Access;
+use crate::replication::outlets::Outlet;
 use crate::replication::peers::Regions;
 use crate::scope::roster::RosterGuard;
 use crate::storage::event_log::EventLog;
@@ -28,6 +29,7 @@ pub struct WorkerState {
     pub client: Arc<SessionClient>,
     pub roster: Arc<RosterGuard>,
     pub access: Arc<Access>,
+    pub outlets: Arc<[Outlet]>,
     pub regions: Arc<Regions>,
     pub log: EventLog,
     pub hot: Arc<HotTier>,

@@ -53,14 +53,24 @@ impl Fanout {
         metrics: Metrics,
         stop: CancellationToken,
     ) {
-        let publisher = Publisher::new(&self.broker, &self.region, &*hot, &metrics);
-        stop.run_until_cancelled(publisher.run(log)).await;
+        stop.run_until_cancelled(publish(&self.broker, &self.region, log, &hot, &metrics)).await;
     }
+}
+
+/// Publishes to any broker that is declared to be in `region`, until the log cannot be read.
+pub async fn publish(
+    broker: &dyn Connector,
+    region: &RegionName,
+    log: Consumer,
+    hot: &HotTier,
+    metrics: &Metrics,
+) {
+    Publisher::new(broker, region, hot, metrics).run(log).await;
 }
 
 /// Creates the clients of one broker.
 #[async_trait]
-trait Connector: Sync {
+pub trait Connector: Sync {
     fn name(&self) -> &'static str;
     async fn connect(&self) -> Result<Arc<dyn Broker>, BrokerError>;
 }

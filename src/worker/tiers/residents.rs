@@ -25,6 +25,11 @@ impl Residents {
         self.0.get(source)
     }
 
+    /// Returns the scopes that have recorded resident rows here.
+    pub fn scopes(&self) -> impl Iterator<Item = &ScopeId> {
+        self.0.values().map(|it| &it.scope)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

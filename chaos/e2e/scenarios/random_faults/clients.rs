@@ -93,7 +93,7 @@ async fn read(world: &World, n: usize, turn: usize, log: &ClientLog) {
     // A failed read is not recorded, because it says nothing about linearizability.
     let Ok(status) = response else { return };
     let Some(scope) = scope_of(&status, &warm_eu_scope()) else { return };
-    let value = scope.pause.as_ref().map(|pause| pause.reason.clone());
+    let value = scope.pause.as_ref().map(|pause| pause.reason.raw().to_owned());
     let mut log = log.borrow_mut();
     log.reads += 1;
     log.record(n, begun, OperationKind::Read { value }, Some(status.at.index));

@@ -9,6 +9,7 @@ use cryptorun_core::model::audit::{AuditEntry, verify};
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::wire::{AuditPage, ClusterStatus};
+use cryptorun_view::args::shell_quote;
 use cryptorun_view::audit::PAGE_MAX;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -75,10 +76,10 @@ pub async fn run(args: Export, context: &mut Context) -> CommandResult {
             .filter(|_| is_under_roster)
             .map(|hash| format!(" --roster {hash}"))
             .unwrap_or_default();
-        let file = file.display();
+        let (file, word) = (file.display(), shell_quote(file.display()));
         format!(
             "audit of {cluster} ({id}), entries {first} to {}, ends with {}\nin {file}\n\
-             check it anywhere with: cryptorun audit verify {file} --head {}{roster}\n",
+             check it anywhere with: cryptorun audit verify {word} --head {}{roster}\n",
             last.seq, last.hash, last.hash
         )
     })?;

@@ -16,6 +16,7 @@ use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::chain;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
+use cryptorun_view::args::shell_quote;
 use cryptorun_view::audit::AuditMatches;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -337,7 +338,8 @@ pub fn find_in_export(
 /// Returns the error for a damaged export. No results are shown from such a file.
 fn damaged_file_error(path: &Path, damage: &DamagedLine) -> Failure {
     let path = path.display();
-    let hint = format!("use another copy; for details: cryptorun audit verify {path}");
+    let hint =
+        format!("use another copy; for details: cryptorun audit verify {}", shell_quote(&path));
     Failure::check_hint(format!("{path} is damaged: {damage}"), hint)
 }
 

@@ -7,6 +7,7 @@ use super::backup;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use cryptorun_core::wire::{Backup, ClusterStatus, NodeStatus};
+use cryptorun_view::args::shell_quote;
 use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::NONE;
 use cryptorun_view::terminal::TerminalInfo;
@@ -78,7 +79,7 @@ pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
             written.hash.short(),
             written.index,
             written.file.display(),
-            written.file.display()
+            shell_quote(written.file.display())
         )
     })?;
     Ok(Exit::Done)

@@ -1,7 +1,6 @@
 //! `cold export`: writes trades or candles to a CSV, Parquet or Arrow file, or candles to freqtrade's data folder.
 
-use crate::commands::selection::{CopyArgs, SourceArgs, time_params};
-use crate::commands::warm::explain_older_worker;
+use crate::commands::selection::{CopyArgs, SourceArgs, download_rows, time_params};
 use crate::output::line_file::file_error;
 use crate::{CommandResult, Context, Exit, Failure};
 use bytes::Bytes;
@@ -113,7 +112,8 @@ async fn export_for_freqtrade(args: Export, context: &mut Context) -> CommandRes
     let mut export =
         FreqtradeExport::create(folder, interval).map_err(|error| to_failure(error.into()))?;
     download(&args, "arrow", context, |chunk, _| export.write(chunk).map_err(to_failure)).await?;
-    let FreqtradeCounts { files, candles, incomplete } = export.finish().map_err(to_failure)?;
+    let FreqtradeCounts { files, candles, incomplete, before_breaks } =
+        export.finish().map_err(to_failure)?;
     if files == 0 {
         return Err(Failure::check_hint(
             format!("no file was written, because the selection has no closed {interval} candle"),
@@ -125,6 +125,11 @@ async fn export_for_freqtrade(args: Export, context: &mut Context) -> CommandRes
         "wrote {candles} candles to {files} {noun} in {}",
         folder.display()
     ));
+    if before_breaks > 0 {
+        context.screen.print_stderr(format_args!(
+            "{before_breaks} candles before price breaks are left out; to get them, end the export earlier with --until"
+        ));
+    }
     if incomplete > 0 {
         context.screen.print_stderr(format_args!(
             "{incomplete} of them may lack trades; --format csv shows which, in the column complete"
@@ -148,13 +153,9 @@ async fn download(
     let since = args.since.or(Some(WallTime(0)));
     let times = time_params([("since", since), ("until", args.until), ("at", args.at)]);
     let numbers = if args.float { "&numbers=float" } else { "" };
-    let mut chunks = worker
-        .download(&format!(
-            "/v1/data/{rows}{group}{}{times}&format={format}{numbers}",
-            args.sources.query()
-        ))
-        .await
-        .map_err(explain_older_worker)?;
+    let path =
+        format!("/v1/data/{rows}{group}{}{times}&format={format}{numbers}", args.sources.query());
+    let mut chunks = download_rows(&worker, &path, context).await?;
     let shows_progress = context.screen.terminal.stderr_terminal
         && (args.out_path().is_some() || !context.screen.terminal.stdout_terminal);
     let (bar, mut written) =

@@ -5,6 +5,7 @@ use crate::commands::roster::ENABLE_HINT;
 use crate::commands::signing::current_roster;
 use crate::{CommandResult, Context, Exit, Host};
 use clap::Args;
+use cryptorun_view::args::shell_quote;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
@@ -33,6 +34,6 @@ pub async fn run(args: Apply, host: &Host, context: &mut Context) -> CommandResu
         context.show(&edits, |_, _| "no difference: nothing to request\n".to_owned())?;
         return Ok(Exit::Done);
     }
-    let command = format!("cryptorun config apply {}", args.file.display());
+    let command = format!("cryptorun config apply {}", shell_quote(args.file.display()));
     request_edits(edits, (args.execute, args.reason), &command, context).await
 }

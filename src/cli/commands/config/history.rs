@@ -4,7 +4,7 @@ use super::format_edits;
 use crate::{CommandResult, Context, Exit};
 use cryptorun_core::model::rules::{RuleDiff, RuleState};
 use cryptorun_core::wire::RuleStatus;
-use cryptorun_view::render::text::{format_time, one_line};
+use cryptorun_view::render::text::format_time;
 
 pub async fn run(context: &mut Context) -> CommandResult {
     let mut rules: Vec<RuleStatus> = context.client.get("/v1/rules").await?;
@@ -25,7 +25,7 @@ fn format_change(RuleStatus { rule, .. }: &RuleStatus) -> String {
         RuleState::Waiting => ("waits for approval".to_owned(), rule.opened),
         RuleState::Ended(outcome) => (outcome.to_string(), rule.ended.unwrap_or(rule.opened)),
     };
-    let reason = one_line(rule.reason.as_deref().unwrap_or("no reason given"));
+    let reason = rule.reason.clone().unwrap_or("no reason given".into());
     let (id, at, approvers) = (rule.id, format_time(at.wall), approvers.join(", "));
     format!("{id} {at} {state} · {approvers}: {reason}\n{}", format_edits(&edits))
 }

@@ -103,7 +103,7 @@ fn format_plan(status: &DrainStatus, span: Duration) -> String {
                 format_time(drain.until_wall),
                 drain.rule,
                 people.join(" and "),
-                drain.reason.as_deref().unwrap_or("no reason given")
+                drain.reason.clone().unwrap_or("no reason given".into())
             )
         }
         None => "dry run: nothing was changed\n".to_owned(),

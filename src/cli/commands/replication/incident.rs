@@ -5,6 +5,7 @@ use clap::Args;
 use cryptorun_core::wire::Incident as Recorded;
 use cryptorun_platform::disk::private;
 use cryptorun_view::args::TimeWindow;
+use cryptorun_view::args::shell_quote;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -40,7 +41,7 @@ pub async fn run(args: Incident, context: &mut Context) -> CommandResult {
     context.screen.write_result(&format!(
         "{lines} lines of {window} in {}\nreplay them anywhere: cryptorun replication simulate --incident {} --window {window} …\n",
         out.display(),
-        out.display()
+        shell_quote(out.display())
     ))?;
     Ok(Exit::Done)
 }

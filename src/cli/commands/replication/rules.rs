@@ -204,7 +204,7 @@ fn format_details(status: &RuleStatus) -> String {
     let rule = &status.rule;
     let mut text = format!("{} {}\n", rule.id, status.what);
     let mut field = |name: &str, value: String| text.push_str(&format!("  {name:<10}{value}\n"));
-    let reason = rule.reason.as_deref().map_or("no reason given".to_owned(), one_line);
+    let reason = rule.reason.clone().unwrap_or("no reason given".into());
     field("asked by", format!("{}, {}: {reason}", rule.requester, format_time(rule.opened.wall)));
     field("expires", or_none(rule.expires.map(|(_, wall)| format_time(wall))));
     let approvers: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();

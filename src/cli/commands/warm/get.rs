@@ -83,7 +83,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
             }
             other => other?,
         };
-        print_warnings(&candles.origin, context);
+        print_warnings(&candles.origin.warnings, context);
         let age = candles.origin.staleness;
         if let Some(max) = args.max_staleness.map(Millis::from).filter(|max| age > *max) {
             let detail = format!("the data is {age} old, and the request allows at most {max}");
@@ -104,6 +104,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
         path.push_str(&format!("&max_staleness_ms={}", span.as_millis()));
     }
     let candles: Candles = worker.get(&path).await?;
+    print_warnings(&candles.warnings, context);
     context.show(&candles, |candles, screen| table(candles, &screen.terminal))?;
     Ok(Exit::Done)
 }
@@ -131,6 +132,7 @@ fn interval_table(candles: &DataCandles, terminal: &TerminalInfo) -> String {
         if it.closed && !it.complete {
             state.push_str(&format!(", {}", incomplete_label(&it.reason)));
         }
+        state.extend(it.price_break.then_some(", price break"));
         let DataCandle { venue, symbol, open, high, low, close, volume, .. } = it;
         let (opened, trades) = (format_time(it.time), or_none(it.trades));
         let mut cells = Vec::from(
@@ -180,6 +182,7 @@ fn table(candles: &Candles, terminal: &TerminalInfo) -> String {
         if row.state != "open" && !row.complete {
             state.push_str(&format!(", {}", incomplete_label(&row.reason)));
         }
+        state.extend(row.price_break.then_some(", price break"));
         row.clock.iter().for_each(|clock| state.push_str(&format!(", clock {clock}")));
         let CandleRow { venue, symbol, open, high, low, close, volume, trades, .. } = row;
         let opened = format_time(row.open_time);

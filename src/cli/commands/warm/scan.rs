@@ -3,8 +3,10 @@
 mod columns;
 mod table;
 
-use super::{explain_older_worker, fetch_rows, find_worker, incomplete_response};
-use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, print_warnings, time_params};
+use super::{fetch_rows, find_worker, incomplete_response};
+use crate::commands::selection::{
+    CopyArgs, SourceArgs, download_rows, origin_line, print_warnings, time_params,
+};
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
 use columns::Column;
@@ -85,21 +87,15 @@ pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
     let path = format!("/v1/data/factors?{group}{}", args.query());
     // A series for a backtest need not fit in memory.
     if args.since.is_some() && context.format == Format::Csv {
-        let mut parts =
-            worker.download(&format!("{path}&format=csv")).await.map_err(explain_older_worker)?;
+        let mut parts = download_rows(&worker, &format!("{path}&format=csv"), context).await?;
         while let Some(part) = parts.try_next().await.map_err(incomplete_response)? {
             context.screen.write_bytes(&part)?;
         }
-        // CSV has no place for warnings. They depend on the start alone, so an empty range has them too.
-        let empty = Scan { until: args.since, ..args.clone() };
-        let header =
-            worker.get::<DataFactors>(&format!("/v1/data/factors?{group}{}", empty.query())).await;
-        header.iter().for_each(|it| print_warnings(&it.origin, context));
         return Ok(Exit::Done);
     }
     let mut factors: DataFactors =
         fetch_rows(&worker, &path, "use -o csv, which has no limit").await?;
-    print_warnings(&factors.origin, context);
+    print_warnings(&factors.origin.warnings, context);
     let hides_rows = context.format == Format::Table && args.shows_only_current();
     let has_hidden = factors.rows.extract_if(.., |it| hides_rows && !it.is_current()).count() > 0;
     let lacks_history =

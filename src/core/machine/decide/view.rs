@@ -543,7 +543,7 @@ impl<'a> DecisionInputs<'a> {
         let pause = self.scope.pause.as_ref().filter(|p| !p.is_over(self.machine.now()));
         Predicate {
             value: pause.map_or("none".to_owned(), |p| {
-                format!("by {} until {}: {}", p.owner, p.until_wall, p.reason)
+                format!("by {} until {}: {}", p.owner, p.until_wall, p.reason.raw())
             }),
             threshold: "none".to_owned(),
             hard: !matches!(self.request.by, Requester::Person(_)),

@@ -22,6 +22,7 @@ use crate::model::users::format_missing_approvers;
 use crate::model::wording::plain;
 use crate::types::feature::{AUTHORITY_NOTICES_SINCE, OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
 use crate::types::name::Name;
+use crate::types::text::raw_reason;
 use crate::types::time::{Millis, Stamp};
 
 /// All escalation levels are notified when a request has this much time left, or a third of its lifetime if that is
@@ -73,7 +74,9 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
             let key = NoticeKey::new(id, NoticeEvent::LongPause, pause.at.log);
             let text = format!(
                 "{id} has been paused for {lasting} by {}, until {}: {}",
-                pause.owner, pause.until_wall, pause.reason
+                pause.owner,
+                pause.until_wall,
+                pause.reason.raw()
             );
             let at = now.earlier(Millis(lasting.0 - LONG_PAUSE.0));
             found.push(Notice { scope: Some(id.clone()), ..Notice::new(key, at, text) });
@@ -118,7 +121,7 @@ fn failed_drill_notice(drill: &Drill) -> Option<Notice> {
 fn break_glass_notice(glass: &BrokenGlass) -> Notice {
     let id = glass.promotion;
     let key = NoticeKey::new(id, NoticeEvent::Alone, glass.at.log);
-    let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
+    let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason.raw());
     let command = Some(format!("cryptorun replication review {id}"));
     // Use a separate alert, so that the end of the promotion does not resolve the break-glass alert.
     let notice = Notice::new(key, glass.at, text).with_alert(format!("{id}/alone"));
@@ -147,7 +150,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
             if awaits_requester(machine, ProposalId::Promotion(p.id), &p.requester, p.opened) => {}
         State::Waiting => {
             let missing = p.approvals_missing();
-            let reason = p.shown_reason().unwrap_or_else(|| "none given".to_owned());
+            let reason = raw_reason(&p.shown_reason()).to_owned();
             let people = format_missing_approvers(missing);
             let waits = Notice {
                 loss: Some(p.loss.describe(p.scope.tier)),

@@ -183,5 +183,5 @@ fn has_changed_roster(machine: &Machine, rule: &RuleChange) -> bool {
 }
 
 fn reason(rule: &RuleChange) -> &str {
-    rule.reason.as_deref().unwrap_or("no reason given")
+    rule.reason.as_ref().map_or("no reason given", |it| it.raw())
 }

@@ -440,7 +440,10 @@ fn stalled_holder_causes_an_emergency_request_once_data_is_old() {
     let first = world.machine.promotions().values().next().cloned();
     let promotion = first.expect("the controller requested a promotion");
     assert_eq!(promotion.kind, Kind::Emergency);
-    assert!(promotion.reason.as_ref().unwrap().starts_with("stalled_worker"), "{promotion:?}");
+    assert!(
+        promotion.reason.as_ref().unwrap().raw().starts_with("stalled_worker"),
+        "{promotion:?}"
+    );
     assert_eq!(world.holder(), Some(EAST.into()), "nothing moves by itself");
     let held_under = world.scope().highest;
     for person in ["ana", "ben"] {

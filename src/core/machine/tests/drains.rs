@@ -59,7 +59,7 @@ fn one_approved_drain_covers_emptying_rebooting_and_refilling_a_region() {
         assert_eq!(world.holder(), Some(away.to.clone()));
         let people: Vec<&str> = away.approvals.keys().map(|who| who.0.as_str()).collect();
         assert_eq!((people, &away.requester), (vec!["ana", "ben"], &Actor::Controller));
-        assert!(away.reason.as_deref().unwrap_or_default().contains("disks"), "{:?}", away.reason);
+        assert!(away.reason.as_ref().unwrap().raw().contains("disks"), "{:?}", away.reason);
         assert_eq!(alerts(&world), (vec![], 0));
         // Switch the region's hosts off for longer than the detection time.
         world.lost_regions.insert(EAST.into(), world.now);

@@ -54,7 +54,7 @@ fn cooldown_asks_for_approval_and_ends_by_itself() {
     let mut world = world_with_second_holder_lost();
     let request = world.last_promotion().clone();
     assert_eq!((&request.state, request.people_needed), (&State::Waiting, 2));
-    assert!(request.reason.unwrap().contains("may not fail over by itself now (cooldown"));
+    assert!(request.reason.unwrap().raw().contains("may not fail over by itself now (cooldown"));
     world.advance(Millis::mins(9));
     assert!(world.holder().is_some() && world.last_promotion().people_needed == 0);
 }

@@ -31,7 +31,7 @@ fn scheduled_switchover_starts_on_time_with_its_original_approvals() {
     let (_, promotion) = world.machine.promotions().last_key_value().unwrap();
     let people: Vec<&str> = promotion.approvals.keys().map(|who| who.0.as_str()).collect();
     assert_eq!(people, ["ana", "ben"]);
-    assert!(promotion.reason.as_deref().unwrap().contains("(R-1): disks"));
+    assert!(promotion.reason.as_ref().unwrap().raw().contains("(R-1): disks"));
     assert!(world.machine.schedule().is_empty());
 }
 

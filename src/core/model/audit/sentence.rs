@@ -8,6 +8,7 @@ use crate::model::promotion::{Kind, Promotion};
 use crate::model::scope::ScopeId;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
+use crate::types::text::raw_reason;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -61,7 +62,7 @@ impl RequestSummary {
             scope: p.scope.clone(),
             from: p.from.clone(),
             to: p.to.clone(),
-            reason: p.reason.clone().unwrap_or_else(|| "none given".to_owned()),
+            reason: raw_reason(&p.reason).to_owned(),
             plan: p.bound.plan.short(),
             loss: p.loss.audit_text(&p.scope),
             evidence: p.evidence.short(),

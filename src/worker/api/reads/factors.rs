@@ -9,6 +9,7 @@ use super::response::{export_options, respond_at_once};
 use super::{ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem, warnings};
 use crate::query::factors::TRADING;
 use crate::query::factors::past::PastFactors;
+use crate::tiers::cold::LIQUIDITY;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use cryptorun_archive::export::{ExportFormat, ExportOptions, Numbers};
@@ -23,6 +24,8 @@ use std::sync::Arc;
 
 /// The most rows that one request for past factors may compute: its sources times its times.
 const PAST_ROWS_MAX: u64 = 20_000_000;
+const BOOKS_NEEDED: &str = "past order books are not stored, so max_spread_bps and min_depth leave only recent rows; \
+                            to store them, set `liquidity: true` on the cold scope";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -165,11 +168,23 @@ impl WorkerApi {
         let survivors = warnings::before_universe(&self.hot, &scopes, &reader, &selection);
         let short = every
             .and_then(|it| warnings::before_history(&reader, it.max(Interval::Hour), &selection));
-        let origin = DataOrigin {
+        let mut origin = DataOrigin {
             position: reader.position,
             warnings: survivors.into_iter().chain(short).collect(),
             ..self.data_origin(&scopes, history.as_ref(), summary)
         };
+        if every.is_some() {
+            warnings::add_breaks(
+                &mut origin,
+                self.price_breaks(&scopes, selection.clone(), None).await,
+            );
+        }
+        origin.warnings.extend(
+            filter
+                .needs_books()
+                .then(|| BOOKS_NEEDED.to_owned())
+                .filter(|_| history.as_ref().is_none_or(|it| !it.versions.contains_key(LIQUIDITY))),
+        );
         let (hot, sources) = (Arc::clone(&self.hot), scopes.main.sources.snapshot());
         let mut past = self
             .run_on_read_pool(move || PastFactors::new(reader, hot, sources, &selection, every))

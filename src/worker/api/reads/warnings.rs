@@ -1,15 +1,46 @@
-//! Warns when a requested range reaches further back than the records do.
+//! Warns when rows may mislead although each is right.
 
+use crate::query::QueryError;
 use crate::query::candles::{CandleReader, SourceView};
 use crate::query::factors::Memberships;
 use crate::query::reads::ReadableScopes;
 use crate::tiers::hot::HotTier;
+use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
+use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::time::WallTime;
 
 /// A venue's oldest candles vanish while they are fetched, so a history may lack this many without a warning.
 const MISSING_INTERVALS_MAX: u64 = 2;
+/// The most price breaks that a warning names, because it is also sent as a header.
+const NAMED_BREAKS_MAX: usize = 3;
+
+/// Lists a response's price breaks, and warns of them. A failed search does not cost the reader the rows.
+pub(super) fn add_breaks(origin: &mut DataOrigin, breaks: Result<Vec<PriceBreak>, QueryError>) {
+    match breaks {
+        Ok(breaks) => {
+            origin.warnings.extend(of_breaks(&breaks));
+            origin.price_breaks = breaks;
+        }
+        Err(error) => origin.warnings.push(format!("the rows may span price breaks: {error}")),
+    }
+}
+
+pub(in crate::api) fn of_breaks(breaks: &[PriceBreak]) -> Option<String> {
+    let named = breaks.iter().take(NAMED_BREAKS_MAX);
+    let mut names: Vec<_> = named.map(|it| format!("{} at {}", it.source(), it.time)).collect();
+    names.extend(
+        (breaks.len() > names.len()).then(|| format!("and {} more", breaks.len() - names.len())),
+    );
+    (!breaks.is_empty()).then(|| {
+        format!(
+            "a return across a price break is not real: {}; review with: cryptorun data breaks --since {}",
+            names.join(", "),
+            breaks.iter().map(|it| it.time).min().unwrap_or_default()
+        )
+    })
+}
 
 /// Warns of survivorship bias if the range begins before the scope's pairs were recorded.
 pub(super) fn before_universe(

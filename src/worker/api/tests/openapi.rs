@@ -102,6 +102,7 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("post", "/v1/cold/imports/revert", "cold_scope! id!", json_content::<ImportProgress>, "Remove an import's rows"),
     ("post", "/v1/cold/breaks", "cold_scope!", json_content::<BreakDecision>, "Confirm or dismiss a price break"),
     ("post", "/v1/cold/rollback", "cold_scope! dry_run", OBJECT, "Discard table versions that the worker's state lacks"),
+    ("get", "/v1/residency", "", json_array_content::<ResidentDestination>, "The brokers, buckets and backups of resident scopes"),
     ("get", "/v1/slo", "", json_array_content::<SloSample>, "This region's service levels"),
     ("get", "/v1/journal", "scope group", json_content::<Journal>, "The tokens that this copy accepted and rejected"),
     ("get", "/v1/beliefs", "", OBJECTS, "The periods in which this process held each lease"),

@@ -4,6 +4,7 @@ use super::WorkerSettings;
 use crate::app::assignment::KnownAssignment;
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::settings::VenueSettings;
+use crate::replication::outlets::{Outlet, OutletKind};
 use crate::tiers::sources::{SourceChanges, SourceSet};
 use crate::tiers::symbol_map::SymbolMap;
 use cryptorun_core::model::config::market::{Assignment, Listing};
@@ -60,11 +61,14 @@ impl WorkerSettings {
         };
         let mut wanted = self.declared_scopes.clone().unwrap_or_else(of_region);
         wanted.retain(|id, _| assignment.is_none_or(|it| !it.retired.contains(id)));
-        let foreign_bucket =
-            self.bucket.as_ref().filter(|bucket| bucket.location() != self.region.as_str());
+        let foreign_bucket = self
+            .bucket
+            .as_ref()
+            .map(|it| it.outlet(OutletKind::Tables))
+            .filter(|it| !it.admits(&self.region));
         for id in assignment.iter().flat_map(|it| &it.resident).filter(|id| id.tier == Tier::Cold) {
-            if let Some(bucket) = foreign_bucket.filter(|_| wanted.remove(id).is_some()) {
-                tracing::error!(scope = %id, bucket_region = bucket.location(), "scope not served: its data may not leave this region, and `cold.s3` is in another");
+            if let Some(bucket) = foreign_bucket.as_ref().filter(|_| wanted.remove(id).is_some()) {
+                tracing::error!(scope = %id, bucket_region = %bucket.region, "scope not served: its data may not leave this region, and `cold.s3` is in another");
             }
         }
         let mut maps = self.declared_symbol_maps.clone();
@@ -96,6 +100,7 @@ impl WorkerSettings {
             };
             scopes.insert(id, settings);
         }
+        keep_resident_sources_apart(&mut scopes, assignment);
         let all: BTreeSet<&Source> = scopes.values().flat_map(|scope| &scope.sources).collect();
         let with_symbols = |venue: &VenueSettings| {
             let own = all.iter().filter(|source| source.venue == venue.venue);
@@ -123,14 +128,51 @@ impl WorkerSettings {
         only.map(|(source, id)| (source.clone(), id.clone())).collect()
     }
 
+    /// Returns every outside service that these settings send rows to.
+    pub fn outlets(&self) -> Vec<Outlet> {
+        let brokers = self.fanout.iter().map(|it| Outlet {
+            kind: OutletKind::Broker,
+            name: it.broker.name().to_owned(),
+            region: it.region.clone(),
+        });
+        let tables = self.bucket.iter().map(|it| it.outlet(OutletKind::Tables));
+        brokers
+            .chain(tables)
+            .chain(self.backup.destination.iter().map(|it| it.outlet(&self.region)))
+            .collect()
+    }
+
+    /// Returns whether residency allows the whole data folder in an outlet.
+    pub fn may_copy_folder_to(&self, outlet: &Outlet, known: Option<&KnownAssignment>) -> bool {
+        outlet.admits(&self.region) || !self.may_have_resident_rows(known)
+    }
+
     /// Returns whether the data folder may have resident rows. They stay there after their scope has been retired.
-    pub fn may_have_resident_rows(&self, known: Option<&KnownAssignment>) -> bool {
+    fn may_have_resident_rows(&self, known: Option<&KnownAssignment>) -> bool {
         let mut declared = self.declared_scopes.iter().flatten();
         declared.any(|(_, it)| it.residency.is_some())
             || known.is_some_and(|it| {
                 !it.residents.is_empty()
                     || it.assignment.resident.iter().any(|id| !id.is_application())
             })
+    }
+}
+
+/// Removes from every other scope the pairs that the cluster gives a resident one. New configurations cannot have such
+/// an overlap, but an upgraded one may.
+fn keep_resident_sources_apart(
+    scopes: &mut BTreeMap<ScopeId, ScopeSettings>,
+    assignment: Option<&Assignment>,
+) {
+    let (resident, others): (Vec<_>, Vec<_>) = (scopes.iter_mut()).partition(|(id, it)| {
+        it.residency.is_some() || assignment.is_some_and(|all| all.resident.contains(*id))
+    });
+    let resident = resident.iter().filter(|(_, it)| it.has_sources_from_cluster);
+    let resident: BTreeSet<&Source> = resident.flat_map(|(_, it)| &it.sources).collect();
+    for (id, other) in others {
+        for source in other.sources.extract_if(.., |it| resident.contains(it)) {
+            tracing::error!(scope = %id, %source, "pair not recorded for this scope, because a resident scope has it");
+        }
     }
 }
 

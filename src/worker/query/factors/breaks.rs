@@ -70,7 +70,7 @@ impl<'a> BreakFinder<'a> {
             let in_hour = self.find_in_minutes(source, closed.last(), hour_us)?;
             found.extend(in_hour.into_iter().filter(|it| it.times_us.end <= as_of_us));
         }
-        let decisions = decisions_of(self.reader, source);
+        let decisions = decisions_of(self.reader, &source.name());
         let is_undecided =
             |it: &&FoundBreak| !decisions.iter().any(|(of, _)| of.is_about(it.times_us.start));
         let confirmed = decisions.iter().filter(|(it, _)| it.verdict == BreakVerdict::Confirmed);
@@ -95,7 +95,7 @@ impl<'a> BreakFinder<'a> {
         let (reader, mut all) = (self.reader, Vec::new());
         let sources: Vec<_> = reader.sources(selection).collect();
         let first_us = reader.first_times(selection).into_values().min().unwrap_or(u64::MAX);
-        let end_us = Interval::Day.ceil(reader.now_us() + 1);
+        let end_us = Interval::Day.ceil(selection.times.end.min(reader.now_us() + 1));
         let times = Interval::Day.floor(selection.times.start.max(first_us).min(end_us))..end_us;
         let batch_size = (LISTED_HOURS_MAX / ((times.end - times.start) / HOUR_US).max(1)).max(1);
         for batch in sources.chunks(usize::try_from(batch_size).unwrap_or(1)) {
@@ -104,7 +104,7 @@ impl<'a> BreakFinder<'a> {
             for source in batch {
                 let mut found = self.find(*source, source.rows_in(&hours, |it| &it.candle))?;
                 found.extend(self.find_in_days(*source, &times)?);
-                all.extend(describe(*source, &found, decisions_of(reader, *source)));
+                all.extend(describe(*source, &found, decisions_of(reader, &source.name())));
                 self.minutes.clear();
             }
         }
@@ -229,12 +229,11 @@ fn times_around(previous: Option<&IntervalCandle>, hour_us: u64) -> (u64, u64) {
     (previous.map_or(hour_us, |it| it.candle.open_us).saturating_sub(HOUR_US), hour_us + HOUR_US)
 }
 
-pub(super) fn decisions_of<'a>(
+pub(in crate::query) fn decisions_of<'a>(
     reader: &'a CandleReader,
-    source: SourceView<'_>,
+    source: &str,
 ) -> &'a [(BreakDecision, String)] {
-    let all = reader.history.as_ref().map(|it| &it.break_decisions).filter(|it| !it.is_empty());
-    all.and_then(|it| it.get(&source.name())).map_or(&[], Vec::as_slice)
+    reader.history.as_ref().and_then(|it| it.break_decisions.get(source)).map_or(&[], Vec::as_slice)
 }
 
 /// Returns whether the prices are far enough apart for a large step between them, even if the price has since turned.

@@ -2,6 +2,7 @@
 //! after their time.
 
 use super::inputs::{self, FactorRequest, WINDOW_US};
+use super::known_at::ClosingTimes;
 use super::{Factors, IMPORTED, Memberships, TRADING, add_liquidity};
 use crate::ingest::model::Source;
 use crate::query::QueryError;
@@ -39,6 +40,7 @@ pub struct PastFactors {
     /// How far before a requested time a source's data may end.
     tolerance_us: u64,
     revisions: Revisions,
+    closing_times: ClosingTimes,
 }
 
 /// When the selected sources' stored data changed after its own time.
@@ -75,6 +77,7 @@ impl PastFactors {
             every: every.unwrap_or(Interval::Minute),
             tolerance_us,
             revisions,
+            closing_times: ClosingTimes::default(),
         })
     }
 
@@ -116,6 +119,7 @@ impl PastFactors {
                 add_liquidity(&mut row, sample);
             }
             row.revised = self.revisions.affect(&self.reader, source, &name, &row);
+            row.known_at = self.closing_times.of(&self.reader, source, as_of_us)?;
             // Imported history has no feed that could have been late.
             let (as_of, is_traded) = (row.as_of, [TRADING, IMPORTED].contains(&standing.status));
             rows.push(Factors::new(row, source, standing, is_traded, as_of).row_at(*time));

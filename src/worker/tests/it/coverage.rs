@@ -204,6 +204,21 @@ async fn a_correction_reaches_the_candles_and_tables_of_every_region() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn candle_that_differs_from_its_trades_is_not_proven() {
+    let lab = TestWorkers::new();
+    start_with_a_wrong_trade(&lab).await;
+    // No correction can arrive, so the replica keeps the holder's wrong candle.
+    lab.state().cut_off_regions.insert(WEST);
+    lab.site(WEST).handle(&warm()).validator.as_ref().unwrap().validate().await;
+    assert!(lab.check(WEST, &warm(), Check::Recompute).is_failure());
+    assert_eq!(lab.incomplete_candles(WEST, BTC).await, 1);
+    lab.state().cut_off_regions.clear();
+    lab.site(WEST).shared.hot.begin_comparing();
+    lab.run(120, &[]).await;
+    lab.assert_matches_venue(BTC).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn conflict_policy_applies_when_venue_history_is_down() {
     for (rule, decider, is_kept) in [
         ("timestamp_wins", Decider::Timestamp, true),

@@ -5,6 +5,7 @@ mod api;
 mod assignment;
 mod coverage;
 mod repairs;
+mod residency;
 mod warm_checks;
 
 /// As in the program. Workers make many small allocations.

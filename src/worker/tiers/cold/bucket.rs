@@ -5,6 +5,7 @@ mod client;
 #[cfg(all(test, feature = "s3"))]
 pub(crate) mod tests;
 
+use crate::replication::outlets::{Outlet, OutletKind};
 use crate::tiers::cold::storage::Storage;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::segments::Owner;
@@ -52,6 +53,10 @@ impl BucketSettings {
     pub fn location(&self) -> &str {
         let is_known = self.is_region_declared || self.endpoint.is_none();
         if is_known { &self.region } else { crate::replication::access::UNDECLARED_REGION }
+    }
+
+    pub fn outlet(&self, kind: OutletKind) -> Outlet {
+        Outlet { kind, name: self.address(Path::new("")), region: self.location().into() }
     }
 
     /// Returns the `s3://` URL of a scope's folder.

@@ -168,6 +168,14 @@ impl Timeline {
         self
     }
 
+    /// Marks the minutes whose candles differ from this region's trades.
+    #[must_use]
+    pub fn with_disputed_minutes(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
+        let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + MINUTE_US);
+        self.unproven_ranges.extend(minutes.map(|minute| (minute, UnprovenReason::Disputed)));
+        self
+    }
+
     /// Adds the times of imported files without trade ids, in ascending order.
     #[must_use]
     pub fn with_imported(mut self, files: impl IntoIterator<Item = Range<u64>>) -> Self {

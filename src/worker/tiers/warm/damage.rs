@@ -1,5 +1,9 @@
-//! Tracks stored candles that were found damaged. Reads omit them until they are repaired.
+//! Tracks stored candles that were found wrong.
+//!
+//! Reads omit a damaged candle until it is repaired. A disputed one is served as unproven, because the trades that it
+//! differs from may be the wrong side.
 
+use super::candle::Candle;
 use crate::ingest::model::Source;
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +36,7 @@ pub struct DamagedRow {
 #[derive(Clone, Default)]
 pub struct DamagedCandles {
     rows: Arc<Mutex<BTreeMap<Source, BTreeSet<u64>>>>,
+    disputed: Arc<Mutex<BTreeMap<(Source, u64), Candle>>>,
     found: Arc<Notify>,
 }
 
@@ -65,6 +70,36 @@ impl DamagedCandles {
 
     pub fn has(&self, source: &Source, open_us: u64) -> bool {
         lock(&self.rows).get(source).is_some_and(|times| times.contains(&open_us))
+    }
+
+    /// Records whether a candle differs from the trades that this region received.
+    pub fn set_disputed(&self, candle: &Candle, differs: bool) {
+        match differs {
+            true => lock(&self.disputed).insert(candle.key(), candle.clone()),
+            false => lock(&self.disputed).remove(&candle.key()),
+        };
+    }
+
+    /// Ends the damage of a row that was written again, and its dispute if its numbers have changed.
+    pub fn on_written(&self, row: &Candle) {
+        self.clear(&row.source, row.open_us..row.open_us + 1);
+        let mut disputed = lock(&self.disputed);
+        if !disputed.is_empty()
+            && disputed.get(&row.key()).is_some_and(|it| !it.has_same_numbers(row))
+        {
+            disputed.remove(&row.key());
+        }
+    }
+
+    /// Returns the open times of a source's disputed rows.
+    pub fn disputed_times(&self, source: &Source) -> Vec<u64> {
+        let own = (source.clone(), 0)..=(source.clone(), u64::MAX);
+        lock(&self.disputed).range(own).map(|((_, open_us), _)| *open_us).collect()
+    }
+
+    /// Returns the source and the open time of each disputed row.
+    pub fn disputed(&self) -> Vec<(Source, u64)> {
+        lock(&self.disputed).keys().cloned().collect()
     }
 
     /// Waits until another damaged row is found.

@@ -284,7 +284,7 @@ pub struct Observers {
 impl RowObserver<Candle> for Observers {
     fn on_applied(&self, rows: &[Candle], at: Position, token: Token) {
         self.cache.on_applied(rows, at, token);
-        rows.iter().for_each(|row| self.damage.clear(&row.source, row.open_us..row.open_us + 1));
+        rows.iter().for_each(|row| self.damage.on_written(row));
     }
 
     fn on_replaced(&self) {

@@ -43,7 +43,6 @@ pub struct CandleValidator {
     unresolved_buckets: Mutex<BTreeMap<u64, BucketResult>>,
     /// Counts validations, so that each one samples different candles.
     validation_count: AtomicUsize,
-    suspect_candles: Mutex<samples::SuspectCandles>,
 }
 
 impl CandleValidator {
@@ -54,7 +53,7 @@ impl CandleValidator {
     ) -> Self {
         let (platform, peers) = (context.platform.clone(), context.peer_replicas());
         let (hot, results) = (Arc::clone(context.hot), Arc::clone(&context.results));
-        let (unresolved_buckets, validation_count, suspect_candles) = Default::default();
+        let (unresolved_buckets, validation_count) = Default::default();
         Self {
             platform,
             candles,
@@ -64,7 +63,6 @@ impl CandleValidator {
             results,
             unresolved_buckets,
             validation_count,
-            suspect_candles,
         }
     }
 

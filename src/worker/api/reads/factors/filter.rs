@@ -72,6 +72,10 @@ impl RowFilter {
         })
     }
 
+    pub fn needs_books(&self) -> bool {
+        self.max_spread_bps.or(self.min_depth).is_some()
+    }
+
     /// Returns the rows to serve for the time `now`. Rows that are not current come last.
     pub fn apply(&self, rows: impl Iterator<Item = FactorRow>, now: WallTime) -> Vec<FactorRow> {
         let rank = |row: &FactorRow| match self.sort.map(|(key, order)| (key(row), order)) {

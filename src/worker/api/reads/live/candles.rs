@@ -9,6 +9,8 @@ use crate::api::WorkerApi;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::candles::{LiveSource, is_source_selected};
+use crate::query::factors::Memberships;
+use crate::query::limit::{CandleChunks, RowLimit};
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::cold::closed::first_unclosed_minute;
@@ -116,7 +118,9 @@ impl CandleWatch {
             self.api.readable_group_scopes(&self.peer, self.group.as_deref(), true).ok()?;
         let (reader, _) = self.api.candle_reader(&scopes, &self.selection, None).await.ok()?;
         let (interval, now) = (self.interval, self.api.session.reader_time());
+        let followed = scopes.main.sources.snapshot();
         let read = move || {
+            let members = Memberships::new(&followed);
             let (mut events, mut times) = (Vec::new(), TimeWriter::default());
             let proven_to = |it: &LiveSource| it.timeline.proven_to().unwrap_or_default();
             let proven: BTreeMap<_, _> = reader
@@ -126,7 +130,10 @@ impl CandleWatch {
                 .collect();
             for (start, sources) in due {
                 let span = start..start + interval.micros();
-                let rows = reader.read(interval, &Selection::of_sources(&sources).during(span))?;
+                let selection = Selection::of_sources(&sources).during(span);
+                let mut chunks =
+                    CandleChunks::new(&reader, &members, interval, &selection, RowLimit::All)?;
+                let rows = chunks.next_chunk(&reader)?.unwrap_or_default();
                 for row in
                     rows.iter().filter(|it| it.closed && sources.contains(&it.candle.source()))
                 {

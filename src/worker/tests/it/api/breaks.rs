@@ -6,7 +6,10 @@ use super::quality::{factors, get};
 use super::*;
 use cryptorun_archive::breaks::{BreakCause, PriceBreak};
 use cryptorun_archive::interval::Interval;
+use cryptorun_archive::responses::{DataCandles, DataOrigin};
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::quality::Quality;
+use cryptorun_core::wire::Candles;
 use cryptorun_worker::ingest::feed::{Fact, FeedEvent, Latest};
 use cryptorun_worker::testkit::{WEST, source};
 use serde_json::json;
@@ -23,6 +26,23 @@ async fn decide(lab: &TestWorkers, found: &PriceBreak, verdict: &str) -> u16 {
     let (status, _) = call_as_admin(lab, EAST, "POST", "breaks", &body).await;
     lab.run(10, &[BTC]).await;
     status
+}
+
+/// Returns the times of the marked rows, and checks that the header agrees with them.
+async fn marked(lab: &TestWorkers, query: &str) -> Vec<u64> {
+    let DataCandles { origin, rows } = get(lab, WEST, &format!("/v1/data/candles?{query}")).await;
+    let times: Vec<_> =
+        rows.iter().filter(|it| it.price_break).map(|it| it.time.0 * 1000).collect();
+    assert_eq!(
+        (origin.price_breaks.len(), warns(&origin.warnings)),
+        (times.len(), !times.is_empty()),
+        "{query}"
+    );
+    times
+}
+
+fn warns(warnings: &[String]) -> bool {
+    warnings.iter().any(|it| it.contains("price break") && it.contains("kraken:BTC/USD"))
 }
 
 /// Returns a market with a full history, whose price falls to a tenth after a minute without trades.
@@ -50,6 +70,7 @@ async fn after_a_fall(is_halted: bool) -> Market {
 async fn a_crash_without_an_interruption_is_served() {
     let lab = after_a_fall(false).await.lab;
     assert_eq!(breaks(&lab).await, []);
+    assert!(marked(&lab, "since=1h").await.is_empty());
     assert!(factors(&lab).await.return_1h.unwrap() < -0.85);
 }
 
@@ -62,6 +83,25 @@ async fn a_step_across_a_halt_voids_factors_until_it_is_decided() {
     let [found] = &breaks(&lab).await[..] else { panic!("not one break") };
     assert_eq!((found.cause, found.verdict), (Some(BreakCause::Halt), None));
 
+    let at_us = lab.state().venue_trades.iter().find(|it| it.price < 2_000).unwrap().at_us;
+    let (minute_us, at) = (Interval::Minute.floor(at_us), found.time);
+    for query in ["since=1h".to_owned(), "limit=5".to_owned(), format!("since={at}")] {
+        assert_eq!(marked(&lab, &query).await, [minute_us], "{query}");
+        let warm: Candles =
+            get(&lab, WEST, &format!("/v1/warm/candles?symbol={BTC}&{query}")).await;
+        let times = warm.rows.iter().filter(|it| it.price_break).map(|it| it.open_time.0 * 1000);
+        assert_eq!((times.collect(), warns(&warm.warnings)), (vec![minute_us], true), "{query}");
+    }
+    assert_eq!(marked(&lab, "interval=1d&limit=3").await, [Interval::Day.floor(at_us)]);
+    assert!(
+        marked(&lab, &format!("until={at}")).await.is_empty()
+            && marked(&lab, "limit=1").await.is_empty()
+    );
+    for route in ["trades", "factors?since=10m&every=1m"] {
+        let origin: DataOrigin = get(&lab, WEST, &format!("/v1/data/{route}")).await;
+        assert!(warns(&origin.warnings) && origin.price_breaks.len() == 1, "{route}: {origin:?}");
+    }
+
     lab.state().cluster_version = Some(5);
     lab.run(1, &[BTC]).await;
     assert_eq!(decide(&lab, found, "dismissed").await, 409);
@@ -70,7 +110,9 @@ async fn a_step_across_a_halt_voids_factors_until_it_is_decided() {
 
     assert_eq!(decide(&lab, found, "dismissed").await, 200);
     assert!(factors(&lab).await.return_1h.unwrap() < -0.85);
+    assert!(marked(&lab, "since=1h").await.is_empty());
     assert_eq!(decide(&lab, found, "confirmed").await, 200);
+    assert_eq!(marked(&lab, "since=1h").await, [minute_us]);
     let row = factors(&lab).await;
     assert!(row.return_1h.is_none() && !row.reason.contains("price break"), "{row:?}");
     assert_eq!(breaks(&lab).await[0].decided_by.as_deref(), Some("ana"));
@@ -100,6 +142,11 @@ async fn assert_pause_is_a_break(origin: CandleOrigin) {
     assert_eq!((found.time.0 * 1000, found.cause), (STEP_US, Some(BreakCause::Pause)));
     let row = factors(&lab).await;
     assert!(row.return_7d.is_none() && row.rsi.is_none() && row.return_24h.is_some(), "{row:?}");
+    assert!(row.qualities.return_24h_quality < Some(Quality::Unknown), "{row:?}");
+    assert_eq!(row.qualities.return_7d_quality, Some(Quality::Unknown));
+    for query in ["since=30d".to_owned(), "limit=60".to_owned(), format!("since={}", found.time)] {
+        assert_eq!(marked(&lab, &format!("interval=1h&{query}")).await, [STEP_US], "{query}");
+    }
     assert_eq!(decide(&lab, found, "confirmed").await, 200);
     let row = factors(&lab).await;
     assert!(row.return_7d.is_none() && row.rsi.is_some(), "{row:?}");

@@ -21,7 +21,7 @@ async fn row_as_of(lab: &TestWorkers, time: WallTime) -> FactorRow {
 
 /// Returns a row without the fields that depend on when it was read.
 fn timeless(row: &FactorRow) -> FactorRow {
-    FactorRow { staleness: Millis::ZERO, time: None, ..row.clone() }
+    FactorRow { staleness: Millis::ZERO, time: None, known_at: None, ..row.clone() }
 }
 
 fn assert_close(served: Option<f64>, expected: f64) {
@@ -63,6 +63,24 @@ async fn fetched_history_gives_every_factor() {
     // Every period begins with an hourly candle then, so nothing is estimated.
     let full_hour = row_as_of(&market.lab, WallTime(hour / 1000)).await;
     assert_eq!((full_hour.complete, full_hour.revised, full_hour.rsi), (true, true, row.rsi));
+}
+
+#[tokio::test(start_paused = true)]
+async fn past_row_says_when_a_scan_first_showed_it() {
+    let lab = start_workers(100, &[BTC]).await;
+    let mut first_seen = std::collections::BTreeMap::new();
+    for _ in 0..150 {
+        lab.run(1, &[BTC]).await;
+        first_seen.entry(factors(&lab).await.as_of).or_insert(lab.now());
+    }
+    assert_eq!(first_seen.len(), 4);
+    for (as_of, seen) in first_seen.into_iter().skip(1) {
+        let known_at = row_as_of(&lab, as_of).await.known_at.unwrap();
+        assert!(
+            as_of < known_at && known_at <= seen && seen.since(known_at) <= Millis::secs(3),
+            "{known_at}, {seen}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

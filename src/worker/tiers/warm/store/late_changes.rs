@@ -1,11 +1,14 @@
-//! Finds the candles whose values were written after readers could have used their minute.
+//! Finds when minutes were written as closed, and the candles whose values were written after readers could have used
+//! their minute.
 
 use super::CandleStore;
 use crate::ingest::model::Source;
+use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::decode_header;
-use crate::storage::fenced_log::store::StoreError;
+use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::warm::batch::{decode_row, state_code};
 use crate::tiers::warm::candle::{Candle, CandleState};
+use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, params};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,6 +36,32 @@ impl CandleStore {
     ) -> Result<Vec<LateChange>, StoreError> {
         find(self.connection(), source, times, record_times)
             .map_err(|error| self.classify_error(error))
+    }
+
+    /// Returns the first record from `from_seq` on that was written at `at_us` or later, unless the record before it is
+    /// no longer stored.
+    pub fn first_record_since(&self, at_us: u64, from_seq: u64) -> Result<Option<u64>, StoreError> {
+        let end = self.position().seq + 1;
+        let time_of = |seq: u64| {
+            sealed_at_us(self.connection(), seq.cast_signed()).map_err(|it| self.classify_error(it))
+        };
+        // The steps double, because the record is usually near.
+        let (mut low, mut high, mut step) = (from_seq.max(1), end, 1);
+        while low < high {
+            let seq = (low + step - 1).min(low.midpoint(high));
+            match time_of(seq)? < Some(at_us) {
+                true => (low, step) = (seq + 1, step * 2),
+                false => high = seq,
+            }
+        }
+        Ok((low < end && time_of(low - 1)?.is_some()).then_some(low))
+    }
+
+    /// Returns when a record was written, and how far each source had been processed by then.
+    pub fn record_progress(&self, seq: u64) -> Result<Option<(WallTime, Proofs)>, StoreError> {
+        let decode =
+            |it: &[u8]| Some((decode_header(it).ok()?.sealed_at, Proofs::of_record(it).ok()?));
+        Ok(self.records(seq - 1, seq, 1)?.pop().and_then(|it| decode(&it)))
     }
 }
 

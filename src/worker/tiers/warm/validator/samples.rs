@@ -1,9 +1,10 @@
 //! Sampled checks of a warm replica: recomputation from trades, cache consistency, and price agreement between venues.
 
-use super::{CandleValidator, lock};
-use crate::ingest::model::{Source, Symbol};
+use super::CandleValidator;
+use crate::ingest::model::Symbol;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::hot::ReceivedTrade;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::model::checks::{Check, CheckResult};
@@ -20,14 +21,10 @@ const ANOMALY_BASIS_POINTS: f64 = 50.0;
 /// Minutes with fewer trades are not compared between venues, because their price range is not representative.
 const ANOMALY_TRADES_MIN: u64 = 10;
 
-/// The candles that did not match a recomputation from their trades, by source and open time. They are rechecked while
-/// those trades are in memory.
-pub(super) type SuspectCandles = BTreeSet<(Source, u64)>;
-
 impl CandleValidator {
     pub(super) async fn check_samples(&self) -> Result<(), StoreError> {
         let validation_count = self.validation_count.fetch_add(1, Ordering::Relaxed);
-        let suspects = lock(&self.suspect_candles).clone();
+        let suspects = self.candles.damage().disputed();
         let read = move |store: &mut CandleStore| {
             let mut again = Vec::new();
             for (source, open_us) in suspects {
@@ -41,23 +38,34 @@ impl CandleValidator {
             .iter()
             .cycle()
             .skip(validation_count * RECOMPUTED_CANDLES_MAX % newest.len().max(1));
-        let sample = sample.take(RECOMPUTED_CANDLES_MAX.min(newest.len())).chain(&again);
-        self.results.set(Check::Recompute, self.recompute(sample));
+        let sample = sample.take(RECOMPUTED_CANDLES_MAX.min(newest.len()));
+        let mut with_trades: Vec<_> = sample.map(|it| (it, self.trades_in_memory(it))).collect();
+        for candle in again.iter().rev().take(RECOMPUTED_CANDLES_MAX) {
+            let (before, count) = id_window(candle);
+            // After a failed read, the candle stays disputed.
+            let view = self.hot.read_with_evicted(&candle.source, before, count).await;
+            with_trades.extend(view.map(|it| (candle, it.trades)));
+        }
+        self.results.set(Check::Recompute, self.recompute(with_trades, again.is_empty()));
         self.results.set(Check::Cache, cache);
         self.results.set(Check::Anomaly, check_venues(&newest));
         Ok(())
     }
 
-    fn recompute<'a>(&self, sample: impl Iterator<Item = &'a Candle>) -> CheckResult {
-        let (mut compared, mut differing) = (0, SuspectCandles::new());
-        for candle in sample {
-            let (ids, count) =
-                (candle.ids(), candle.last_trade_id.saturating_sub(candle.first_trade_id) + 1);
-            let before = candle.first_trade_id.saturating_sub(1);
-            let view =
-                self.hot.read(&candle.source, Some(before), usize::try_from(count).unwrap_or(0));
-            let trades =
-                view.into_iter().flat_map(|view| view.trades).map(|received| received.trade);
+    fn trades_in_memory(&self, candle: &Candle) -> Vec<ReceivedTrade> {
+        let (before, count) = id_window(candle);
+        self.hot.read(&candle.source, Some(before), count).map(|it| it.trades).unwrap_or_default()
+    }
+
+    /// Compares candles with their trades, and marks those that differ as disputed.
+    fn recompute(
+        &self,
+        sample: Vec<(&Candle, Vec<ReceivedTrade>)>,
+        had_no_dispute: bool,
+    ) -> CheckResult {
+        let (mut compared, mut differing) = (0, BTreeSet::new());
+        for (candle, received) in sample {
+            let (ids, trades) = (candle.ids(), received.into_iter().map(|it| it.trade));
             let mut trades: Vec<_> = trades.filter(|trade| ids.contains(trade.id)).collect();
             if trades.len() as u64 != candle.trades {
                 continue;
@@ -65,12 +73,11 @@ impl CandleValidator {
             compared += 1;
             self.hot.ledger().apply_corrections(&mut trades);
             let own = Candle::with_trades(None, &trades, candle.interval_us.max(1)).ok().flatten();
-            if !own.is_some_and(|own| own.has_same_numbers(candle)) {
-                differing.insert(candle.key());
-            }
+            let differs = !own.is_some_and(|own| own.has_same_numbers(candle));
+            self.candles.damage().set_disputed(candle, differs);
+            differing.extend(differs.then(|| candle.key()));
         }
-        let before = std::mem::replace(&mut *lock(&self.suspect_candles), differing.clone());
-        if before.is_empty() && !differing.is_empty() {
+        if had_no_dispute && !differing.is_empty() {
             // The candle may have been built from another region's version of a trade. Comparing the regions' event
             // logs resolves such a conflict and corrects the candle.
             self.hot.begin_comparing();
@@ -88,6 +95,12 @@ impl CandleValidator {
             None => CheckResult::Pass,
         }
     }
+}
+
+/// Returns the id before a candle's trades, and the number of ids up to its last.
+fn id_window(candle: &Candle) -> (u64, usize) {
+    let count = candle.last_trade_id.saturating_sub(candle.first_trade_id) + 1;
+    (candle.first_trade_id.saturating_sub(1), usize::try_from(count).unwrap_or(0))
 }
 
 /// Compares some cached series with the store, under the store's lock, and empties the cache if one differs.
