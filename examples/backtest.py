@@ -1,8 +1,8 @@
 """A backtest: every four hours, hold the five pairs that rose most in the last 24 hours.
 
 Run `cryptorun start`, and then this file. A pair is bought only while it was in the universe, and a pair whose data
-ends is sold at its last price. Where the membership is unknown, every stored pair takes part. Those pairs were chosen
-later, which flatters the result, so the backtest prints a warning.
+ends or has a price break is sold at its last price before that. Where the membership is unknown, every stored pair
+takes part. Those pairs were chosen later, which flatters the result, so the backtest prints a warning.
 """
 
 import sys
@@ -21,8 +21,11 @@ AGE_MAX = pandas.Timedelta("150s")
 warnings.simplefilter("ignore", cryptorun.DataWarning)
 try:
     market = cryptorun.connect()
-    past = market.factors(venues="kraken", since="7d", every=PERIOD)
-    candles = market.candles(interval="1h", venues="kraken", since="7d").to_pandas()
+    # Of several venues, the one at which the most pairs have a history.
+    counts = market.factors().to_pandas().groupby("venue").return_24h.count()
+    venue = counts.idxmax() if len(counts) else None
+    past = market.factors(venues=venue, since="7d", every=PERIOD)
+    candles = market.candles(interval="1h", venues=venue, since="7d").to_pandas()
 except cryptorun.Error as error:
     sys.exit(str(error))
 
@@ -36,7 +39,9 @@ signals = candidates.pivot(index="time", columns="symbol", values="return_24h").
 entries = candidates.pivot(index="time", columns="symbol", values="price").reindex(periods)
 
 # Exits come from candles, because a pair that ends within a period has no factors at the end of it.
-exits = candles.groupby([candles.time.dt.floor(PERIOD), "symbol"]).close.last().unstack()
+candles = candles.assign(period=candles.time.dt.floor(PERIOD))
+is_comparable = ~candles.groupby(["period", "symbol"]).price_break.cummax()
+exits = candles[is_comparable].groupby(["period", "symbol"]).close.last().unstack()
 returns = exits.reindex_like(entries).fillna(entries) / entries - 1
 
 is_held = signals.rank(axis="columns", ascending=False, method="first") <= HELD

@@ -12,18 +12,18 @@ SHOWN = 10
 
 
 def scan(market: cryptorun.Market) -> None:
-    factors = market.factors(venues="kraken", sort="return_4h", status="trading").to_pandas()
-    # History without trade ids is `provisional`. Require `complete` to accept only proven input.
-    is_usable = factors.quality.isin(["proven", "provisional"]) & (factors.staleness <= STALENESS_MAX_MS)
+    factors = market.factors(sort="return_4h", status="trading").to_pandas()
+    # History without trade ids is `provisional`. Require `proven` to accept only complete input.
+    is_usable = factors.return_4h_quality.isin(["proven", "provisional"]) & (factors.staleness <= STALENESS_MAX_MS)
     usable = factors[is_usable].dropna(subset=["price", "return_4h", "rsi"])
     if usable.empty:
         sys.exit(f"none of {len(factors)} symbols has usable and fresh factors; see why with: cryptorun status")
-    movers = usable.head(SHOWN)
-    hours = market.candles(movers.symbol, "1h", venues="kraken", since="25h").to_pandas()
-    highs = hours[hours.closed].groupby("symbol").high.max()
+    movers = usable.drop_duplicates("symbol").head(SHOWN)
+    hours = market.candles(movers.symbol, "1h", since="25h").to_pandas()
+    highs = hours[hours.closed].groupby(["venue", "symbol"]).high.max()
     for it in movers.itertuples():
-        note = "breakout" if it.price > highs.get(it.symbol, it.price) else ""
-        print(f"{it.symbol:10} 4h {it.return_4h:+7.2%}  RSI {it.rsi:3.0f}  {it.quality:11}  {note}")
+        note = "breakout" if it.price > highs.get((it.venue, it.symbol), it.price) else ""
+        print(f"{it.symbol:10} 4h {it.return_4h:+7.2%}  RSI {it.rsi:3.0f}  {it.return_4h_quality:11}  {note}")
     if left_out := len(factors) - len(usable):
         print(f"{left_out} symbols are left out: their input has gaps, or is too short or too old")
 

@@ -46,6 +46,8 @@ class Candle:
     quality: str
     reason: str
     origin: str
+    price_break: bool = False
+    """Whether the price is not comparable with the previous candle's. Such a candle also causes a `DataWarning`."""
 
 
 def parse_trade(row: dict[str, Any], number: type[Number]) -> Trade:
@@ -57,6 +59,7 @@ def parse_candle(row: dict[str, Any], number: type[Number]) -> Candle:
     amounts = ("open", "high", "low", "close", "volume", "quote_volume", "taker_buy_volume")
     others = ("venue", "symbol", "interval", "trades", "complete", "quality", "reason", "origin")
     fields: dict[str, Any] = {name: None if row[name] is None else number(row[name]) for name in amounts}
+    fields["price_break"] = bool(row.get("price_break"))
     return Candle(time=datetime.fromisoformat(row["time"]), **fields, **{name: row[name] for name in others})
 
 

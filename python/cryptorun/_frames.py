@@ -7,7 +7,10 @@ if TYPE_CHECKING:
     import pandas
 
 # The columns that describe a row, as opposed to its values.
-KEY_COLUMNS = ("venue", "symbol", "time", "interval", "quality", "reason", "origin", "closed", "complete", "filled")
+KEY_COLUMNS = (
+    *("venue", "symbol", "time", "interval", "quality", "reason", "origin"),
+    *("closed", "complete", "filled", "price_break"),
+)
 
 
 def index_by_time(frame: "pandas.DataFrame", step: timedelta | None) -> "pandas.DataFrame":
@@ -24,8 +27,8 @@ def widen(
     if not by_venue:
         require_one_venue(frame)
     if "interval" in frame:
-        has_gaps = frame.quality.isin(["unknown", "lost"])
-        frame = frame.assign(**{it: frame[it].mask(has_gaps) for it in frame if it not in KEY_COLUMNS})
+        is_void = frame.quality.isin(["unknown", "lost"]) | frame.get("price_break", False)
+        frame = frame.assign(**{it: frame[it].mask(is_void) for it in frame if it not in KEY_COLUMNS})
     labels = ["venue", "symbol"] if by_venue else ["symbol"]
     # Unlike `pivot`, this keeps the type of each column.
     wide = with_frequency(frame.set_index(["time", *labels])[columns].unstack(labels).sort_index(axis="columns"), step)

@@ -8,12 +8,13 @@ from typing import Literal, Self
 from . import _context
 from ._arguments import Names, Span, Time, format_names, list_names, parse_span, to_milliseconds
 from ._batches import Batches
+from ._breaks import read_breaks
 from ._errors import warn
 from ._fetch import Fetch, run_fetch
 from ._https import Query
 from ._liquidity import read_liquidity
 from ._quiet import fill_quiet
-from ._reads import Reads, every_of
+from ._reads import Reads, every_of, times
 from ._regions import Attempt, Regions
 from ._result import Result
 from ._stream import Stream
@@ -64,6 +65,10 @@ class Market(Reads[Result]):
     def liquidity(self, symbols: Names = None, *, venues: Names = None) -> Result:
         """Returns the present spread and depths of one region's order books."""
         return read_liquidity(self._regions, list_names("symbols", symbols), list_names("venues", venues))
+
+    def breaks(self, symbols: Names = None, *, venues: Names = None, since: Time | None = None) -> Result:
+        """Returns the price breaks and the decisions about them; without `since`, those of the last 40 days."""
+        return read_breaks(self._regions, {**self._sources(symbols, venues), **times(since=since)})
 
     def fetch(
         self,

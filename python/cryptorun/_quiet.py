@@ -99,6 +99,8 @@ def times_of(candles: pyarrow.Table) -> Array:
 def flat_candles(previous: pyarrow.Table, times: Array) -> pyarrow.Table:
     columns = {it: previous["close" if it in PRICES else it] for it in previous.column_names}
     columns |= {it: pyarrow.repeat(pyarrow.scalar(0, previous[it].type), len(times)) for it in AMOUNTS}
+    if "price_break" in columns:
+        columns["price_break"] = pyarrow.repeat(False, len(times))
     columns["time"] = pyarrow.array(times, pyarrow.timestamp("us", "UTC"))
     return pyarrow.table(columns, schema=previous.schema)
 

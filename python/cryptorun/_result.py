@@ -81,8 +81,9 @@ class Result:
     def wide(self, columns: str | Sequence[str] = "close", *, by_venue: bool = False) -> "pandas.DataFrame":
         """Returns candles or factors with one row for each interval, and one column for each symbol.
 
-        An interval without a row is NaN, and so is a candle whose quality is `unknown` or `lost`. A list of `columns`
-        adds a level to the column labels. So does `by_venue`, which is required if a symbol has several venues.
+        An interval without a row is NaN, and so is a candle that has a price break or the quality `unknown` or `lost`.
+        A list of `columns` adds a level to the column labels. So does `by_venue`, which is required if a symbol has
+        several venues.
         """
         names = [columns] if isinstance(columns, str) else list(columns)
         if missing := [it for it in ["time", "quality", *names] if it not in self._table.column_names]:

@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any, Self
 
 from ._arguments import EPOCH, format_time, parse_span
-from ._errors import Error, Refused
+from ._errors import Error, Refused, warn
 from ._events import Candle, Delivered, Number, Trade, parse_candle, parse_trade
 from ._https import NETWORK_ERRORS, Query
 from ._regions import PAUSE_SECONDS, Attempt, Regions, Worker, log
@@ -79,7 +79,12 @@ class Stream:
     def _follow(self) -> Generator[Trade | Candle, None, None]:
         while True:
             try:
-                yield from filter(self._delivered.add, self._receive())
+                for event in filter(self._delivered.add, self._receive()):
+                    if isinstance(event, Candle) and event.price_break:
+                        warn(
+                            [f"{event.venue}:{event.symbol} has a price break at {event.time}; its return is not real"]
+                        )
+                    yield event
             except NETWORK_ERRORS as error:
                 log.info("the stream from %s has stopped: %s", self._worker.address, error)
             self._regions.demote(self._worker)

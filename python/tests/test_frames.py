@@ -17,9 +17,9 @@ from cryptorun._regions import Attempt, Worker
 
 START, MINUTE = datetime(2026, 1, 10, tzinfo=UTC), timedelta(minutes=1)
 NUMBERS = ["open", "high", "low", "close", "volume", "quote_volume", "taker_buy_volume"]
-# A pair's minutes are written as letters. `T`, `V`, `F` and `U` have a candle, and the others have none.
-QUALITIES = {"proven": "TV.", "provisional": "F,", "unknown": "U?"}
-ORIGINS = {"T": "trades", "V": "venue", "F": "file", "U": "trades"}
+# A pair's minutes are written as letters. `T`, `V`, `F` and `U` have a candle, and so has `B`, a price break.
+QUALITIES = {"proven": "TVB.", "provisional": "F,", "unknown": "U?"}
+ORIGINS = {"T": "trades", "V": "venue", "F": "file", "U": "trades", "B": "trades"}
 
 
 def quality_of(letters):
@@ -58,9 +58,9 @@ class FakeWorker:
                 selected += letters[first:end]
                 rows += [
                     {"venue": venue, "symbol": symbol, "interval": "1m", "time": START + n * MINUTE, "trades": 3}
-                    | {"quality": quality_of(it), "complete": it in "TV", "origin": ORIGINS[it]}
+                    | {"quality": quality_of(it), "complete": it in "TVB", "origin": ORIGINS[it]}
                     | dict.fromkeys(NUMBERS, n + 1)
-                    | {"close": n}
+                    | {"close": n, "price_break": it == "B"}
                     for n, it in enumerate(letters[first:end], first)
                     if it in ORIGINS
                 ]
@@ -68,6 +68,7 @@ class FakeWorker:
         text = pyarrow.dictionary(pyarrow.int32(), pyarrow.string())
         types = dict.fromkeys(["venue", "symbol", "interval", "quality", "origin"], text)
         types |= {"time": pyarrow.timestamp("us", "UTC"), "trades": pyarrow.int64(), "complete": pyarrow.bool_()}
+        types |= {"price_break": pyarrow.bool_()}
         header = json.dumps({"region": "home", "quality": quality_of(selected), **self.header})
         schema = pyarrow.schema(types | dict.fromkeys(NUMBERS, number), {"cryptorun": header})
         return pyarrow.Table.from_pylist(rows, schema)
@@ -81,6 +82,7 @@ def digits(series):
     ("minutes", "closes"),
     [
         ("T..V..", "000333"),
+        ("T.B.T.", "00-244"),
         ("..T.T?", "--224-"),
         ("V.?.V.", "00--44"),
         ("T.U.T.", "00--44"),

@@ -4,16 +4,19 @@ import gzip
 import io
 import json
 import pickle
+import re
 import shutil
 import socket
 import subprocess
 import sys
+import time
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from urllib.parse import urlencode
 
 import numpy
+import pandas
 import pyarrow.csv
 import pyarrow.parquet
 import pytest
@@ -59,7 +62,7 @@ def test_candles_are_a_data_frame_of_floats_with_their_quality(market):
     assert (result.region, frame.attrs["quality"]) == ("us-east-1", result.quality)
     assert result.quality in ("proven", "provisional", "unknown") and result.staleness < timedelta(minutes=2)
     assert result.to_polars()["close"].to_list() == frame.close.tolist() == result.to_arrow()["close"].to_pylist()
-    assert len(market.candles(PAIRS, since=1_000_000_000_000, until="2002-01-01").to_pandas().columns) == 18
+    assert len(market.candles(PAIRS, since=1_000_000_000_000, until="2002-01-01").to_pandas().columns) == 19
 
 
 @pytest.mark.parametrize(
@@ -202,3 +205,23 @@ def test_the_examples_and_the_manual_run(ranked):
     ]:
         output = subprocess.check_output([sys.executable, *arguments], text=True, timeout=60)
         assert expected in output and "nan" not in output
+
+
+def test_a_price_break_is_never_booked_in_silence(world, market, tmp_path):
+    first, file = (int(time.time()) // 3600 - 100) * 3600, tmp_path / "zzz.csv"
+    prices = {hour: 2 + hour / 100 if hour < 50 else 2500 for hour in [*range(50), *range(51, 96)]}
+    lines = [f"{first + hour * 3600},{it},{it},{it},{it},1000\n" for hour, it in prices.items()]
+    file.write_text("time,open,high,low,close,volume\n" + "".join(lines))
+    world.run("cold", "import", str(file), "--source", "kraken:ZZZ/USD")
+    [found] = wait_for("break", lambda: market.breaks("ZZZ/USD").to_arrow().to_pylist())
+    assert (found["time"].timestamp(), found["price_after"]) == (first + 51 * 3600, 2500)
+    with pytest.warns(cryptorun.DataWarning, match="price break.*ZZZ/USD"):
+        close = market.candles("ZZZ/USD", "4h", since="5d").wide("close")
+    assert close.pct_change(fill_method=None).max().item() < 0.1
+
+    export = ["cold", "export", "--symbol", "ZZZ/USD", "--interval", "1h"]
+    assert "price break" in world.attempt(*export).stderr
+    world.run(*export, "--format", "freqtrade", "--out", str(tmp_path))
+    assert set(pandas.read_feather(tmp_path / "kraken/ZZZ_USD-1h.feather").close) == {2500}
+    printed = subprocess.check_output([sys.executable, REPOSITORY / "examples/backtest.py"], text=True, timeout=60)
+    assert "price break" in printed and all(abs(float(it)) < 100 for it in re.findall(r"([-+][\d.]+)%", printed))
