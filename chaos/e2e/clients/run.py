@@ -25,6 +25,7 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "lease-bench": ("lease_bench", "run", [20]),
     "reads": ("reads", "run", []),
     "history": ("history", "run", []),
+    "quick-start": ("quick_start", "run", []),
     "research": ("research", "run", []),
     "trino": ("trino", "run", []),
     "recovery": ("backups", "run_runbooks", []),

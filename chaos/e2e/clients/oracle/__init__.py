@@ -1,6 +1,6 @@
 """The reader's oracle: combinations of faults on a demo, with every read judged by the venues' own lists.
 
-`rules` has verdicts (a) and (b). Verdict (c): within `HEALED_WITHIN` of the last fault's end and without an operator,
+`rules` has verdicts (a), (b) and (e). Verdict (c): within `HEALED_WITHIN` of the last fault's end and without an operator,
 every region serves every closed candle as complete, and its tables have the same rows as the others'.
 `pages` has verdict (d).
 """
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import cycle, islice
+from itertools import cycle, islice, product
 from pathlib import Path
 
 from world import REGIONS, Failure, demo
@@ -20,6 +20,7 @@ from world import REGIONS, Failure, demo
 from .faults import Fault
 from .outage import draw_outage, operate
 from .pages import Pages, start_pager
+from .programs import ANY_REGION, PROGRAMS, Programs
 from .reader import ROUTES, Follower, Poller, Unavailable
 from .rules import Read, Rules
 from .schedule import draw_schedule, losable
@@ -104,12 +105,13 @@ class Run:
         zero = self.verdicts.zero = ceil(time.time())
         stage.truth.losable = [(source, zero + start, zero + end) for source, start, end in losable(prepared)]
         focus = list(dict.fromkeys(it.sources[0] for it in prepared if it.sources))
-        with ThreadPoolExecutor(len(prepared) + 2 * len(REGIONS) + 3) as pool:
+        with ThreadPoolExecutor(len(prepared) + 2 * len(REGIONS) + 4) as pool:
             try:
                 for region, follower in zip(REGIONS, self.followers, strict=True):
                     self.readers.append(pool.submit(Poller(stage.world, region, self.rules).run, focus, stage.stop))
                     self.readers.append(pool.submit(follower.run, stage.stop))
                 self.readers += [pool.submit(self.sample_tables), pool.submit(self.pages.run)]
+                self.readers.append(pool.submit(Programs(stage.world, self.rules).run, focus, stage.stop))
                 faults = [pool.submit(self.inject, it) for it in prepared]
                 if self.options.is_outage:
                     faults.append(pool.submit(operate, stage, self.pages))
@@ -212,7 +214,7 @@ class Run:
         compared, routes = self.verdicts.compared, [*ROUTES, "table trades", "table candles"]
         if self.verdicts.findings:
             raise Failure(self.verdicts.summary())
-        if unjudged := [(region, route) for region in REGIONS for route in routes if not compared[region, route]]:
+        if unjudged := [it for it in [*product(REGIONS, routes), *product([ANY_REGION], PROGRAMS)] if not compared[it]]:
             raise Failure(f"nothing was compared for {unjudged}")
         if self.skipped and self.options.faults:
             raise Failure(f"forced faults were skipped: {', '.join(self.skipped)}")

@@ -41,6 +41,8 @@ class Fault:
     drops: bool = False
     # No region can repair a gap at the venue meanwhile.
     blocks_rest: bool = False
+    # Some region must reach the venue of `sources` meanwhile.
+    needs_venue: bool = False
     # The second at which the venue stops listing the earlier trades of `sources`.
     forgets_at: int | None = None
     name: str = ""

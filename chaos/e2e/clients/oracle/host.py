@@ -83,9 +83,9 @@ class Host:
 
 
 @contextmanager
-def one_host(program: Path) -> Iterator[Host]:
+def one_host(program: Path, prefix: str | None = None) -> Iterator[Host]:
     """Yields a host that has not been started. Its folder is kept after a failure."""
-    host = Host(program.resolve(), Path(tempfile.mkdtemp()), free_ports())
+    host = Host(program.resolve(), Path(tempfile.mkdtemp(prefix=prefix)), free_ports())
     try:
         yield host
     except Failure as failure:

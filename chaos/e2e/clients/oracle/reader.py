@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
-from itertools import count, cycle
+from itertools import count, cycle, islice, pairwise
 from typing import Any
 
 from data_api import Worker
@@ -20,8 +20,8 @@ from .rules import INTERVALS, Read, Row, Rules, is_complete, seconds, source_of,
 from .truth import HOUR, HOURLY_FACTORS, MINUTE, RETURN_HOURS, SOURCES, SYMBOLS, VENUES, Source, ceil, floor
 
 ROUTES = [
-    *(f"/v1/data/{it}" for it in ("candles", "factors", "trades", "stream", "coverage")),
-    *("/v1/warm/candles", "/v1/hot/trades", "/v1/hot/streams"),
+    *(f"/v1/data/{it}" for it in ("candles", "factors", "trades", "stream", "coverage", "breaks")),
+    *("/v1/warm/candles", "/v1/hot/trades", "/v1/hot/streams", "/v1/hot/stream"),
 ]
 ROUND_SECONDS, TIMEOUT_SECONDS, RESUME_EVERY = 6, 10, 25
 # Longer than the interval of the stream's keep-alive comments.
@@ -94,6 +94,29 @@ class Poller:
         for row in rows:
             self.rules.hot_stream(read, row)
         self.fetched()
+        self.breaks()
+        read, response = self.client.get("/v1/data/factors", as_of=rfc3339(floor(time.time()) - MINUTE))
+        for row in response["rows"]:
+            self.rules.factor_values(read, row)
+        self.replay(STREAMED[0])
+
+    def breaks(self) -> set[Source]:
+        read, rows = self.client.get("/v1/data/breaks", since="1h")
+        if wrong := {source_of(it) for it in rows} - self.truth.repriced:
+            self.rules.verdicts.fail("e", read, "real move is listed", str(wrong))
+        self.rules.verdicts.count(read)
+        return {source_of(it) for it in rows}
+
+    def replay(self, source: Source) -> None:
+        """Reads the first trade that `/v1/hot/stream` replays."""
+        after = self.truth[source].last_before(time.time() - 30)
+        query = {**source._asdict(), "after": after.id if after else 0}
+        with suppress(OSError, http.client.HTTPException), closing(self.client.connection):
+            read, response = self.client.open("/v1/hot/stream", query, {})
+            lines = (it.decode().strip() for it in islice(iter(response.readline, b""), 8))
+            for event, data in pairwise(it for it in lines if it.startswith(("event", "data"))):
+                if event == "event: trade":
+                    return self.rules.trade(read, source, json.loads(data.partition(":")[2]))
 
     def fetched(self) -> list[str]:
         """Returns the fetched candles that are not complete yet."""
@@ -109,6 +132,7 @@ class Poller:
         if (first := ceil(self.truth.began)) < (closed := floor(time.time())):
             self.candles(source, "1m", first, closed)
         self.candles(source, interval, self.truth.began - 3 * INTERVALS[interval])
+        self.beside_a_busy_pair(source)
         self.factors(source)
         self.warm_candles(source)
         self.trades(source, time.time() - 1.5 * MINUTE)
@@ -121,8 +145,13 @@ class Poller:
         if until < math.inf:
             query["until"] = rfc3339(until)
         read, response = self.client.get("/v1/data/candles", interval=interval, since=rfc3339(since), **query)
-        self.rules.candles(read, response, [source] if source else SOURCES, interval, (since, until))
+        self.rules.candles(read, response, [source] if source else self.truth.followed(), interval, (since, until))
         return list(response["rows"])
+
+    def beside_a_busy_pair(self, source: Source) -> None:
+        both, since = [source, source._replace(symbol=SYMBOLS[0])], floor(self.truth.began)
+        query = {"venues": source.venue, "symbols": ",".join(it.symbol for it in both), "since": rfc3339(since)}
+        self.rules.candles(*self.client.get("/v1/data/candles", **query), both, "1m", (since, math.inf))
 
     def warm_candles(self, source: Source) -> list[Row]:
         read, response = self.client.get("/v1/warm/candles", venue=source.venue, symbol=source.symbol, limit=100)
@@ -153,12 +182,13 @@ class Poller:
             is_excused = row["state"] == "lost" and truth.may_lose(source_of(row), 0, time.time())
             if row["state"] not in ("complete", "quiet") and not is_excused:
                 yield f"/v1/data/coverage has {row}"
-        live = [it for it in SOURCES if it not in truth.imported]
+        live = [it for it in truth.followed() if it not in truth.imported]
         for interval in ("1m", "5m"):
             missing = self.rules.missing_candles(self.candles(None, interval, truth.began), live, interval, minute)
             yield from (f"/v1/data/candles lacks the complete {it}" for it in missing)
         factors = {source_of(it): it for it in self.factors(None)}
-        for source in SOURCES:
+        yield from (f"/v1/data/breaks lacks that of {it}" for it in truth.repriced - self.breaks())
+        for source in truth.followed():
             has_candle = truth[source].between(truth.whole_from(source, minute), minute)
             if has_candle and not truth.may_lose(source, 0, until):
                 found = factors.get(source)
@@ -227,7 +257,7 @@ class Follower:
                 self.rules.trade(earlier, source_of(trade), trade)
             self.ids[source_of(row)].add(row["id"])
         elif event == "candle":
-            self.rules.candle(read, row)
+            self.rules.streamed_candle(read, row)
             self.candles[source_of(row), start_of(row)] = row
         elif event == "reset":
             self.rules.verdicts.say(f"{read.region} resets its stream")

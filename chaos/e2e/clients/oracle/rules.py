@@ -3,6 +3,7 @@
 (a) Data that is served as complete or proven equals the venue's, and no factor is computed across a gap.
 (b) The reported age is at most one write interval below the true age: the time since the oldest trade that the
     response lacks, or since no region could reach the venue.
+(e) A response marks each change of a pair's unit among its rows as a price break, and nothing else.
 """
 
 import math
@@ -13,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cache
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from .truth import HOUR, HOURLY_FACTORS, MINUTE, RETURN_HOURS, SOURCES, Recording, Source, Trade, Truth, ceil, floor
@@ -30,6 +32,8 @@ FACTORS = ["price", *RETURN_HOURS, *HOURLY_FACTORS, "turnover_24h"]
 FACTOR_PRECISION = 1e-9
 # Newer trades are not expected in a response, so that the recordings are seldom extended.
 RECENT = 8
+# The simulated markets move far less, and a redenomination moves more.
+BREAK_STEP = 100
 # Further findings of one kind on one route are only counted.
 PRINTED_MAX = 2
 
@@ -95,11 +99,7 @@ def is_complete(row: Row) -> bool:
 
 
 def proven_factors(row: Row) -> list[str]:
-    """Returns all factors of a proven row, and those of a provisional row that its reason does not name."""
-    if is_complete(row):
-        return FACTORS
-    doubted = {name for part in row["reason"].split("; ") for name in part.partition(": ")[2].split(", ")}
-    return [it for it in FACTORS if it not in doubted] if row["quality"] == "provisional" else []
+    return FACTORS if is_complete(row) else [it for it in FACTORS if row[f"{it}_quality"] == "proven"]
 
 
 def is_fetched(candle: Row) -> bool:
@@ -128,6 +128,23 @@ class Rules:
             text = f"{source} {interval} {clock(start)} has {'; '.join(wrong) or 'no counterpart at the venue'}"
             self.verdicts.fail("a", read, "complete candle differs", text)
         self.verdicts.count(read)
+
+    def streamed_candle(self, read: Read, row: Row) -> None:
+        self.candle(read, row)
+        last = self.truth[source_of(row)].last_before(start_of(row)) if is_complete(row) else None
+        if last and Decimal(row["close"]) > BREAK_STEP * last.price and not row["price_break"]:
+            self.verdicts.fail("e", read, "break is not marked", str(dict(row)))
+
+    def breaks(self, read: Read, response: Row) -> None:
+        rows = sorted(response["rows"], key=lambda it: (source_of(it), start_of(it)))
+        before = {(source_of(b), start_of(b)): a["close"] for a, b in pairwise(rows) if source_of(a) == source_of(b)}
+        for row in rows:
+            source = source_of(row)
+            is_step = Decimal(row["close"]) > BREAK_STEP * Decimal(before.get((source, start_of(row)), row["open"]))
+            if is_step and not (row["price_break"] and "price break" in str(response.get("warnings"))):
+                self.verdicts.fail("e", read, "break is not marked", str(dict(row)))
+            if row["price_break"] and source not in self.truth.repriced:
+                self.verdicts.fail("e", read, "real move is marked", str(dict(row)))
 
     def trade(self, read: Read, source: Source, row: Row) -> None:
         at = seconds(row.get("time") or row["at"])
@@ -171,6 +188,7 @@ class Rules:
         self, read: Read, response: Row, sources: list[Source], interval: str, span: tuple[float, float]
     ) -> None:
         counts: dict[tuple[Source, int], int] = {}
+        self.breaks(read, response)
         for row in response["rows"]:
             self.candle(read, row)
             counts[source_of(row), start_of(row)] = row["trades"]
@@ -231,6 +249,17 @@ class Rules:
         self.verdicts.count(read)
 
     def factors(self, read: Read, response: Row, row: Row) -> None:
+        self.factor_values(read, row)
+        # Factors use closed minutes, so they lack a trade from the end of its minute on.
+        source = source_of(row)
+        later = self.due(source, seconds(row["as_of"]), read.settled)
+        lacks_since = floor(later[0].time) + MINUTE if later else read.at
+        # A pair that has left counts in the age of a response only if it is named.
+        for reporter in (response, row) if source.symbol != self.truth.left or read.query else (row,):
+            if "staleness" in reporter:
+                self.age_since(read, reporter, source, lacks_since)
+
+    def factor_values(self, read: Read, row: Row) -> None:
         source, as_of = source_of(row), seconds(row["as_of"])
         recording, hour = self.truth[source], floor(as_of, HOUR)
         last = recording.last_before(as_of)
@@ -259,12 +288,6 @@ class Rules:
             kind = "factor is computed across a gap" if source in self.truth.gapped else "factor differs"
             text = f"{source} as of {clock(as_of)}, complete {row['complete']}, has {'; '.join(wrong)}"
             self.verdicts.fail("a", read, kind, text)
-        # Factors use closed minutes, so they lack a trade from the end of its minute on.
-        later = self.due(source, as_of, read.settled)
-        lacks_since = floor(later[0].time) + MINUTE if later else read.at
-        for reporter in (response, row):
-            if "staleness" in reporter:
-                self.age_since(read, reporter, source, lacks_since)
         if row["price"] is not None:
             self.verdicts.count(read)
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from world import Failure
 
+from . import misleading
 from .faults import FAULTS, Draw, Fault
 from .truth import Source
 from .wrong_rest import REST_FAULTS, of_seed
@@ -19,7 +20,7 @@ DRAWS_MAX = 200
 
 def draw_schedule(seed: int, is_short: bool, forced: list[str] | None) -> list[Fault]:
     draw, names = Draw(seed, SHORT_WINDOW if is_short else WINDOW), list(FAULTS)
-    known, schedule = FAULTS | REST_FAULTS, list[Fault]()
+    known, schedule = FAULTS | REST_FAULTS | misleading.MISLEADING_FAULTS, list[Fault]()
     if unknown := set(forced or ()) - set(known):
         raise Failure(f"unknown faults {sorted(unknown)}; known: {', '.join(known)}")
     first = [names[(seed - 1 + it) % len(names)] for it in (0, 20)]
@@ -32,6 +33,9 @@ def draw_schedule(seed: int, is_short: bool, forced: list[str] | None) -> list[F
             schedule.append(fault)
         return fault is not None
 
+    # These come first, because they fit beside few others.
+    for name in misleading.of_seed(seed) if forced is None and not is_short else []:
+        wanted += add(name)
     for name in drawn if forced is None else []:
         if add(name) and len(schedule) == wanted:
             break
@@ -43,7 +47,8 @@ def draw_schedule(seed: int, is_short: bool, forced: list[str] | None) -> list[F
 
 def collide(a: Fault, b: Fault) -> bool:
     is_apart = a.start > b.start + b.lasts + PROCESS_RECOVERY or b.start > a.start + a.lasts + PROCESS_RECOVERY
-    return bool(a.holds) and a.holds == b.holds and not is_apart
+    hides = any(x.needs_venue and y.blocks_rest and x.sources[0] in y.sources for x, y in ((a, b), (b, a)))
+    return (hides or (bool(a.holds) and a.holds == b.holds)) and not is_apart
 
 
 def losable(schedule: list[Fault]) -> list[tuple[Source, int, int]]:

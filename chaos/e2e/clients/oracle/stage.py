@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+import struct
 import subprocess
 import threading
 import time
@@ -16,6 +17,8 @@ from .rules import Verdicts
 from .truth import Truth, call
 
 DISK_BYTES_FREE = 200 << 20
+# The kinds of `failing_reads.c`.
+BAD_SECTOR, NO_PERMISSION = 1, 2
 
 
 class NotPossible(Exception):
@@ -29,8 +32,9 @@ class Stage:
         self.market = next(it for it in described["processes"] if it["role"] == "venue")["addresses"]["control"]
         self.truth, self.verdicts = Truth(self.market, launched), Verdicts(time.time())
         self.stop = threading.Event()
-        # Processes with a clock of their own run under libfaketime, outside the demo's supervisor.
+        # Processes with a preloaded library, such as libfaketime, run outside the demo's supervisor.
         self.faked: dict[str, Started | None] = {}
+        self.preloads: dict[str, dict[Path, list[str]]] = {}
         self.mounts: list[str] = []
         # Regions with a damaged table, which an outside reader may misread until the scrub has repaired it.
         self.damaged: set[str] = set()
@@ -64,16 +68,13 @@ class Stage:
         if name not in self.faked:
             self.lab("start", target=name)
             return
-        variables = [
-            f"LD_PRELOAD={libfaketime()}",
-            f"FAKETIME_TIMESTAMP_FILE={self.world.folder / name}.clock",
-            *("FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0"),
-        ]
+        libraries = self.preloads[name]
+        variables = [f"LD_PRELOAD={':'.join(map(str, libraries))}", *(it for own in libraries.values() for it in own)]
         command = ["cryptorun", name.partition("-")[0], "--config", str(self.world.data / f"{name}.yaml")]
         self.faked[name] = self.world.start(["env", *variables, *command])
 
     def restart_exited(self) -> None:
-        """Does for the processes under libfaketime what the supervisor does for the others."""
+        """Does for the processes with a preloaded library what the supervisor does for the others."""
         for name, process in self.faked.items():
             if process and process.poll() is not None and self.faked[name] is process:
                 self.start(name)
@@ -84,13 +85,33 @@ class Stage:
         else:
             self.lab("freeze" if is_frozen else "thaw", target=name)
 
-    def fake_clock(self, name: str) -> None:
-        libfaketime()
-        if name not in self.faked:
-            self.set_clock(name, 0)
+    def pid(self, name: str) -> int:
+        if process := self.faked.get(name):
+            return process.pid
+        return int(wait_for(name, lambda: next(it for it in self.world.processes() if it["name"] == name).get("pid")))
+
+    def preload(self, name: str, library: Path, variables: list[str]) -> None:
+        if library not in self.preloads.setdefault(name, {}):
             self.kill(name, cleanly=True)
-            self.faked[name] = None
+            self.faked[name], self.preloads[name][library] = None, variables
             self.start(name)
+
+    def fake_clock(self, name: str) -> None:
+        self.set_clock(name, 0)
+        variables = ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0"]
+        self.preload(name, libfaketime(), [f"FAKETIME_TIMESTAMP_FILE={self.world.folder / name}.clock", *variables])
+
+    def preload_failing_reads(self, name: str) -> None:
+        library, source = self.world.folder / "failing_reads.so", Path(__file__).with_name("failing_reads.c")
+        if not library.exists():
+            subprocess.run(["cc", "-shared", "-fPIC", "-O", "-o", library, source, "-ldl"], check=True)
+        (self.world.folder / f"{name}.reads").touch()
+        self.fail_reads(name)
+        self.preload(name, library, [f"FAILING_READS={self.world.folder / name}.reads"])
+
+    def fail_reads(self, name: str, kind: int = 0, path_part: str = "", offset: int = 0) -> None:
+        with (self.world.folder / f"{name}.reads").open("r+b") as order:
+            order.write(struct.pack("ll240s", kind, offset, path_part.encode()))
 
     def set_clock(self, name: str, offset: int) -> None:
         written = self.world.folder / f"{name}.new"

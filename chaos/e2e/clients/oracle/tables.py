@@ -76,7 +76,7 @@ class Tables:
             files = files_of(self.folder / table, number)
             contents[f"{table}, version {number},"] = {str(it.relative_to(self.folder)) for it in files}
         ids = self.trades(0)
-        for source in SOURCES:
+        for source in truth.followed():
             missing = self.rules.missing_trades(source, ids[source], 0, until)
             yield from (f"trades lacks {it}" for it in missing)
             if (
@@ -84,13 +84,13 @@ class Tables:
                 and {it.id for it in truth[source].between(truth.imported[source], until)} - ids[source]
             ):
                 yield f"trades lacks imported trades of {source}"
-        known = [(source, truth[source].by_id.get(it)) for source in SOURCES for it in ids[source]]
+        known = [(source, truth[source].by_id.get(it)) for source in truth.followed() for it in ids[source]]
         contents["trades"] = {(str(source), it.id) for source, it in known if it and it.time < until}
         for table, intervals in (("candles", ["1m"]), ("candles_by_interval", ["5m", "15m", "1h"])):
             rows, contents[table] = self.candles(table, 0), set()
             for interval in intervals:
                 of_interval = [it for it in rows if it.get("interval", "1m") == interval]
-                missing = self.rules.missing_candles(of_interval, SOURCES, interval, minute)
+                missing = self.rules.missing_candles(of_interval, truth.followed(), interval, minute)
                 yield from (f"{table} lacks the complete {it}" for it in missing)
                 ended = floor(minute, INTERVALS[interval])
                 contents[table] |= {tuple(map(str, it.values())) for it in of_interval if start_of(it) < ended}

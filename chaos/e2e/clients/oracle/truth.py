@@ -194,6 +194,12 @@ class Truth:
         self.gapped: set[Source] = set()
         # The spans whose candles have been requested from the venues.
         self.fetched: dict[Source, tuple[int, int]] = {}
+        # The sources whose unit changes, and the symbol that is removed from the scopes.
+        self.repriced: set[Source] = set()
+        self.left: str | None = None
+
+    def followed(self) -> list[Source]:
+        return [it for it in SOURCES if it.symbol != self.left]
 
     def __getitem__(self, source: Source) -> Recording:
         if source not in self.recordings:
