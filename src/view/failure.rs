@@ -19,7 +19,7 @@ pub enum Failure {
     #[error("{message}")]
     Usage { message: String, hint: Option<String> },
     /// The cluster refused the request.
-    #[error("{}", .0.detail)]
+    #[error("{}", crate::render::text::one_line(&.0.detail))]
     Refused(Box<Problem>),
     /// No endpoint could serve the request, and nothing was changed.
     #[error("no endpoint could serve the request")]

@@ -14,13 +14,16 @@ FORGED = "approved  by eve"
 REASON = shlex.quote(f"a test\n{FORGED}")
 WITH_REASONS = [
     "cryptorun replication pause --tier cold --for 5m --reason REASON",
+    "cryptorun region drain us-west-2 --execute --no-wait --reason REASON",
+    "(. demo-data/ben.env && cryptorun replication deny R-N --reason REASON)",
     "cryptorun region drain eu-west-1 --execute --no-wait --reason REASON",
-    "(. demo-data/ben.env && cryptorun replication approve R-1 --yes --reason REASON)",
+    "(. demo-data/ben.env && cryptorun replication approve R-N --yes --reason REASON)",
 ]
 REPORTS = [
-    *("status", "whoami", "doctor", "replication history", "replication show P-1", "replication show R-1"),
+    *("status", "whoami", "doctor", "replication history", "replication show P-1", "replication show R-N"),
     *("audit list", "audit report P-1", "config history", "notify list", "reviews list", "region list"),
-    "replication switchover --tier cold --to us-west-2",
+    *("replication switchover --tier cold --to us-west-2", "replication explain --tier cold --to us-west-2"),
+    "replication switchover --tier cold --to us-west-2 --execute --no-wait --reason again",
 ]
 
 
@@ -67,15 +70,19 @@ def try_three_regions(host: Host) -> None:
     for line in [*steps, *WITH_REASONS]:
         typed = f"{log_in} && " + re.sub(r'--reason ("[^"]*"|REASON)', lambda _: f"--reason {REASON}", line)
         if "--watch" in line:
-            wait_until(host, typed.replace("--watch", "| grep 'LOST region'"))
+            wait_until(host, typed.replace("--watch", "| grep 'LOST us-west-2'"))
         elif "coverage" in line:
             wait_until(host, typed)
         else:
-            code, output = shell(host, typed.replace("approve P-1", "approve P-1 --yes"))
+            code, output = shell(host, with_last_rule(typed.replace("approve P-1", "approve P-1 --yes"), printed))
             # A request that waits for its approval exits with 6.
             check(line, code == 0 or (code == 6 and "--no-wait" in line), output)
             printed += output
-    printed += "".join(shell(host, f"{log_in} && cryptorun {it}")[1] for it in REPORTS)
+    printed += "".join(shell(host, with_last_rule(f"{log_in} && cryptorun {it}", printed))[1] for it in REPORTS)
     forged = [it for it in printed.splitlines() if it.lstrip().startswith(FORGED)]
     check("no reason adds a line to a report", FORGED in printed and not forged, forged)
     demo.stop(signal.SIGINT)
+
+
+def with_last_rule(line: str, printed: str) -> str:
+    return line.replace("R-N", "".join(re.findall(r"\bR-\d+", printed)[-1:]))

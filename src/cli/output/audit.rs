@@ -122,7 +122,8 @@ fn append_evidence(text: &mut String, entries: &[AuditEntry]) {
         if entry.action == "evidence" {
             let did = if before.action == "approve" { "approved" } else { "asked" };
             text.push_str(&format!("evidence when {} {did}, {}\n", before.actor, entry.at.wall));
-            parse_conditions(&entry.detail).for_each(|line| text.push_str(&format!("  {line}\n")));
+            parse_conditions(&entry.detail)
+                .for_each(|line| text.push_str(&format!("  {}\n", one_line(line))));
             text.push('\n');
         }
     }
@@ -173,7 +174,9 @@ fn append_record_details(text: &mut String, status: &PromotionStatus) {
 fn format_outcome(report: &PromotionAudit) -> String {
     match (&report.record, &report.outcome, &report.why) {
         (Some(status), ..) => state(&status.promotion),
-        (None, Some(outcome), Some(why)) => format!("{} {outcome}: {why}", report.promotion),
+        (None, Some(outcome), Some(why)) => {
+            format!("{} {outcome}: {}", report.promotion, one_line(why))
+        }
         _ => format!("{} is still open at the end of these entries", report.promotion),
     }
 }

@@ -1,6 +1,7 @@
 //! Renders the controller's decisions about moving a scope: each precondition (predicate), and the changes that would
 //! allow the move.
 
+use super::text::one_line;
 use cryptorun_core::model::decision::{Choice, Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::format_missing_approvers;
@@ -47,9 +48,10 @@ fn pass_fail_symbol(p: &Predicate) -> char {
 }
 
 pub fn format_predicate_value(p: &Predicate) -> String {
+    let observed = one_line(&p.observed());
     match p.age {
-        Some(age) if age.0 >= 1000 => format!("{}, {age} old", p.observed()),
-        _ => p.observed(),
+        Some(age) if age.0 >= 1000 => format!("{observed}, {age} old"),
+        _ => observed,
     }
 }
 
@@ -245,7 +247,7 @@ fn format_request(ask: &SimulatedAsk) -> String {
         ask.to,
         ask.loss,
         ask.until.since(ask.at),
-        super::text::one_line(&ask.reason)
+        one_line(&ask.reason)
     )
 }
 

@@ -172,7 +172,7 @@ pub fn describe_diagnosis_evidence(found: &Diagnosis, now: WallTime) -> String {
         Class::Flapping { .. } => String::new(),
         _ => format!("since {} ", format_time(now - found.lasting)),
     };
-    format!("{when}({}){relay}", why.join("; "))
+    format!("{when}({}){relay}", one_line(&why.join("; ")))
 }
 
 /// Returns a phrase for each scope, copy or credential that misses its service level target.

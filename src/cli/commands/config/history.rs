@@ -4,7 +4,7 @@ use super::format_edits;
 use crate::{CommandResult, Context, Exit};
 use cryptorun_core::model::rules::{RuleDiff, RuleState};
 use cryptorun_core::wire::RuleStatus;
-use cryptorun_view::render::text::format_time;
+use cryptorun_view::render::text::{format_time, one_line};
 
 pub async fn run(context: &mut Context) -> CommandResult {
     let mut rules: Vec<RuleStatus> = context.client.get("/v1/rules").await?;
@@ -23,7 +23,9 @@ fn format_change(RuleStatus { rule, .. }: &RuleStatus) -> String {
     let approvers: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
     let (state, at) = match &rule.state {
         RuleState::Waiting => ("waits for approval".to_owned(), rule.opened),
-        RuleState::Ended(outcome) => (outcome.to_string(), rule.ended.unwrap_or(rule.opened)),
+        RuleState::Ended(outcome) => {
+            (one_line(&outcome.to_string()), rule.ended.unwrap_or(rule.opened))
+        }
     };
     let reason = rule.reason.clone().unwrap_or("no reason given".into());
     let (id, at, approvers) = (rule.id, format_time(at.wall), approvers.join(", "));
