@@ -146,6 +146,11 @@ pub fn decode_header(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
     read_header(&mut FieldReader { bytes, at: 0 })
 }
 
+/// Returns when a record was written. Unlike [`decode_header`], needs only the record's first 128 bytes.
+pub fn sealed_at(start: &[u8]) -> Result<WallTime, RecordError> {
+    Ok(read_fixed_fields(&mut FieldReader { bytes: start, at: 0 })?.0.sealed_at)
+}
+
 /// Returns a record's header and its still encoded completeness information (`Proofs`).
 pub fn split_proofs(bytes: &[u8]) -> Result<(BatchHeader, &[u8]), RecordError> {
     read_header_and_proofs(&mut FieldReader { bytes, at: 0 })
@@ -174,6 +179,16 @@ pub(crate) fn read_header(reader: &mut FieldReader<'_>) -> Result<BatchHeader, R
 pub(crate) fn read_header_and_proofs<'a>(
     reader: &mut FieldReader<'a>,
 ) -> Result<(BatchHeader, &'a [u8]), RecordError> {
+    let (header, has_proofs) = read_fixed_fields(reader)?;
+    let length = if has_proofs { reader.u32("proofs")? } else { 0 };
+    if has_proofs && length == 0 {
+        return Err(RecordError::Malformed { field: "proofs" });
+    }
+    Ok((header, reader.slice(length as usize, "proofs")?))
+}
+
+/// Returns the header, and whether proofs follow it.
+fn read_fixed_fields(reader: &mut FieldReader<'_>) -> Result<(BatchHeader, bool), RecordError> {
     let has_proofs = match reader.u8("layout")? {
         LAYOUT => false,
         LAYOUT_WITH_PROOFS => true,
@@ -193,12 +208,7 @@ pub(crate) fn read_header_and_proofs<'a>(
     if rows as usize > ROWS_MAX {
         return Err(RecordError::TooManyRows { rows });
     }
-    let length = if has_proofs { reader.u32("proofs")? } else { 0 };
-    if has_proofs && length == 0 {
-        return Err(RecordError::Malformed { field: "proofs" });
-    }
-    let proofs = reader.slice(length as usize, "proofs")?;
-    Ok((BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows }, proofs))
+    Ok((BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows }, has_proofs))
 }
 
 /// A bounds-checked reader of consecutive fields in a byte slice.

@@ -459,7 +459,7 @@ fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
     let mut last = None;
     while let Some(row) = found.next()? {
         let is_old =
-            decode_header(row.get_ref(1)?.as_blob()?).is_ok_and(|h| h.sealed_at.0 < before);
+            super::record::sealed_at(row.get_ref(1)?.as_blob()?).is_ok_and(|at| at.0 < before);
         if !is_old {
             break;
         }

@@ -512,6 +512,21 @@ mod tests {
     }
 
     #[test]
+    fn records_are_kept_for_seven_days_however_many_pairs_they_prove() {
+        use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
+        let proof = |n| (row(&format!("P{n}/USD"), 0, 1).source, SourceProof::default());
+        let proofs = Proofs::new((0..50).map(proof).collect()).encode();
+        let (mut store, mut end) = (CandleStore::in_memory().unwrap(), Position::START);
+        for hour in 1..=256 {
+            let mut record = batch(token(), end, BatchKind::Data, Vec::new());
+            (record.header.sealed_at.0, record.proofs) = (hour * 3_600_000, proofs.clone());
+            end = position_after(end, &record.encode());
+            store.apply(&record.encode(), end.hash).unwrap();
+        }
+        assert_eq!(store.oldest_seq().unwrap(), 256 - 7 * 24);
+    }
+
+    #[test]
     fn records_apply_once_and_only_in_chain_order() {
         let records = chain(&[(1, 5), (1, 6), (2, 7)]);
         let mut store = CandleStore::in_memory().unwrap();

@@ -67,10 +67,13 @@ async fn fetched_history_gives_every_factor() {
 
 #[tokio::test(start_paused = true)]
 async fn past_row_says_when_a_scan_first_showed_it() {
-    let lab = start_workers(100, &[BTC]).await;
+    // With more pairs, a record's header is longer.
+    let pairs = [BTC, "ETH/USD", "SOL/USD", "XRP/USD"];
+    let lab = TestWorkers::start_three_with_hourly_scrub([pairs.join(", ").as_str(); 3]);
+    lab.run(100, &pairs).await;
     let mut first_seen = std::collections::BTreeMap::new();
     for _ in 0..150 {
-        lab.run(1, &[BTC]).await;
+        lab.run(1, &pairs).await;
         first_seen.entry(factors(&lab).await.as_of).or_insert(lab.now());
     }
     assert_eq!(first_seen.len(), 4);

@@ -4,7 +4,7 @@
 use super::CandleStore;
 use crate::ingest::model::Source;
 use crate::storage::fenced_log::proofs::Proofs;
-use crate::storage::fenced_log::record::decode_header;
+use crate::storage::fenced_log::record::sealed_at;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::warm::batch::{decode_row, state_code};
 use crate::tiers::warm::candle::{Candle, CandleState};
@@ -59,8 +59,7 @@ impl CandleStore {
 
     /// Returns when a record was written, and how far each source had been processed by then.
     pub fn record_progress(&self, seq: u64) -> Result<Option<(WallTime, Proofs)>, StoreError> {
-        let decode =
-            |it: &[u8]| Some((decode_header(it).ok()?.sealed_at, Proofs::of_record(it).ok()?));
+        let decode = |it: &[u8]| Some((sealed_at(it).ok()?, Proofs::of_record(it).ok()?));
         Ok(self.records(seq - 1, seq, 1)?.pop().and_then(|it| decode(&it)))
     }
 }
@@ -133,5 +132,5 @@ fn last_change_of_values(
 fn sealed_at_us(db: &Connection, seq: i64) -> rusqlite::Result<Option<u64>> {
     let mut query = db.prepare_cached("SELECT substr(bytes, 1, 128) FROM batch WHERE seq = ?1")?;
     let start: Option<Vec<u8>> = query.query_row([seq], |row| row.get(0)).optional()?;
-    Ok(start.and_then(|it| decode_header(&it).ok()).map(|it| it.sealed_at.0.saturating_mul(1000)))
+    Ok(start.and_then(|it| sealed_at(&it).ok()).map(|at| at.0.saturating_mul(1000)))
 }
