@@ -1,6 +1,6 @@
 //! Coverage marks, which show that a run took a rare path of the product.
 //!
-//! A mark is a log event with a name, such as `tracing::info!(name: "epochs_retried", ...)`, so the product needs no
+//! A mark is a log event with a name, such as `tracing::info!(name: "superseded_tail_dropped", ...)`, so the product needs no
 //! hook for tests.
 
 use std::cell::RefCell;
@@ -12,14 +12,10 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 /// The names of the events that count, each with its description. They are too rare to be required of a batch.
-pub const MARKS: &[(&str, &str)] = &[
-    ("epochs_retried", "a sink stored its epochs after a failed attempt"),
-    ("version_number_reused", "a rolled-back version was unpublished after its number was reused"),
-    (
-        "superseded_tail_dropped",
-        "a snapshot replaced a log that ended with entries of a later term",
-    ),
-];
+pub const MARKS: &[(&str, &str)] = &[(
+    "superseded_tail_dropped",
+    "a snapshot replaced a log that ended with entries of a later term",
+)];
 
 thread_local! {
     static REACHED: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };

@@ -56,23 +56,13 @@ fn assert_reaches(case: &str, seed: u64, theme: Option<Theme>) {
 }
 
 #[test]
-fn sink_recovers_after_it_failed_to_store_a_fork() {
-    assert_reaches("epochs_retried", 200_062, None);
-}
-
-#[test]
 fn failover_of_a_holder_with_a_full_disk_is_no_false_failover() {
-    assert_reaches("failed_disk_failover", 1770, None);
+    assert_reaches("failed_disk_failover", 202_701_080_030, None);
 }
 
 #[test]
 fn follower_with_a_restored_disk_accepts_heartbeats() {
     assert_reaches("node_disk_restored", 49, None);
-}
-
-#[test]
-fn rolled_back_version_is_unpublished_although_its_number_is_reused() {
-    assert_reaches("version_number_reused", 96, None);
 }
 
 #[test]

@@ -223,5 +223,9 @@ def test_a_price_break_is_never_booked_in_silence(world, market, tmp_path):
     assert "price break" in world.attempt(*export).stderr
     world.run(*export, "--format", "freqtrade", "--out", str(tmp_path))
     assert set(pandas.read_feather(tmp_path / "kraken/ZZZ_USD-1h.feather").close) == {2500}
+    # The example reads from any region, and takes the venue with the most pairs.
+    for region in REGIONS:
+        with cryptorun.connect(region=region) as there:
+            wait_for("its factors", lambda it=there: "ZZZ/USD" in it.factors().to_arrow()["symbol"].to_pylist())
     printed = subprocess.check_output([sys.executable, REPOSITORY / "examples/backtest.py"], text=True, timeout=60)
     assert "price break" in printed and all(abs(float(it)) < 100 for it in re.findall(r"([-+][\d.]+)%", printed))

@@ -209,7 +209,7 @@ impl<T: TierWriter> ScopeWorker<T> {
         match self.context.sink.apply_epochs(directive.epochs.clone()).await {
             Ok(cut) => {
                 if let Some(cause) = self.acknowledge_error.take() {
-                    tracing::info!(name: "epochs_retried", scope = %directive.scope, "epochs acknowledged after a failure");
+                    tracing::info!(scope = %directive.scope, "epochs acknowledged after a failure");
                     self.context.sink.clear_degraded(&cause);
                 }
                 if cut {

@@ -73,11 +73,14 @@ pub(super) fn before_history(
     let first_time = |source: SourceView<'_>| reader.first_time(source, interval);
     let first_us = reader.sources(selection).filter_map(first_time).min()?;
     let missing_us = first_us.saturating_sub(selection.times.start);
-    (missing_us > MISSING_INTERVALS_MAX * interval.micros()).then(|| {
-        let [first, since] = [first_us, selection.times.start].map(|it| WallTime(it / 1000));
-        format!(
-            "the stored {interval} candles begin at {first}; for earlier ones, run: \
+    // A range from the first moment asks for all that is stored.
+    (selection.times.start > 0 && missing_us > MISSING_INTERVALS_MAX * interval.micros()).then(
+        || {
+            let [first, since] = [first_us, selection.times.start].map(|it| WallTime(it / 1000));
+            format!(
+                "the stored {interval} candles begin at {first}; for earlier ones, run: \
              cryptorun cold fetch --since {since} --interval {interval}"
-        )
-    })
+            )
+        },
+    )
 }

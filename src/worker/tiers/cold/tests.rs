@@ -615,6 +615,39 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rolled_back_version_is_unpublished_although_its_number_is_reused() {
+    let (east, west, mut writer, mut follower) = two_regions().await;
+    let mut ends = Vec::new();
+    for ids in [100..110, 110..120] {
+        east.ingest_trades(ids).await;
+        east.commit(&mut writer).await;
+        catch_up(&mut follower).await;
+        ends.push(east.sink.view().end);
+    }
+    let entry = |site: &Site| {
+        std::fs::read(site.folder.path().join(TRADES).join("_delta_log/00000000000000000001.json"))
+    };
+    assert_eq!(east.scan_counts(false).await.0, 2);
+    let rolled_back = entry(&east).unwrap();
+
+    // An emergency promotion gives up the second version, and the next one arrives before `east` scans again.
+    for site in [&east, &west] {
+        site.join_epoch(2, WEST, ends[0]).await;
+    }
+    let (mut writer, mut follower) = (west.begin_writing(None).await, east.follower());
+    west.ingest_trades(110..115).await;
+    writer.drain_input().await.unwrap();
+    west.write_as(token(2), writer.drain(WallTime(0), token(2)).await.unwrap()).await;
+    let directive = directive_with_peer(WEST);
+    while follower.step(&directive, Some(&WEST.into())).await != FollowStep::CaughtUp {}
+    assert_eq!(entry(&east).unwrap(), rolled_back);
+    for site in [&east, &west] {
+        assert_eq!(site.scan_counts(false).await.0, 2);
+    }
+    assert!(entry(&east).unwrap() != rolled_back && entry(&east).unwrap() == entry(&west).unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn compaction_rolled_back_by_promotion_replaces_no_files() {
     let (east, west, mut writer, mut follower) = two_regions().await;
     for id in 100..132 {

@@ -95,6 +95,26 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sink_recovers_after_it_failed_to_store_a_fork() {
+    let lab = start_file_backed_workers(&REGIONS, "2s");
+    lab.run(8, &[]).await;
+    lab.state().cut_off_regions.insert(EAST);
+    run_import_job(&lab, EAST, ImportJob::Batch(batch(1, group_with_ids(1..31)))).await;
+    let east = lab.state().sites.remove(EAST).unwrap();
+    lab.grant(&cold(), WEST);
+    east.disk.set_capacity(Some(0));
+    lab.state().sites.insert(EAST, east.clone());
+    lab.state().cut_off_regions.clear();
+    let is_degraded = || east.handle(&cold()).sink.view().degraded.is_some();
+    lab.run(10, &[]).await;
+    assert!(is_degraded() && report(&lab, EAST).await.forks.is_empty(), "the fork was stored");
+
+    east.disk.set_capacity(None);
+    lab.run(30, &[]).await;
+    assert!(!is_degraded() && report(&lab, EAST).await.forks.len() == 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn persistent_failure_after_a_merge_escalates_until_checks_pass() {
     let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(12, &[BTC]).await;

@@ -67,9 +67,6 @@ impl TableReplica {
                 let (of, number) = (table.clone(), published - 1);
                 self.copier.run_on_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
-                if number < count {
-                    tracing::debug!(name: "version_number_reused", table, number, "another version has its number");
-                }
                 (published, known) = (number, None);
                 lock(&self.checkpoints).retain(|(of, _), _| *of != table);
                 lock(&self.inventories).entry(table.clone()).or_default().verified_chain = None;
