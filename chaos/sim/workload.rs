@@ -88,6 +88,7 @@ where
             }
             Ok(Err(
                 error @ (RequestFailure::NoLeader
+                | RequestFailure::NoQuorum
                 | RequestFailure::Overloaded
                 | RequestFailure::NoSpace { .. }
                 | RequestFailure::Stopping
