@@ -638,8 +638,12 @@ async fn rolled_back_version_is_unpublished_although_its_number_is_reused() {
     west.ingest_trades(110..115).await;
     writer.drain_input().await.unwrap();
     west.write_as(token(2), writer.drain(WallTime(0), token(2)).await.unwrap()).await;
-    let directive = directive_with_peer(WEST);
-    while follower.step(&directive, Some(&WEST.into())).await != FollowStep::CaughtUp {}
+    let epochs = vec![epoch_of(1, EAST, Position::START), epoch_of(2, WEST, ends[0])];
+    let directive = Directive { epochs, ..directive_with_peer(WEST) };
+    let source = WEST.into();
+    let applied = FollowStep::Applied { count: 1, crosses_epoch: true };
+    assert_eq!(follower.step(&directive, Some(&source)).await, applied);
+    assert_eq!(follower.step(&directive, Some(&source)).await, FollowStep::CaughtUp);
     assert_eq!(entry(&east).unwrap(), rolled_back);
     for site in [&east, &west] {
         assert_eq!(site.scan_counts(false).await.0, 2);
