@@ -2,7 +2,7 @@
 
 use super::worker_state::WorkerState;
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{IdRange, Source, Trade};
+use crate::ingest::model::{Source, Trade};
 use crate::query::QueryError;
 use crate::query::cache::FileCache;
 use crate::query::candles::{CandleReader, is_source_selected};
@@ -177,7 +177,8 @@ impl WorkerState {
         }
     }
 
-    /// Returns the time up to which the tables may have trades of a source that the scope does not follow.
+    /// Returns the time up to which the tables have the trades of a source that the scope does not follow. That may be
+    /// before its removal, because the venue was down or the last trades are not stored yet.
     fn end_of_trades(
         &self,
         scopes: &ReadableScopes,
@@ -189,10 +190,12 @@ impl WorkerState {
             imported.map(|minute| WallTime((minute + 1) * Interval::Minute.micros() / 1000));
         let recorded = parse_source(name).and_then(|(venue, symbol)| {
             let source = Source { venue: venue.parse().ok()?, symbol };
-            let last = history.ids.get(name)?.last()?;
-            let times = self.hot.ledger().times_around(&source, IdRange { first: last, last });
+            let evidence = self.hot.ledger().id_evidence(&source);
+            let held = evidence.live_ids(history.ids.get(name)?);
+            let stored = history.proofs.get(&source).unwrap_or_default();
+            let proof = evidence.extend_proof(stored, &held, None, self.session.reader_time());
             let removed = scopes.main.sources.snapshot().changes.ends.get(&source).copied();
-            Some(removed.unwrap_or(WallTime(times.start() / 1000)))
+            Some(removed.map_or(proof.proven_to, |end| end.min(proof.proven_to)))
         });
         imported.max(recorded).unwrap_or_default()
     }

@@ -71,6 +71,23 @@ async fn named_pair_that_has_left_counts_in_age_and_quality() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pair_that_leaves_during_an_outage_is_not_proven_to_its_end() {
+    let lab = start_workers(5, &[BTC]).await;
+    assign_all(&lab, &[BTC, SOL]);
+    lab.run(200, &[BTC, SOL]).await;
+    assign_all(&lab, &[BTC]);
+    for silent_s in [50, 100, 150] {
+        lab.run(50, &[BTC]).await;
+        for route in ["candles", "trades"] {
+            let path = format!("/v1/data/{route}?since=5m&symbols=SOL/USD");
+            let found = get::<serde_json::Value>(&lab, WEST, &path).await;
+            let age_s = found["staleness"].as_u64().unwrap() / 1000;
+            assert!((silent_s..silent_s + 90).contains(&age_s), "{route}: {age_s} s old");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn every_route_follows_the_symbol_map() {
     let lab = TestWorkers::new();
     lab.state().opens_sessions = true;
