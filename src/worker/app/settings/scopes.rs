@@ -158,8 +158,10 @@ impl WorkerSettings {
     }
 }
 
-/// Removes from every other scope the pairs that the cluster gives a resident one. New configurations cannot have such
-/// an overlap, but an upgraded one may.
+/// Removes a resident scope's pairs from every other scope. The cluster refuses such an overlap in a new configuration,
+/// but an upgraded one or `worker.yaml` may have it.
+///
+/// The group `global` keeps a pair that only `worker.yaml` makes resident: every region records it from the venue.
 fn keep_resident_sources_apart(
     scopes: &mut BTreeMap<ScopeId, ScopeSettings>,
     assignment: Option<&Assignment>,
@@ -167,10 +169,13 @@ fn keep_resident_sources_apart(
     let (resident, others): (Vec<_>, Vec<_>) = (scopes.iter_mut()).partition(|(id, it)| {
         it.residency.is_some() || assignment.is_some_and(|all| all.resident.contains(*id))
     });
-    let resident = resident.iter().filter(|(_, it)| it.has_sources_from_cluster);
-    let resident: BTreeSet<&Source> = resident.flat_map(|(_, it)| &it.sources).collect();
     for (id, other) in others {
-        for source in other.sources.extract_if(.., |it| resident.contains(it)) {
+        let is_global = id.group == "global";
+        let is_resident = |source: &Source| {
+            let mut having = resident.iter().filter(|(_, it)| it.sources.contains(source));
+            having.any(|(_, it)| it.has_sources_from_cluster || !is_global)
+        };
+        for source in other.sources.extract_if(.., is_resident) {
             tracing::error!(scope = %id, %source, "pair not recorded for this scope, because a resident scope has it");
         }
     }
@@ -270,6 +275,12 @@ mod tests {
             served_scopes(file, Some(&known)),
             ["warm/a okx:SOL/USDC", "warm/b kraken:BTC/USD"]
         );
+    }
+
+    #[test]
+    fn scope_that_omits_the_residency_does_not_record_a_resident_pair() {
+        let file = "scopes: {warm/a: {symbols: [ETH/USD], residency: a}, cold/a: {symbols: [BTC/USD, ETH/USD]}}";
+        assert_eq!(served_scopes(file, None), ["warm/a kraken:ETH/USD", "cold/a kraken:BTC/USD"]);
     }
 
     #[test]
