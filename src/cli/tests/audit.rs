@@ -255,6 +255,16 @@ async fn list_finds_entries_by_words_and_time() {
 }
 
 #[tokio::test]
+async fn csv_has_the_time_and_the_actor_as_text() {
+    let ran = run(&intact_cluster(), "cryptorun audit list --search reserve -o csv").await;
+    let start = format!(
+        "seq,index,at,actor,via,action,subject,detail,hash\n8,10,{},the controller,,reserve,",
+        WallTime(NOW + 9_150)
+    );
+    assert!(ran.out.starts_with(&start), "{}", ran.out);
+}
+
+#[tokio::test]
 async fn gaps_are_reported_and_available_entries_are_shown() {
     let (mut entries, head) = sample_log();
     entries.drain(4..6);

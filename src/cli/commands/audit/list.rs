@@ -4,10 +4,13 @@ use super::report_gaps;
 use crate::output::audit as render;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::Args;
-use cryptorun_core::model::audit::AuditFilter;
+use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::AuditPage;
+use cryptorun_view::args::Format;
 use cryptorun_view::audit::{AuditGap, find, period_filter};
+use serde::Serialize;
 
 #[derive(Clone, Debug, Args)]
 pub struct List {
@@ -31,6 +34,28 @@ pub struct List {
     until: Option<WallTime>,
 }
 
+/// An entry whose time and actor are written as in the table, so that each has one column.
+#[derive(Serialize)]
+struct CsvRow<'a> {
+    seq: u64,
+    index: u64,
+    at: String,
+    actor: String,
+    via: Option<u64>,
+    action: &'a str,
+    subject: &'a str,
+    detail: &'a str,
+    hash: &'a Hash,
+}
+
+impl<'a> CsvRow<'a> {
+    fn of(entry: &'a AuditEntry) -> Self {
+        let AuditEntry { seq, index, at, actor, via, action, subject, detail, hash } = entry;
+        let (at, actor) = (at.wall.to_string(), actor.to_string());
+        Self { seq: *seq, index: *index, at, actor, via: *via, action, subject, detail, hash }
+    }
+}
+
 pub async fn run(args: List, context: &mut Context) -> CommandResult {
     let List { subject, search, since, until, .. } = args.clone();
     let filter = AuditFilter { mentioned_object: subject, search, ..period_filter(since, until)? };
@@ -42,7 +67,11 @@ pub async fn run(args: List, context: &mut Context) -> CommandResult {
         }
         false => search_entries(&filter, &args, context).await?,
     };
-    context.show(&page, |page, screen| render::page(page, &screen.terminal))?;
+    if context.format == Format::Csv {
+        context.show(&Vec::from_iter(page.entries.iter().map(CsvRow::of)), |_, _| String::new())?;
+    } else {
+        context.show(&page, |page, screen| render::page(page, &screen.terminal))?;
+    }
     Ok(if report_gaps(&gaps, &mut context.screen) { Exit::CheckFailed } else { Exit::Done })
 }
 
