@@ -8,7 +8,7 @@ mod manual;
 mod roles;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use cryptorun_admin::{backup, deploy, pki, settings_files, start, users, venue};
+use cryptorun_admin::{backup, deploy, inspect, pki, settings_files, start, users, venue};
 use cryptorun_cli::Host;
 use cryptorun_core::wire::Versions;
 use std::process::ExitCode;
@@ -105,6 +105,9 @@ fn run(command: Command) -> ExitCode {
         Command::Venue(args) => venue::run(&args).into(),
         Command::Pki(args) => pki::run(&args),
         Command::Client(verb) => {
+            if let cryptorun_cli::Verb::Doctor(doctor) = &*verb {
+                inspect::load_worker_environment(&doctor.paths);
+            }
             let host = Host {
                 command_definition: Program::command(),
                 checker: Box::new(settings_files::SettingsChecker),

@@ -60,6 +60,17 @@ pub fn check_files(paths: &[PathBuf]) -> Vec<Finding> {
     findings
 }
 
+/// Adds the variables of the worker's service, such as its proxy and a bucket's keys, to the environment, so that
+/// [`check_host`] connects as the worker does. Call this before any thread starts.
+pub fn load_worker_environment(given: &[PathBuf]) {
+    let default = [PathBuf::from(INSTALL_FOLDER)];
+    let paths = if given.is_empty() { &default } else { given };
+    for path in paths.iter().flat_map(|path| settings_files_at(path)) {
+        // The file is optional, and usually only root can read it.
+        drop(dotenvy::from_path_override(path.with_file_name("worker.env")));
+    }
+}
+
 /// Checks the processes that are configured for this machine, and a deployment's bundles.
 pub async fn check_host(given: &[PathBuf]) -> Vec<Finding> {
     let defaults = [INSTALL_FOLDER, deploy::DEFAULT_FILE_NAME]

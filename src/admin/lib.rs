@@ -11,7 +11,7 @@ macro_rules! say {
 
 pub mod backup;
 pub mod deploy;
-mod inspect;
+pub mod inspect;
 mod issued;
 pub mod pki;
 pub mod process;

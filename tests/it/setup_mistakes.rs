@@ -71,6 +71,33 @@ fn mistakes_in_settings_are_named() {
 }
 
 #[test]
+fn folders_that_the_services_cannot_see_are_refused() {
+    for (key, setting) in [
+        ("worker.data", "data: /home/ana/data"),
+        ("worker.backup.folder", "backup: { folder: /root/backups }"),
+    ] {
+        let site = DeploymentFolder::new();
+        site.edit("deploy.yaml", &format!("{}2", site.network), "west.test");
+        site.edit("deploy.yaml", &format!("{}1", site.network), "east.test");
+        site.edit("deploy.yaml", &format!("{}3", site.network), "europe.test");
+        site.edit("deploy.yaml", "worker: { venues", &format!("worker: {{ {setting}, venues"));
+        let output = site.run("deploy render");
+        let cause = format!("{key} is under");
+        assert!(output.code != 0 && output.stderr.contains(&cause), "{}", output.stderr);
+    }
+}
+
+#[test]
+fn doctor_connects_with_the_workers_environment() {
+    assert_detected(DOCTOR_COMMAND, 1, "use an http:// proxy", |site| {
+        site.edit(WORKER_FILE, "http://127.0.0.1", "http://venue.test");
+        site.append(WORKER_FILE, "scopes: { warm/global: { symbols: [BTC/USD] } }\n");
+        let file = site.path(&format!("{EAST_BUNDLE}/worker.env"));
+        std::fs::write(file, "HTTP_PROXY=https://127.0.0.1:1\n").unwrap();
+    });
+}
+
+#[test]
 fn mistakes_in_certificates_are_named() {
     let east = |name: &str| format!("{EAST_BUNDLE}/{name}");
     for (folder, cause) in [

@@ -9,6 +9,7 @@ use cryptorun_control::settings::{cluster_of, node_of, read_sources, sources_bes
 use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
+use cryptorun_worker::app::backup::Destination;
 use cryptorun_worker::app::settings::read_worker_from;
 use serde_json::json;
 use serde_yaml_ng::{Mapping, Value};
@@ -64,6 +65,13 @@ pub fn render(
         let parsed = parsed.map_err(|it| prefix_problem_keys("worker", it))?;
         let values = || kubernetes::values(deployment, host, parsed.backup.destination.as_ref());
         let values = deployment.is_on_kubernetes(host).then(values).transpose()?;
+        if values.is_none() && !host.is_loopback() {
+            let mut folders = vec![("node.data", &node_data), ("worker.data", &parsed.data)];
+            if let Some(Destination::Folder(folder)) = &parsed.backup.destination {
+                folders.push(("worker.backup.folder", folder));
+            }
+            folders.into_iter().try_for_each(|(key, folder)| check_visible(key, folder, path))?;
+        }
         let processes = [
             process_settings("node", &node, node_data, host, path)?,
             process_settings("worker", &worker, parsed.data, host, path)?,
@@ -243,6 +251,16 @@ pub fn merged<const N: usize>(mut keys: Mapping, overrides: [&Mapping; N]) -> Ma
 /// Returns whether a path needs no quoting in a unit file or a shell script.
 pub fn is_plain_path(path: &Path) -> bool {
     path.to_string_lossy().chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+}
+
+/// Refuses a folder that the units' `ProtectHome` hides.
+fn check_visible(key: &str, folder: &Path, file: &Path) -> Result<(), SettingsProblems> {
+    let Some(home) = ["/home", "/root", "/run/user"].into_iter().find(|it| folder.starts_with(it))
+    else {
+        return Ok(());
+    };
+    let reason = format!("{key} is under {home}, which the services cannot see; use {DATA_FOLDER}");
+    Err(SettingsProblems::whole_file(&file.display().to_string(), reason))
 }
 
 /// Builds a process's settings. The data path must be plain, except on a loopback host, which may run without units.

@@ -23,7 +23,7 @@ const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 pub struct Doctor {
     /// Settings files or folders of this host [default: /etc/cryptorun and ./deploy.yaml, if present]
     #[arg(value_name = "PATH")]
-    paths: Vec<PathBuf>,
+    pub paths: Vec<PathBuf>,
     #[command(flatten)]
     pub client: ClientArgs,
 }
