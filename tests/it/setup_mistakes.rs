@@ -90,7 +90,7 @@ fn folders_that_the_services_cannot_see_are_refused() {
 #[test]
 fn doctor_connects_with_the_workers_environment() {
     assert_detected(DOCTOR_COMMAND, 1, "use an http:// proxy", |site| {
-        site.edit(WORKER_FILE, "http://127.0.0.1", "http://venue.test");
+        site.edit(WORKER_FILE, "ws://127.0.0.1", "ws://venue.test");
         site.append(WORKER_FILE, "scopes: { warm/global: { symbols: [BTC/USD] } }\n");
         let file = site.path(&format!("{EAST_BUNDLE}/worker.env"));
         std::fs::write(file, "HTTP_PROXY=https://127.0.0.1:1\n").unwrap();
