@@ -76,6 +76,7 @@ async fn pair_that_leaves_during_an_outage_is_not_proven_to_its_end() {
     assign_all(&lab, &[BTC, SOL]);
     lab.run(200, &[BTC, SOL]).await;
     assign_all(&lab, &[BTC]);
+    lab.state().is_venue_down = true;
     for silent_s in [50, 100, 150] {
         lab.run(50, &[BTC]).await;
         for route in ["candles", "trades"] {
