@@ -22,7 +22,8 @@ const ROW_KEY: &str =
 /// timestamps and two decimal scales.
 const PRICES_OFFSET: usize = 2 + SYMBOL.len() + 16 + 2;
 const CLOSE_INDEX: usize = 3;
-const CACHE_MISSES: usize = 200;
+/// Outweighs the hits of the earlier faults of the group, which stay in the window for five minutes.
+const CACHE_MISSES: usize = 500;
 
 /// A closed candle before it was edited.
 pub struct EditedCandle {
