@@ -143,7 +143,7 @@ impl PeerService {
     ) -> Result<(), ServiceError> {
         let first = self.node.log.first_index_after_leader(last.leader_id);
         let Some(index) = first.filter(|index| *index < last.index) else { return Ok(()) };
-        tracing::info!(name: "superseded_tail_dropped", index, "dropping uncommitted entries before a snapshot");
+        tracing::info!(index, "dropping uncommitted entries before a snapshot");
         // An append truncates the log where its previous entry does not match.
         let prev_log_id = Some(LogId { index, ..last });
         let request = AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };

@@ -30,7 +30,6 @@ pub mod invariants;
 mod late_restore;
 mod log;
 mod market;
-pub mod marks;
 pub mod mutants;
 mod nemesis;
 mod net;

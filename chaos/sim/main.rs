@@ -8,7 +8,7 @@ use cryptorun_chaos::diagnosis::{self, ConfusionMatrix, Label};
 use cryptorun_chaos::stories::{self, Story};
 use cryptorun_chaos::{
     Batch, BatchOptions, Mutant, Options, Outcome, RunSummary, Signing, Theme, corrupt_input,
-    crash, explain, marks, mutants, parallel_map, run, run_directed, run_seeds, tally,
+    crash, explain, mutants, parallel_map, run, run_directed, run_seeds, tally,
 };
 use cryptorun_platform::settings::parse_duration;
 use std::path::PathBuf;
@@ -168,7 +168,7 @@ enum Verb {
         /// Print how often each fault and each rare state was reached
         #[arg(long)]
         table: bool,
-        /// Print the seeds that reach this fault, rare state or mark
+        /// Print the seeds that reach this fault or rare state
         #[arg(long, value_name = "NAME")]
         reaching: Vec<String>,
     },
@@ -320,7 +320,11 @@ fn main() -> ExitCode {
             exit_code(violations.is_empty())
         }
         Verb::Explain { seed, logs, run_args } => {
-            marks::listen(logs);
+            if logs {
+                let level = tracing::Level::DEBUG;
+                let lines = tracing_subscriber::fmt().with_max_level(level).without_time();
+                lines.with_writer(std::io::stderr).with_ansi(false).init();
+            }
             let outcome = run(seed, run_args.options(true));
             print!("{}", explain::render_run(&outcome));
             exit_code(outcome.violations.is_empty())
@@ -525,9 +529,7 @@ fn run_random_seeds(
 }
 
 fn print_table(tally: &tally::Tally) {
-    for (title, rows) in
-        [("fault", tally::FAULTS), ("rare state", tally::RARE_STATES), ("mark", marks::MARKS)]
-    {
+    for (title, rows) in [("fault", tally::FAULTS), ("rare state", tally::RARE_STATES)] {
         println!("| {title} | times | counts when |\n| --- | --- | --- |");
         for (what, when) in rows {
             println!("| `{what}` | {} | {when} |", tally.get(what));

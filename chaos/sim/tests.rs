@@ -44,30 +44,24 @@ fn invariants_hold_while_the_roster_changes() {
 }
 
 /// Runs a seed that takes the path of an earlier bug. A seed's course changes with the code, so the run must show that
-/// it still reaches the fault, rare state or mark called `case`.
-fn assert_reaches(case: &str, seed: u64, theme: Option<Theme>) {
-    let outcome = run(seed, Options { theme, ..Options::default() });
+/// it still reaches the fault or rare state called `case`.
+fn assert_reaches(case: &str, seed: u64) {
+    let outcome = run(seed, Options::default());
     assert_eq!(outcome.violations, [""; 0], "seed {seed}");
-    let theme = theme.map(|it| format!(" --theme {it}")).unwrap_or_default();
     assert!(
         outcome.tally.get(case) > 0,
-        "seed {seed} does not reach its case; find another: cryptorun-chaos run --reaching {case}{theme}"
+        "seed {seed} does not reach its case; find another: cryptorun-chaos run --reaching {case}"
     );
 }
 
 #[test]
 fn failover_of_a_holder_with_a_full_disk_is_no_false_failover() {
-    assert_reaches("failed_disk_failover", 202_701_080_030, None);
+    assert_reaches("failed_disk_failover", 202_701_080_030);
 }
 
 #[test]
 fn follower_with_a_restored_disk_accepts_heartbeats() {
-    assert_reaches("node_disk_restored", 49, None);
-}
-
-#[test]
-fn snapshot_replaces_a_shorter_log_with_entries_of_a_later_term() {
-    assert_reaches("superseded_tail_dropped", 3692, Some(Theme::LateRestore));
+    assert_reaches("node_disk_restored", 49);
 }
 
 #[test]

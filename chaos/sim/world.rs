@@ -235,7 +235,6 @@ const EVENTS_MAX: u128 = 400_000;
 /// Runs one seed from cluster initialization to convergence.
 pub fn run(seed: u64, options: Options) -> Outcome {
     record_panics(options.mutant.is_some());
-    crate::marks::listen(false);
     crate::mutants::arm(options.mutant);
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true);
@@ -262,7 +261,6 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     drop((nodes, workers, services));
     drop(runtime);
     crate::mutants::arm(None);
-    crate::marks::take().into_iter().for_each(|mark| outcome.tally.add(mark, 1));
     PANICS.with_borrow_mut(|panics| {
         for text in panics.drain(..) {
             if is_shutdown_panic(&text) {

@@ -6,7 +6,7 @@ mod sick_nodes;
 use super::*;
 use crate::settings::IoMode;
 use crate::state_store::MemoryStore;
-use crate::types::Vote;
+use crate::types::{EntryPayload, LeaderId, LogEntry, Vote};
 use crate::{Committed, Proposal, ProposeError};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
@@ -388,6 +388,44 @@ async fn lagging_node_receives_a_snapshot_and_missing_audit_entries() {
     let ours = cluster.node(away).audit(1, 1000).await.expect("reads");
     assert!(!theirs.is_empty());
     assert_eq!(ours, theirs);
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_replaces_a_shorter_log_that_ends_in_a_later_leadership() {
+    let mut cluster = Cluster::initialized().await;
+    cluster.wait_until_caught_up().await;
+    let old = cluster.leader().await;
+    let away = old % 3 + 1;
+    // The restart ends the leader's stream to it.
+    let disk = cluster.crash(away);
+    cluster.start(away, disk).await;
+    let service = lock(&cluster.services).remove(&away).expect("runs");
+
+    // A later leader reaches only this node, with one entry.
+    let prev_log_id = cluster.node(away).0.log.last_and_purged().0;
+    let (term, index) = prev_log_id.map(|it| (it.leader_id.term, it.index + 1)).expect("has a log");
+    let tail = LogId { leader_id: LeaderId { term, node_id: 4 }, index };
+    let entries = vec![LogEntry { log_id: tail, payload: EntryPayload::Blank }];
+    let vote = Vote::new_committed(term, 4);
+    let request = rpc::AppendRequest { vote, prev_log_id, entries, leader_commit: None };
+    cluster.node(away).0.raft.append_entries(request).await.expect("runs").expect("appends");
+
+    for number in 1..120 {
+        cluster.propose(worker(), open_session(number)).await;
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let last_of_old = cluster.node(old).0.log.last_and_purged().0.expect("has a log");
+    assert!(last_of_old < tail, "{last_of_old}");
+    let disk = cluster.crash(old);
+    cluster.start(old, disk).await;
+    let leader = cluster.leader().await;
+    let NodeMetrics { purged, snapshot, .. } = cluster.node(leader).metrics();
+    assert!(purged > Some(index) && snapshot <= Some(last_of_old.index), "{purged:?} {snapshot:?}");
+    assert_eq!(cluster.node(away).0.log.last_and_purged().0, Some(tail));
+
+    lock(&cluster.services).insert(away, service);
+    cluster.wait_until_caught_up().await;
+    assert_eq!(cluster.node(away).state_hash(), cluster.node(leader).state_hash());
 }
 
 #[tokio::test(start_paused = true)]
