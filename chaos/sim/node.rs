@@ -218,6 +218,8 @@ async fn watch_leader(world: Arc<World>, node: Arc<Node>, lifetime_id: u64) {
             world.trace(format_args!("n{} leads term {}", node.id(), now.term));
             world.tally("leaderships");
             world.emit(&Event::BecameLeader { node: node.id(), term: now.term });
+        } else if now.leading {
+            world.emit(&Event::Elected { term: now.term, last: node.metrics().last.unwrap_or(0) });
         }
         if leadership.changed().await.is_err() {
             return;

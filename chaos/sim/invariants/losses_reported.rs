@@ -12,8 +12,8 @@ pub struct LossesReported {
     histories: Histories,
     /// The state hash at each index and the entry's term and leader, on the first node that applied it.
     committed: BTreeMap<u64, (Hash, [u64; 2])>,
-    /// Whether two leaderships have committed at one index. If both entries are blank, the states stay equal, but the
-    /// logs cannot be joined, so an incident is true.
+    /// Whether two leaderships have committed at one index, or a leader lacked a committed entry. The states may stay
+    /// equal, but no node can know what that leader has committed, so an incident is true.
     do_logs_differ: bool,
     /// The first index at which a node applied something else, and the two hashes.
     conflict: Option<(u64, [Hash; 2])>,
@@ -31,6 +31,11 @@ impl Invariant for LossesReported {
                 self.do_logs_differ |= first_leader != leader;
                 self.conflict =
                     self.conflict.or((first != seen.hash).then_some((index, [first, seen.hash])));
+                Ok(())
+            }
+            Event::Elected { term, last } => {
+                let mut lacking = self.committed.range(last + 1..);
+                self.do_logs_differ |= lacking.any(|(_, (_, [of, _]))| of < term);
                 Ok(())
             }
             Event::EndOfNodes { leader, machine } => {
