@@ -4,6 +4,7 @@ use crate::process::runtime;
 use clap::{Args, Subcommand, ValueEnum};
 use cryptorun_platform::clock::SystemClock;
 use cryptorun_platform::dial::TcpDial;
+use cryptorun_platform::text::{self, InvalidBytes};
 use cryptorun_platform::tls::error_chain;
 use cryptorun_platform::web::WebClient;
 use cryptorun_view::exit::Exit;
@@ -155,9 +156,9 @@ fn read(path: &Path) -> Result<Recording, Failure> {
     if read.map_err(|error| failed(error.to_string()))? as u64 > RECORDING_BYTES_MAX {
         return Err(failed(format!("it exceeds {} MiB", RECORDING_BYTES_MAX >> 20)));
     }
-    let text = str::from_utf8(&bytes)
+    let text = text::decode(&bytes, InvalidBytes::Reject)
         .map_err(|_| failed("it is not text in UTF-8; unpack or convert it".to_owned()))?;
-    Recording::parse(text).map_err(|error| failed(error.to_string()))
+    Recording::parse(&text).map_err(|error| failed(error.to_string()))
 }
 
 fn draw(venue: VenueId, findings: &[Finding]) -> String {

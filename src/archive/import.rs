@@ -35,7 +35,6 @@ pub mod spool;
 pub mod table;
 #[cfg(test)]
 mod tests;
-mod text;
 pub mod times;
 pub mod volumes;
 mod yahoo;

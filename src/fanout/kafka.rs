@@ -64,7 +64,7 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, Broker
 /// Reads a librdkafka properties file with one `name=value` per line.
 fn read_properties(path: &Path) -> Result<Vec<(String, String)>, BrokerError> {
     let text = read_file(path)?;
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
+    let lines = text.lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let property = |(at, line): (usize, &str)| {
         let invalid = || format!("{} line {}: no name=value", path.display(), at + 1);

@@ -139,6 +139,7 @@ impl BrokerTarget {
 
 #[cfg(any(feature = "nats", feature = "kafka"))]
 fn read_file(path: &std::path::Path) -> Result<String, BrokerError> {
-    std::fs::read_to_string(path)
+    use cryptorun_platform::text::{self, InvalidBytes};
+    text::read(path, InvalidBytes::Reject)
         .map_err(|error| BrokerError::Unreadable { path: path.into(), error })
 }

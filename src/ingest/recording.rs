@@ -122,9 +122,9 @@ impl Recording {
         Self { venue, entries }
     }
 
-    /// Reads a recording, also after an editor has added a byte order mark, carriage returns or empty lines.
+    /// Reads a recording, also after an editor has added carriage returns or empty lines.
     pub fn parse(text: &str) -> Result<Self, RecordingError> {
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+        let lines = (1..).zip(text.lines());
         let mut lines = lines.filter(|(_, text)| !text.trim().is_empty());
         let header = lines.next().and_then(|(_, text)| serde_json::from_str(text).ok());
         let Header { recording, venue } = header.ok_or(RecordingError::NoHeader)?;

@@ -41,6 +41,7 @@ pub mod supervisor;
 pub mod systemd;
 #[cfg(feature = "server")]
 pub mod telemetry;
+pub mod text;
 pub mod tls;
 #[cfg(feature = "server")]
 pub mod web;

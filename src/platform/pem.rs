@@ -1,8 +1,8 @@
 //! Tolerant PEM parser that either reads every block in a file or rejects the file.
 //!
 //! It accepts blocks that start mid-line (after concatenation without a newline, or after a byte-order mark), text
-//! around blocks, Windows line endings, and UTF-16, even when appended to ASCII. A malformed block is never skipped,
-//! because ignoring a revocation list would admit revoked certificates.
+//! around blocks, and Windows line endings. A malformed block is never skipped, because ignoring a revocation list
+//! would admit revoked certificates.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,9 +12,13 @@ use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, CertificateSigningRequestDer, PrivateKeyDer,
 };
 
+use crate::text::{self, InvalidBytes, NotText};
+
 const BEGIN: &str = "-----BEGIN ";
 /// Labels used to detect a BEGIN or END line whose dashes are damaged.
 const LABELS: [&str; 4] = ["CERTIFICATE", "CRL", "PRIVATE KEY", "REQUEST"];
+/// The dashes of a block that was appended to a UTF-16 file as ASCII, or in the other byte order.
+const MISDECODED_DASHES: [&str; 2] = ["\u{2d2d}\u{2d2d}", "\u{2d00}\u{2d00}"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
@@ -46,6 +50,10 @@ pub enum PemDefect {
          `-inform DER -in FILE`, a .pfx with `openssl pkcs12 -nodes -in FILE`"
     )]
     Binary,
+    #[error("it {0}")]
+    NotText(NotText),
+    #[error("it joins files of different encodings: save each as UTF-8, and join them again")]
+    MixedEncodings,
 }
 
 /// The blocks of a PEM file, grouped by kind in file order.
@@ -68,7 +76,14 @@ impl PemBlocks {
     }
 
     pub fn parse(file: &[u8]) -> Result<Self, PemDefect> {
-        let text = decode_text(file);
+        // Every DER certificate, revocation list and PKCS#12 file starts with these bytes.
+        if let [0x30, 0x80..=0xff, ..] = file {
+            return Err(PemDefect::Binary);
+        }
+        let text = text::decode(file, InvalidBytes::Replace).map_err(PemDefect::NotText)?;
+        if MISDECODED_DASHES.iter().any(|dashes| text.contains(dashes)) {
+            return Err(PemDefect::MixedEncodings);
+        }
         let mut blocks = Self::default();
         let mut rest = text.as_str();
         while let Some((before, block)) = rest.split_once(BEGIN) {
@@ -88,11 +103,7 @@ impl PemBlocks {
             rest = after;
         }
         reject_damaged_delimiters(rest)?;
-        match file {
-            // Every DER certificate, revocation list and PKCS#12 file starts with these bytes.
-            [0x30, 0x80..=0xff, ..] if rest.len() == text.len() => Err(PemDefect::Binary),
-            _ => Ok(blocks),
-        }
+        Ok(blocks)
     }
 
     fn add_block(&mut self, label: &str, body: &str) -> Result<(), PemDefect> {
@@ -140,13 +151,6 @@ fn conversion_hint(label: &str) -> &'static str {
         "OPENSSH PRIVATE KEY" => ", a key of ssh: write it with `ssh-keygen -p -m PKCS8 -f FILE`",
         _ => "",
     }
-}
-
-/// Decodes a file as text, dropping byte-order marks and zero bytes. This also handles ASCII encoded as UTF-16, even in
-/// only part of the file.
-pub fn decode_text(file: &[u8]) -> String {
-    let letters: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
-    String::from_utf8_lossy(&letters).replace('\u{feff}', "")
 }
 
 /// Fails if text outside a block contains a damaged BEGIN or END line. Any other text is allowed.
@@ -202,8 +206,8 @@ mod tests {
             ("UTF-16", utf16(&format!("\u{feff}{a}{b}"), u16::to_le_bytes)),
             ("UTF-16, the other way", utf16(&format!("\u{feff}{a}{b}"), u16::to_be_bytes)),
             (
-                "UTF-16 after ASCII",
-                [a.clone().into(), utf16(&windows(&b), u16::to_le_bytes)].concat(),
+                "a comment in a code page",
+                [b"friendlyName: M\xFCller\n", joined.as_bytes()].concat(),
             ),
             ("out of JSON", format!("{}{}", json(&a), json(&b)).into()),
             ("a bag's attributes", format!("Bag Attributes\n  x: 01\n{a}Key: <none>\n{b}").into()),
@@ -235,6 +239,18 @@ mod tests {
         }
         let binary = CertificateRevocationListDer::from_pem_slice(a.as_bytes()).unwrap();
         assert!(PemBlocks::parse(&binary).unwrap_err().to_string().contains("it is binary"));
+    }
+
+    #[test]
+    fn joined_files_of_different_encodings_are_rejected() {
+        let [a, b] = two_crls();
+        let [le, be] =
+            [u16::to_le_bytes, u16::to_be_bytes].map(|it| utf16(&format!("\u{feff}{a}"), it));
+        let (ascii, shifted) = (b.clone().into_bytes(), format!("\n{b}").into_bytes());
+        for parts in [[&ascii, &le], [&le, &ascii], [&be, &shifted], [&le, &be], [&be, &le]] {
+            let refused = PemBlocks::parse(&parts.map(Vec::as_slice).concat()).unwrap_err();
+            assert!(refused.to_string().contains("as UTF-8"), "{refused}");
+        }
     }
 
     #[test]

@@ -24,6 +24,7 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::identity::{IdentityError, SpiffeId};
 use crate::pem::{PemBlocks, PemError};
+use crate::text::{self, InvalidBytes};
 
 /// Certificates are backdated by this much, because the verifier's clock may be behind ours.
 const BACKDATE_MARGIN: Duration = Duration::from_secs(300);
@@ -156,7 +157,7 @@ impl Authority {
         let public = key.subject_public_key_info();
         let own = certs.iter().find(|(_, cert)| cert.public_key().raw == public);
         let (_, cert) = own.ok_or_else(|| broken("ca.key does not belong to it"))?;
-        let cert_pem = std::fs::read_to_string(&path).map_err(file_error(&path))?;
+        let cert_pem = text::read(&path, InvalidBytes::Replace).map_err(file_error(&path))?;
         let subject = cert.subject();
         let name = subject.iter_common_name().find_map(|it| it.as_str().ok());
         let domain = subject.iter_organization().find_map(|it| it.as_str().ok());

@@ -29,6 +29,7 @@ use std::time::Duration;
 use serde_yaml_ng::Value;
 
 use crate::telemetry::{self, LogFormat};
+use crate::text::{self, InvalidBytes};
 
 pub use address::{parse_address, parse_endpoint, parse_listen};
 pub use market::{read_listing, read_named_listing, read_symbol_maps};
@@ -134,8 +135,8 @@ impl From<SettingsProblems> for SettingsError {
 /// Reads a secret, such as a token or a secret URL, from a one-line file. Longer files are rejected, so that a
 /// notification driver whose secret path points at a private key, by mistake or on purpose, cannot leak the key.
 pub fn read_secret(path: &str) -> Result<String, SecretError> {
-    let file = std::fs::read(path).map_err(|e| SecretError::Unreadable(path.into(), e))?;
-    match crate::pem::decode_text(&file).trim() {
+    let text = text::read(path, InvalidBytes::Reject);
+    match text.map_err(|e| SecretError::Unreadable(path.into(), e))?.trim() {
         line if line.is_empty() || line.contains('\n') => Err(SecretError::NotOneLine(path.into())),
         line => Ok(line.to_owned()),
     }
@@ -176,7 +177,8 @@ impl Reader {
 
     /// Parses the contents of a file encoded in UTF-8 or UTF-16.
     pub fn decode(file: &str, bytes: &[u8]) -> Result<Reader, SettingsProblems> {
-        let text = document::decode(bytes).map_err(|e| SettingsProblems::whole_file(file, e.0))?;
+        let text = text::decode(bytes, InvalidBytes::Reject)
+            .map_err(|error| SettingsProblems::whole_file(file, error.to_string()))?;
         Self::parse(file, &text)
     }
 

@@ -152,7 +152,7 @@ fn invitation_commands_name_the_mistake() {
         ("user invite ben", 4, "no endpoint could serve the request"),
         ("user confirm ben --fingerprint SHA256:abc", 2, "43 characters"),
         ("user join deploy.yaml", 2, "holds no invitation"),
-        ("user join /dev/zero", 2, "holds no invitation"),
+        ("user join /dev/zero", 2, "has a zero byte"),
         ("user join invitation1.AAUAabcd", 2, "cut short"),
     ] {
         let output = site.run(line);

@@ -13,6 +13,7 @@ use crate::pki::wall_time;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::pki::{self, Authority, IssuedCertificate, PkiError, Validity};
+use cryptorun_platform::text::{self, InvalidBytes};
 use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -107,11 +108,7 @@ impl<'a> Signer<'a> {
             Some(ca) => (ca.clone(), settings.own_crl.clone()),
             None => (self.folder.join("ca.pem"), Some(self.folder.join("crl.pem"))),
         };
-        let read = |path: &Path| {
-            std::fs::read(path)
-                .map_err(file_error(path))
-                .map(|it| cryptorun_platform::pem::decode_text(&it))
-        };
+        let read = |path: &Path| text::read(path, InvalidBytes::Replace).map_err(file_error(path));
         let (ca, crl) = (read(&ca)?, crl.as_deref().map(read).transpose()?);
         let (revoked, validity, mut unsigned) =
             (self.revoked_serials()?, Validity::from_now(settings.lifetime), Vec::new());

@@ -6,8 +6,8 @@ use super::settings::{merged, ordered_mapping, to_yaml};
 use super::{DeployError, file_error};
 use cryptorun_control::settings::sources_beside;
 use cryptorun_platform::identity::IdentityClass;
-use cryptorun_platform::pem::decode_text;
 use cryptorun_platform::settings::{Reader, SettingsProblems};
+use cryptorun_platform::text::{self, InvalidBytes};
 use cryptorun_view::args::shell_quote;
 use cryptorun_view::contexts::BUNDLE_FILE;
 use cryptorun_worker::app::backup::Destination;
@@ -241,5 +241,5 @@ fn secret_files(bundle: &Path, keys: &Path) -> Result<Option<SecretFiles>, Deplo
 }
 
 fn read_text(path: &Path) -> Result<String, DeployError> {
-    std::fs::read(path).map(|bytes| decode_text(&bytes)).map_err(file_error(path))
+    text::read(path, InvalidBytes::Replace).map_err(file_error(path))
 }

@@ -18,8 +18,8 @@ use cryptorun_core::wire::RosterStatus;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::SpiffeId;
-use cryptorun_platform::pem::decode_text;
 use cryptorun_platform::pki::{self, IssuedCertificate};
+use cryptorun_platform::text::{self, InvalidBytes};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
 use cryptorun_view::args::{ClientArgs, shell_quote};
 use cryptorun_view::client::{self, CliClient, HEDGE_AFTER};
@@ -217,7 +217,8 @@ fn read_token(words: &[String], screen: &mut Screen) -> Result<InvitationToken, 
         "copy the whole output of `cryptorun user invite`, or save it in a file and name that file";
     let read = |source: &mut dyn Read| {
         let mut bytes = Vec::new();
-        source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes).map(|_| decode_text(&bytes))
+        source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
+        std::io::Result::Ok(text::decode(&bytes, InvalidBytes::Replace)?)
     };
     let text = match words {
         [word] if word == "-" => {

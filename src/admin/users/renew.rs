@@ -6,8 +6,9 @@ use crate::pki::wall_time;
 use clap::Args;
 use cryptorun_cli::invocation::show;
 use cryptorun_cli::output::screen::Screen;
-use cryptorun_platform::pem::{PemBlocks, decode_text};
+use cryptorun_platform::pem::PemBlocks;
 use cryptorun_platform::pki::IssuedCertificate;
+use cryptorun_platform::text::{self, InvalidBytes};
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::contexts::{self, BUNDLE_FILE};
 use cryptorun_view::exit::Exit;
@@ -64,5 +65,5 @@ fn is_same_authority(own: &Path, new: &Path) -> Result<bool, Failure> {
 
 fn read(path: &Path) -> Result<String, Failure> {
     let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
-    Ok(decode_text(&std::fs::read(path).map_err(unreadable)?))
+    text::read(path, InvalidBytes::Replace).map_err(unreadable)
 }

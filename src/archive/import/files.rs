@@ -1,6 +1,7 @@
 //! Opens import files: plain or compressed text, Parquet, Feather, and the members of zip archives.
 
-use super::{ImportError, ImportOptions, instrument, json, quoted, text};
+use super::{ImportError, ImportOptions, instrument, json, quoted};
+use encoding_rs_io::DecodeReaderBytes;
 use flate2::read::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
@@ -209,12 +210,15 @@ fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Body<'a>, Impo
             "convert it with pandas.read_feather(FILE).to_feather(NEW)",
         ),
         [0xD0, 0xCF, 0x11, 0xE0] => unsupported("a spreadsheet", "save it as CSV"),
+        [1..=0xFF, 0, 1..=0xFF, 0] | [0, 1..=0xFF, 0, 1..=0xFF] => {
+            unsupported("UTF-16 without a byte order mark", "save it as UTF-8")
+        }
         _ => detect_json(Box::new(text)).map_err(read_error),
     }
 }
 
 fn detect_json<'a>(from: Box<dyn Read + 'a>) -> io::Result<Body<'a>> {
-    let (mut from, mut start) = (text::decode_to_utf8(from)?, Vec::new());
+    let (mut from, mut start) = (DecodeReaderBytes::new(from), Vec::new());
     from.by_ref().take(JSON_START_BYTES).read_to_end(&mut start)?;
     let mut signs = start.iter().copied().filter(|it| !it.is_ascii_whitespace());
     let signs = (signs.next(), signs.next());

@@ -9,7 +9,7 @@ use super::records::Records;
 use super::source::VenueName;
 use super::times::{TimeError, TimeParser, TimestampUnit};
 use super::volumes::{self, VolumeEvidence};
-use super::{ImportError, ImportOptions, candle_interval, instrument, quoted, text, trimmed};
+use super::{ImportError, ImportOptions, candle_interval, instrument, quoted, trimmed};
 use crate::file::row_batch::venue_name;
 use cryptorun_core::types::symbol::Symbol;
 use serde::Serialize;
@@ -104,9 +104,8 @@ impl<'a> OpenedInput<'a> {
         })
     }
 
-    fn from_text(from: Box<dyn Read + 'a>, separator: Option<u8>) -> Result<Self, ImportError> {
-        let (mut from, mut first) =
-            (text::decode_to_utf8(from).map_err(files::read_error)?, Vec::new());
+    fn from_text(mut from: Box<dyn Read + 'a>, separator: Option<u8>) -> Result<Self, ImportError> {
+        let mut first = Vec::new();
         let sampled = from.by_ref().take(SAMPLE_BYTES as u64).read_to_end(&mut first);
         sampled.map_err(files::read_error)?;
         let found = Dialect::detect(&first, first.len() < SAMPLE_BYTES, separator)?;

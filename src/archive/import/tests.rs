@@ -166,7 +166,8 @@ fn compressed_files_and_zip_archives_are_unpacked() {
         archive.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
         archive.write_all(text).unwrap();
     }
-    let wide = std::str::from_utf8(text).unwrap().encode_utf16().flat_map(u16::to_le_bytes);
+    let marked = format!("\u{feff}{}", std::str::from_utf8(text).unwrap());
+    let wide = marked.encode_utf16().flat_map(u16::to_le_bytes);
     for (bytes, pairs) in [
         (text.to_vec(), vec!["BTC/USD"]),
         (gzip.finish().unwrap(), vec!["BTC/USD"]),
@@ -239,4 +240,5 @@ fn freqtrade_lists_are_read_and_other_formats_are_named() {
     assert_eq!(read(json), Ok(expected));
     assert!(read(&json[..json.len() - 1]).unwrap_err().reason.contains("incomplete"));
     assert!(read(b"ARROW1\0\0").unwrap_err().reason.contains("Feather"));
+    assert!(read(b"1\0,\0").unwrap_err().reason.contains("UTF-16 without a byte order mark"));
 }

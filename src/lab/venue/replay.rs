@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use cryptorun_platform::lock;
+use cryptorun_platform::text::{self, InvalidBytes};
 use futures_util::{SinkExt, StreamExt};
 use serde::Deserialize;
 use std::collections::{BTreeMap, VecDeque};
@@ -64,7 +65,7 @@ impl Replay {
         websocket: SocketAddr,
         rest: SocketAddr,
     ) -> Result<Self, VenueError> {
-        let text = std::fs::read_to_string(path)
+        let text = text::read(path, InvalidBytes::Reject)
             .map_err(|source| VenueError::Unreadable { path: path.to_owned(), source })?;
         let recorded = Recorded::parse(&text).map_err(|(line, reason)| VenueError::Recording {
             path: path.to_owned(),
@@ -105,7 +106,7 @@ impl Recorded {
     fn parse(text: &str) -> Result<Self, (usize, String)> {
         let (mut streams, mut responses) =
             (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, VecDeque<_>>::new());
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+        let lines = (1..).zip(text.lines());
         let mut entries = lines.filter(|(_, text)| !text.trim().is_empty()).map(|(line, text)| {
             serde_json::from_str::<Entry>(text).map_err(|error| (line, error.to_string()))
         });

@@ -1,5 +1,4 @@
-//! Decodes a file into one YAML value. Handles encodings, byte-order marks and merge keys, and explains common syntax
-//! errors.
+//! Parses text into one YAML value. Resolves merge keys, and explains common syntax errors.
 
 use super::InvalidValue;
 use serde::Deserialize as _;
@@ -11,45 +10,8 @@ pub const EXTENSION_KEY_PREFIX: &str = "x-";
 /// The YAML merge key, which includes the keys of another mapping.
 const MERGE_KEY: &str = "<<";
 
-/// Decodes UTF-8 or UTF-16 text, with or without a byte-order mark.
-pub fn decode(bytes: &[u8]) -> Result<String, InvalidValue> {
-    let text = match bytes {
-        [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest)?,
-        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
-        // YAML starts with an ASCII character, so the position of its zero byte gives the byte order (YAML 1.2, section
-        // 5.2).
-        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes)?,
-        [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes)?,
-        _ => decode_utf8(bytes)?,
-    };
-    match text.find('\0') {
-        Some(at) => Err(format!("is not text: line {} has a zero byte", line_of(&text, at)).into()),
-        None => Ok(text),
-    }
-}
-
-fn decode_utf8(bytes: &[u8]) -> Result<String, InvalidValue> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let before = &bytes[..error.valid_up_to()];
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("is neither UTF-8 nor UTF-16 (line {line}): save it as UTF-8").into()
-    })
-}
-
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, InvalidValue> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units = pairs.iter().map(|pair| unit(*pair));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    match text {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("looks like UTF-16 and is damaged: save it as UTF-8".into()),
-    }
-}
-
 /// Parses a single YAML document and resolves its merge keys. Syntax errors include the line number.
 pub fn parse(text: &str) -> Result<Value, InvalidValue> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if let Some((line, char)) = find_non_ascii_indent(text) {
         let code = u32::from(char);
         return Err(format!(
@@ -158,8 +120,4 @@ fn find_non_ascii_indent(text: &str) -> Option<(usize, char)> {
         let odd = indent.find(|c| !c.is_ascii())?;
         (!line.trim().is_empty()).then_some((before + 1, odd))
     })
-}
-
-fn line_of(text: &str, at: usize) -> usize {
-    text[..at].matches('\n').count() + 1
 }

@@ -148,8 +148,6 @@ fn all_supported_encodings_yield_the_same_settings() {
         ("utf-8 with a mark", [b"\xEF\xBB\xBF", text.as_bytes()].concat()),
         ("utf-16 le with a mark", [b"\xFF\xFE", &*le].concat()),
         ("utf-16 be with a mark", [b"\xFE\xFF", &*be].concat()),
-        ("utf-16 le", le),
-        ("utf-16 be", be),
         ("old mac", text.replace("\r\n", "\r").into_bytes()),
         ("documents of nothing around it", format!("---\n{text}---\n").into_bytes()),
     ] {
@@ -158,8 +156,24 @@ fn all_supported_encodings_yield_the_same_settings() {
     }
     let message = |bytes: &[u8]| Reader::decode("x", bytes).err().unwrap().to_string();
     assert!(message(b"a: 1\nb: \xB7").contains("line 2): save it as UTF-8"));
-    assert!(message(b"a: 1\nb: 2 \0").contains("line 2 has a zero byte"));
-    assert!(message(b"\xFF\xFEa").contains("UTF-16 and is damaged"));
+    assert!(message(b"a: 1\nb: 2 \0").contains("zero byte in line 2"));
+    assert!(message(b"\xFF\xFEa").contains("not valid UTF-16LE"));
+    assert!([le, be].iter().all(|it| message(it).contains("UTF-16 without a byte order mark")));
+}
+
+#[test]
+fn a_secret_is_read_exactly_or_rejected() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read = |bytes: &[u8]| {
+        std::fs::write(&file, bytes).unwrap();
+        read_secret(file.path().to_str().unwrap()).map_err(|error| error.to_string())
+    };
+    for bytes in ["k\u{e9}\n".as_bytes(), b"\xEF\xBB\xBFk\xC3\xA9\r\n", b"\xFF\xFEk\0\xE9\0"] {
+        assert_eq!(read(bytes).as_deref(), Ok("k\u{e9}"));
+    }
+    for bytes in [b"k\xE9".as_slice(), b"k\0\xE9\0"] {
+        assert!(read(bytes).unwrap_err().contains("save it as UTF-8"));
+    }
 }
 
 #[test]

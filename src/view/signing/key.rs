@@ -7,6 +7,7 @@ use crate::render::text::{list, one_line};
 use crate::terminal::TerminalInfo;
 use cryptorun_core::model::statement::{Statement, action};
 use cryptorun_core::types::ssh::{NAMESPACE, PrivateKey, PublicKey, Signature, SshError};
+use cryptorun_platform::text::{self, InvalidBytes};
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -389,7 +390,7 @@ impl StoredKey {
         const FORMATS: &str = "give an OpenSSH private key or its .pub file";
         let text = read_limited(path).map_err(|error| unusable(path, error, FORMATS))?;
         let parse = |line: &str| line.parse().map_err(|it: SshError| unusable(path, it, FORMATS));
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = text.trim();
         if !text.contains("PRIVATE KEY-----") {
             return Ok(Self { public: parse(text)?, secret: Secret::Elsewhere });
         }
@@ -419,7 +420,7 @@ fn read_limited(path: &Path) -> io::Result<String> {
     }
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(KEY_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(text::decode(&bytes, InvalidBytes::Replace)?)
 }
 
 fn has_ssh_keygen() -> bool {

@@ -11,8 +11,9 @@ use super::{BucketCredentials, BucketSettings};
 use crate::tiers::cold::storage::{ObjectInfo, PART_BYTES, Storage, none_if_not_found};
 use async_trait::async_trait;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::pem::{PemBlocks, decode_text};
+use cryptorun_platform::pem::PemBlocks;
 use cryptorun_platform::segments::Owner;
+use cryptorun_platform::text::{self, InvalidBytes};
 use cryptorun_platform::tls::error_chain;
 use cryptorun_platform::web::WebClient;
 use futures_util::TryStreamExt;
@@ -451,8 +452,8 @@ struct KeyFile(PathBuf);
 
 impl KeyFile {
     fn read(&self) -> io::Result<AwsCredential> {
-        let text =
-            decode_text(&fs::read(&self.0).map_err(|error| error_with_path(&self.0, error))?);
+        let text = text::read(&self.0, InvalidBytes::Replace)
+            .map_err(|error| error_with_path(&self.0, error))?;
         let profile = text.lines().map(str::trim).skip_while(|line| *line != "[default]").skip(1);
         let lines: Vec<(&str, &str)> = profile
             .take_while(|line| !line.starts_with('['))
