@@ -78,26 +78,11 @@ pub fn resolve(
     let near = known
         .iter()
         .flat_map(|(name, aliases)| aliases.iter().map(String::as_str).chain([name.as_str()]))
-        .map(|candidate| (edit_distance(typed, candidate), candidate))
+        .map(|candidate| (strsim::levenshtein(typed, candidate), candidate))
         .min()
         .filter(|(distance, _)| *distance <= 3);
     let hint = near.map(|(_, name)| format!(". Did you mean {name}?")).unwrap_or_default();
     Err(ParseError::unknown_name("region", typed, &(list.join(", ") + &hint)))
-}
-
-/// Returns the Levenshtein distance, for "did you mean" suggestions.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.chars().enumerate() {
-            let change = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = change.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[row.len() - 1]
 }
 
 /// A region's connectivity.

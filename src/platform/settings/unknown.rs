@@ -48,24 +48,9 @@ fn suggest_key(path: &str, name: &str, requested: &BTreeMap<String, bool>) -> St
         .keys()
         .filter_map(|known| known.strip_prefix(&prefix))
         .filter(|known| !known.contains(['.', '[']))
-        .map(|known| (edit_distance(name, known), known))
+        .map(|known| (strsim::levenshtein(name, known), known))
         .filter(|(far, known)| *far <= known.len().max(3) / 3)
         .min()
         .map(|(_, known)| known.to_owned())
         .unwrap_or_default()
-}
-
-/// Returns the Levenshtein distance in bytes, which suffices to rank suggestions for ASCII keys.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = i;
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
