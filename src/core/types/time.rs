@@ -8,10 +8,17 @@
 //! after the holder stopped. `docs/safety.md` has the proof.
 
 use crate::types::parse::ParseError;
-use jiff::civil::Date;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::fmt;
 use std::ops::{Add, Sub};
+
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+/// The Gregorian calendar repeats after 400 years.
+const CALENDAR_CYCLE: Millis = Millis::days(146_097);
 
 /// A span in milliseconds.
 #[derive(
@@ -118,37 +125,21 @@ impl WallTime {
     /// Returns a message that describes the expected format.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let wrong = || ParseError::malformed(text, "a time like 2025-01-01T00:00:00Z");
-        let (date, rest) = text.trim().split_at_checked(10).ok_or_else(wrong)?;
-        let clock = rest.strip_prefix(['T', 't', ' ']).ok_or_else(wrong)?;
-        let Some(zone) = clock.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.') else {
-            return Err(ParseError::MissingTimeZone(text.to_owned()));
-        };
-        let (clock, zone) = clock.split_at(zone);
-        let ahead_ms = offset_ms(zone).ok_or_else(wrong)?;
-        let number = |part: &str| -> Result<u64, ParseError> {
-            if part.is_empty() || !part.bytes().all(|b| b.is_ascii_digit()) {
-                return Err(wrong());
+        let restored = match text.trim().rsplit_once(' ') {
+            Some((time, offset)) if time.contains(':') => {
+                let sign = if offset.starts_with(['+', '-']) { "" } else { "+" };
+                Cow::Owned(format!("{}{sign}{offset}", time.trim_end()))
             }
-            part.parse().map_err(|_| wrong())
+            _ => Cow::Borrowed(text.trim()),
         };
-        let field = |part: Option<&str>, len: usize| {
-            number(part.filter(|it| it.len() == len).ok_or_else(wrong)?)
-        };
-        let mut parts = date.splitn(3, '-');
-        let mut next = |len| field(parts.next(), len);
-        let (year, month, day) = (next(4)?, next(2)?, next(2)?);
-        let (whole, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-        let mut parts = whole.splitn(3, ':');
-        let mut next = || field(parts.next(), 2);
-        let (hour, minute, second) = (next()?, next()?, next()?);
-        number(fraction)?;
-        let millis = number(&format!("{fraction:0<3}")[..3])?;
-        if hour > 23 || minute > 59 || second > 59 {
-            return Err(wrong());
-        }
-        let days = days_since_epoch(year, month, day).ok_or_else(wrong)?;
-        let local = (((days * 24 + hour) * 60 + minute) * 60 + second) * 1000 + millis;
-        local.checked_add_signed(-ahead_ms).map(Self).ok_or_else(wrong)
+        // A `jiff::Timestamp` cannot hold 9999-12-31, which users write for "no end".
+        let pieces = Pieces::parse(restored.as_bytes()).map_err(|_| wrong())?;
+        let local = pieces.date().to_datetime(pieces.time().ok_or_else(wrong)?);
+        let no_zone = || ParseError::MissingTimeZone(text.to_owned());
+        let offset = pieces.to_numeric_offset().ok_or_else(no_zone)?;
+        let since_epoch = local.duration_since(EPOCH) - offset.duration_since(Offset::UTC);
+        let is_valid = offset.seconds().abs() < 86_400;
+        u64::try_from(since_epoch.as_millis()).ok().filter(|_| is_valid).map(Self).ok_or_else(wrong)
     }
 }
 
@@ -167,39 +158,14 @@ impl Sub<Millis> for WallTime {
 }
 
 impl fmt::Display for WallTime {
-    /// Formats the time as RFC 3339 in UTC, with milliseconds unless they are zero.
+    /// Formats the time as RFC 3339 in UTC, with milliseconds unless they are zero. The text is hashed and signed.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (secs, millis) = (self.0 / 1000, self.0 % 1000);
-        let (year, month, day) = civil_date(secs / 86_400);
-        let (hour, minute, second) = (secs / 3600 % 24, secs / 60 % 60, secs % 60);
-        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")?;
-        if millis > 0 {
-            write!(f, ".{millis:03}")?;
-        }
-        f.write_str("Z")
+        // jiff ends with the year 9999, so it gets the time within the calendar's cycle.
+        let time = EPOCH.saturating_add(Millis(self.0 % CALENDAR_CYCLE.0).to_duration());
+        let year = self.0 / CALENDAR_CYCLE.0 * 400 + u64::from(time.year().unsigned_abs());
+        let format = if time.millisecond() == 0 { "%m-%dT%TZ" } else { "%m-%dT%T%.3fZ" };
+        write!(f, "{year}-{}", time.strftime(format))
     }
-}
-
-/// Parses a UTC offset into milliseconds: `Z`, `+01:00`, `-0530`, or ` 01:00` where URL decoding replaced the `+`.
-fn offset_ms(zone: &str) -> Option<i64> {
-    if zone.eq_ignore_ascii_case("Z") {
-        return Some(0);
-    }
-    let signed = zone.trim_start();
-    let (sign, digits) = match signed.strip_prefix('-') {
-        Some(digits) => (-1, digits),
-        None => (1, signed.strip_prefix('+').unwrap_or(signed)),
-    };
-    let (hours, minutes) = match digits.split_once(':') {
-        Some(parts) => parts,
-        None => digits.split_at_checked(2)?,
-    };
-    let two = |part: &str| -> Option<i64> {
-        let plain = part.len() == 2 && part.bytes().all(|b| b.is_ascii_digit());
-        plain.then(|| part.parse().ok())?
-    };
-    let (hours, minutes) = (two(hours)?, two(if minutes.is_empty() { "00" } else { minutes })?);
-    (hours < 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60_000)
 }
 
 /// The times that the leader stamps on each log entry.
@@ -394,31 +360,23 @@ impl Timing {
     }
 }
 
-const EPOCH: Date = Date::constant(1970, 1, 1);
-/// The Gregorian calendar repeats after 400 years.
-const DAYS_IN_400_YEARS: u64 = 146_097;
-
-/// Returns the number of days from 1970-01-01 to a date, or `None` if the date is invalid or earlier.
-pub fn days_since_epoch(year: u64, month: u64, day: u64) -> Option<u64> {
-    let date = Date::new(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?);
-    u64::try_from(date.ok()?.duration_since(EPOCH).as_hours() / 24).ok()
-}
-
-/// Returns the year, month and day that is `days` after 1970-01-01, also beyond jiff's last year, 9999.
-fn civil_date(days: u64) -> (u64, i8, i8) {
-    let date =
-        EPOCH.saturating_add(std::time::Duration::from_secs(days % DAYS_IN_400_YEARS * 86_400));
-    let year = days / DAYS_IN_400_YEARS * 400 + u64::from(date.year().unsigned_abs());
-    (year, date.month(), date.day())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
 
     #[test]
-    fn times_beyond_the_year_9999_are_formatted() {
+    fn the_signed_text_of_a_time_never_changes() {
+        for (ms, text) in [
+            (0, "1970-01-01T00:00:00Z"),
+            (1, "1970-01-01T00:00:00.001Z"),
+            (951_868_799_120, "2000-02-29T23:59:59.120Z"),
+            (1_735_693_323_500, "2025-01-01T01:02:03.500Z"),
+            (253_402_300_799_999, "9999-12-31T23:59:59.999Z"),
+        ] {
+            assert_eq!(WallTime(ms).to_string(), text);
+            assert_eq!(WallTime::parse(text), Ok(WallTime(ms)));
+        }
         assert_eq!(WallTime(253_402_300_800_000).to_string(), "10000-01-01T00:00:00Z");
         assert_eq!(WallTime(u64::MAX).to_string(), "584556019-04-03T14:25:51.615Z");
     }
@@ -448,11 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_time_text_round_trips() {
-        for text in ["2025-01-01T00:00:00Z", "2000-02-29T23:59:59.120Z", "1970-01-01T00:00:00Z"] {
-            assert_eq!(WallTime::parse(text).unwrap().to_string(), text);
-        }
-        assert_eq!(WallTime::parse("2025-01-01T00:00:00Z").unwrap().0, 1_735_689_600_000);
+    fn invalid_times_are_rejected() {
         for text in
             ["2025-02-29T00:00:00Z", "2025-01-01", "25-01-01T00:00:00Z", "2025-01-01T24:00:00Z"]
         {
@@ -467,6 +421,7 @@ mod tests {
         for text in [
             "2026-01-10T03:00:00+01:00",
             "2026-01-10T03:00:00 01:00",
+            "2026-01-10 03:00:00 +0100",
             "2026-01-10T03:00:00.000+0100",
             "2026-01-09T21:30:00-04:30",
             "2026-01-10 02:00:00z",

@@ -83,7 +83,7 @@ fn a_frame_with_one_bad_number_yields_nothing() {
         (FRAMES[1].replace("0.00005100", "-0.00005100"), "qty"),
         (FRAMES[1].replace("27000.5", "\"27000.5\""), "trade BTC/USD: price"),
         (FRAMES[1].replace("sell", "short"), "side"),
-        (FRAMES[1].replace("2023-09-25T", "1970-01-01 "), "timestamp"),
+        (FRAMES[1].replace("2023-09-25T", "2023-09-31T"), "timestamp"),
         (FRAMES[1].replace("BTC/USD", "ETH/USD"), "precision is not known"),
         (FRAMES[0].replace("\"update\"", "\"delta\""), "type"),
         (FRAMES[0].replace("0.10000000", "-1.0"), "level"),
