@@ -20,6 +20,7 @@ pub mod https;
 pub mod identity;
 #[cfg(feature = "server")]
 pub mod listener;
+#[cfg(feature = "server")]
 pub mod metrics;
 pub mod net;
 pub mod os;

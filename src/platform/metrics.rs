@@ -1,9 +1,5 @@
 //! Declarations of all metrics, and their rendering for Prometheus. `docs/metrics.md` describes them for operators.
 //!
-//! This module writes the classic text format (`text/plain; version=0.0.4`) itself. The client library emits
-//! OpenMetrics, which names a counter's family differently from its samples, omits empty families, and orders series by
-//! hash.
-//!
 //! Invariants:
 //! 1. Every family is rendered with its help and type from startup. A counter without labels starts at 0, so that its
 //!    first increase is visible.
@@ -12,14 +8,16 @@
 //!    the network; a mistake drops samples instead of exhausting memory.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::lock;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+pub use prometheus_text::CONTENT_TYPE;
 
-/// Content type of [`Metrics::render`]'s text.
-pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+use crate::lock;
 
 /// Maximum series per family. Normal use needs dozens (tiers × regions × sources), so reaching this indicates a bad
 /// label.
@@ -33,6 +31,7 @@ macro_rules! families {
             $($(#[doc = $help])+ pub $field: $kind<{ <[&str]>::len(&[$($label),*]) }>,)*
             collectors: Arc<Mutex<Vec<Collector>>>,
             dropped: Arc<AtomicU64>,
+            registry: Arc<Registry>,
         }
 
         /// The name, kind and labels of every family, in rendering order.
@@ -41,18 +40,15 @@ macro_rules! families {
 
         impl Metrics {
             pub fn new() -> Self {
-                let dropped = Arc::new(AtomicU64::new(0));
+                let (mut registry, dropped) = (Registry::default(), Arc::default());
                 Self {
-                    $($field: $kind(Arc::new(Family::new(
-                        $name, concat!($($help),+), $kind::<0>::TYPE, [$($label),*], &dropped,
-                    ))),)*
+                    $($field: Family::register(
+                        &mut registry, $name, concat!($($help),+), [$($label),*], &dropped,
+                    ),)*
                     collectors: Arc::default(),
                     dropped,
+                    registry: Arc::new(registry),
                 }
-            }
-
-            fn write_families(&self, page: &mut String) {
-                $(self.$field.0.write(page);)*
             }
         }
     };
@@ -227,44 +223,44 @@ impl Metrics {
         }
         self.metric_series_dropped_total.record([], self.dropped.load(Ordering::Relaxed));
         let mut page = String::with_capacity(8 * 1024);
-        self.write_families(&mut page);
+        // Writing to a string cannot fail.
+        let _ = prometheus_text::encode(&mut page, &self.registry);
         page
     }
 }
 
 /// A metric that can increase or decrease, with `N` labels.
-#[derive(Clone)]
-pub struct Gauge<const N: usize>(Arc<Family<N>>);
+pub type Gauge<const N: usize> = Family<f64, N>;
 
 /// A metric that only increases during the process's lifetime, with `N` labels.
-#[derive(Clone)]
-pub struct Counter<const N: usize>(Arc<Family<N>>);
+pub type Counter<const N: usize> = Family<u64, N>;
 
-impl Gauge<0> {
-    const TYPE: &str = "gauge";
-}
-
-impl Counter<0> {
-    const TYPE: &str = "counter";
+/// The series of one metric. The library's own family has no limit and no order, and is not rendered while it is empty.
+#[derive(Clone, Debug)]
+pub struct Family<V, const N: usize> {
+    labels: [&'static str; N],
+    series: Arc<Mutex<BTreeMap<[String; N], V>>>,
+    /// Samples dropped at the series limit, shared by all families.
+    dropped: Arc<AtomicU64>,
 }
 
 impl<const N: usize> Gauge<N> {
     pub fn set(&self, labels: [&str; N], value: f64) {
-        self.0.with_series(labels, |cell| cell.store(value.to_bits(), Ordering::Relaxed));
+        self.update(labels, |_| value);
     }
 
     /// Removes a series whose subject no longer exists, such as a released lease or a removed region.
     pub fn remove(&self, labels: [&str; N]) {
-        lock(&self.0.series).remove(&labels.map(str::to_owned));
+        lock(&self.series).remove(&labels.map(str::to_owned));
     }
 
     /// Removes all series, so that the caller can set the complete current set.
     pub fn clear(&self) {
-        lock(&self.0.series).clear();
+        lock(&self.series).clear();
     }
 
     pub fn get(&self, labels: [&str; N]) -> Option<f64> {
-        self.0.get(labels).map(f64::from_bits)
+        lock(&self.series).get(&labels.map(str::to_owned)).copied()
     }
 }
 
@@ -274,94 +270,88 @@ impl<const N: usize> Counter<N> {
     }
 
     pub fn add(&self, labels: [&str; N], by: u64) {
-        self.0.with_series(labels, |cell| {
-            cell.fetch_add(by, Ordering::Relaxed);
-        });
+        self.update(labels, |count| count.saturating_add(by));
     }
 
     /// Sets the counter to a total that is counted elsewhere. A total below the current value is ignored.
     pub fn record(&self, labels: [&str; N], total: u64) {
-        self.0.with_series(labels, |cell| {
-            cell.fetch_max(total, Ordering::Relaxed);
-        });
+        self.update(labels, |count| count.max(total));
     }
 
     pub fn get(&self, labels: [&str; N]) -> u64 {
-        self.0.get(labels).unwrap_or(0)
+        lock(&self.series).get(&labels.map(str::to_owned)).copied().unwrap_or(0)
     }
 }
 
-struct Family<const N: usize> {
-    name: &'static str,
-    help: &'static str,
-    kind: &'static str,
-    labels: [&'static str; N],
-    /// Values by label set. A gauge stores the bits of an `f64`, and a counter stores its count.
-    series: Mutex<BTreeMap<[String; N], AtomicU64>>,
-    /// Samples dropped at the series limit, shared by all families.
-    dropped: Arc<AtomicU64>,
-}
-
-impl<const N: usize> Family<N> {
-    fn new(
-        name: &'static str,
-        help: &'static str,
-        kind: &'static str,
+impl<V: Sample, const N: usize> Family<V, N> {
+    fn register(
+        registry: &mut Registry,
+        name: &str,
+        help: &str,
         labels: [&'static str; N],
         dropped: &Arc<AtomicU64>,
     ) -> Self {
-        let dropped = Arc::clone(dropped);
-        let family =
-            Self { name, help: help.trim(), kind, labels, series: Mutex::default(), dropped };
-        if N == 0 && kind == Counter::<0>::TYPE {
-            family.with_series(labels, |_| {});
+        let family = Self { labels, series: Arc::default(), dropped: Arc::clone(dropped) };
+        if N == 0 && V::TYPE == MetricType::Counter {
+            family.update(labels, |zero| zero);
         }
+        // The library appends the suffix and the full stop.
+        let (name, help) = (name.trim_end_matches("_total"), help.trim().trim_end_matches('.'));
+        registry.register(name, help, family.clone());
         family
     }
 
-    fn with_series(&self, labels: [&str; N], act: impl FnOnce(&AtomicU64)) {
-        let mut series = lock(&self.series);
-        let key = labels.map(str::to_owned);
-        if let Some(cell) = series.get(&key) {
-            return act(cell);
-        }
-        if series.len() >= SERIES_MAX {
+    fn update(&self, labels: [&str; N], change: impl FnOnce(V) -> V) {
+        let (mut series, key) = (lock(&self.series), labels.map(str::to_owned));
+        if series.len() < SERIES_MAX || series.contains_key(&key) {
+            let value = series.entry(key).or_default();
+            *value = change(*value);
+        } else {
             self.dropped.fetch_add(1, Ordering::Relaxed);
-            return;
-        }
-        act(series.entry(key).or_default());
-    }
-
-    fn get(&self, labels: [&str; N]) -> Option<u64> {
-        lock(&self.series).get(&labels.map(str::to_owned)).map(|cell| cell.load(Ordering::Relaxed))
-    }
-
-    fn write(&self, page: &mut String) {
-        let Self { name, help, kind, labels, series, .. } = self;
-        // Writing to a string cannot fail.
-        let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (values, cell) in lock(series).iter() {
-            page.push_str(name);
-            for (at, (label, value)) in labels.iter().zip(values).enumerate() {
-                page.push(if at == 0 { '{' } else { ',' });
-                let _ = write!(page, "{label}=\"{}\"", escape_label(value));
-            }
-            if N > 0 {
-                page.push('}');
-            }
-            let bits = cell.load(Ordering::Relaxed);
-            let _ = match (*kind, f64::from_bits(bits)) {
-                ("gauge", f64::INFINITY) => writeln!(page, " +Inf"),
-                ("gauge", f64::NEG_INFINITY) => writeln!(page, " -Inf"),
-                ("gauge", value) => writeln!(page, " {value}"),
-                _ => writeln!(page, " {bits}"),
-            };
         }
     }
 }
 
-fn escape_label(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+impl<V: Sample, const N: usize> EncodeMetric for Family<V, N> {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        lock(&self.series).iter().try_for_each(|(values, sample)| {
+            let labels: Vec<_> = self.labels.into_iter().zip(values).collect();
+            sample.encode(encoder.encode_family(&labels)?)
+        })
+    }
+
+    fn metric_type(&self) -> MetricType {
+        V::TYPE
+    }
+}
+
+/// The value of a series.
+pub trait Sample: Copy + Default + fmt::Debug + Send + 'static {
+    const TYPE: MetricType;
+
+    fn encode(self, encoder: MetricEncoder<'_>) -> fmt::Result;
+}
+
+impl Sample for u64 {
+    const TYPE: MetricType = MetricType::Counter;
+
+    fn encode(self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        encoder.encode_counter::<NoLabelSet, _, u64>(&self, None)
+    }
+}
+
+impl Sample for f64 {
+    const TYPE: MetricType = MetricType::Gauge;
+
+    fn encode(self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        // Scripts compare a flag with `1`, which a float would render as `1.0`.
+        let whole = self as i64;
+        if whole as f64 == self {
+            encoder.encode_gauge(&whole)
+        } else {
+            encoder.encode_gauge(&self)
+        }
+    }
 }
 
 #[cfg(test)]
@@ -403,6 +393,7 @@ mod tests {
         let metrics = Metrics::new();
         metrics.region_health_score.set(["us-west-2"], 0.25);
         metrics.region_health_score.set(["eu\"west\\1\n"], 1.0);
+        metrics.backup_age_seconds.set(["us-east-1"], f64::INFINITY);
         metrics.quarantine_total.add(["warm", "us-east-1", "gap"], 3);
         let page = metrics.render();
         let values: Vec<&str> = page.lines().filter(|line| !line.starts_with('#')).collect();
@@ -412,6 +403,7 @@ mod tests {
                 r#"cryptorun_quarantine_total{tier="warm",region="us-east-1",kind="gap"} 3"#,
                 r#"cryptorun_region_health_score{region="eu\"west\\1\n"} 1"#,
                 r#"cryptorun_region_health_score{region="us-west-2"} 0.25"#,
+                r#"cryptorun_backup_age_seconds{region="us-east-1"} +Inf"#,
                 "cryptorun_state_divergence_total 0",
                 "cryptorun_metric_series_dropped_total 0",
             ]

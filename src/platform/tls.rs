@@ -30,9 +30,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::clock::{Clock as _, SystemClock};
 use crate::identity::SpiffeId;
-use crate::metrics::Metrics;
 
 pub use checkpoint::{SignatureError, signer};
 #[cfg(feature = "server")]
@@ -230,7 +228,9 @@ impl TlsStore {
     }
 
     /// Exports credential expiry times and rejection counts as metrics.
-    pub fn export(self: &Arc<Self>, metrics: &Metrics) {
+    #[cfg(feature = "server")]
+    pub fn export(self: &Arc<Self>, metrics: &crate::metrics::Metrics) {
+        use crate::clock::{Clock as _, SystemClock};
         let store = Arc::clone(self);
         metrics.on_render(move |m| {
             let class = store.id().class.as_str();
