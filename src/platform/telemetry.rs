@@ -3,13 +3,15 @@
 //! The filter is a list of targets and levels (`info,cryptorun_raft=debug`), matched by prefix. Span and regex filters
 //! are deliberately unsupported, because they are not worth their cost.
 
-use std::io::{self, IsTerminal as _};
-use std::sync::OnceLock;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
+use crate::lock;
 use output::LogOutput;
 use repeats::RepeatLimiter;
-use tracing::{Level, Metadata, Subscriber};
+use tracing::{Level, Subscriber};
+use tracing_appender::non_blocking::{ErrorCounter, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -17,14 +19,15 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer, fmt};
 
-mod json;
 mod output;
 mod repeats;
 
 /// How long an exiting process waits for its queued log lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often suppressed and dropped lines are reported.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-static OUTPUT: OnceLock<LogOutput> = OnceLock::new();
+static OUTPUT: Mutex<Option<(LogOutput, WorkerGuard)>> = Mutex::new(None);
 
 /// Crates that emit logs. Filters are checked against this list, because a misspelled target would silently match
 /// nothing.
@@ -58,7 +61,7 @@ pub enum TelemetryError {
     Filter { filter: String, source: tracing_subscriber::filter::ParseError },
     #[error("{0}")]
     Level(String),
-    #[error("cannot start the thread that writes the log")]
+    #[error("cannot start a thread for the log")]
     Thread(#[source] io::Error),
     #[error("logs are set up already")]
     AlreadyInitialized(#[source] tracing_subscriber::util::TryInitError),
@@ -69,30 +72,36 @@ pub fn start(format: LogFormat, filter: &str) -> Result<(), TelemetryError> {
     let targets = parse_filter(filter)?;
     let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let repeats = RepeatLimiter::default();
-    let limit = repeats.clone();
-    let output =
-        LogOutput::start(io::stderr(), output::stderr_is_journal(), move || repeats.report());
-    let output = output.map_err(TelemetryError::Thread)?;
-    let output = OUTPUT.get_or_init(|| output);
+    let (output, guard) = LogOutput::start(io::stderr(), output::stderr_is_journal());
+    let dropped = output.dropped();
     tracing_subscriber::registry()
-        .with(layer(format, colour, |level, text| output.write(level, text)))
-        .with(limit)
+        .with(layer(format, colour, output.clone()))
+        .with(repeats.clone())
         .with(targets)
         .try_init()
-        .map_err(TelemetryError::AlreadyInitialized)
+        .map_err(TelemetryError::AlreadyInitialized)?;
+    *lock(&OUTPUT) = Some((output, guard));
+    let reporter = std::thread::Builder::new().name("log reports".into());
+    reporter.spawn(move || report_losses(&repeats, &dropped)).map_err(TelemetryError::Thread)?;
+    Ok(())
 }
 
 /// Writes an error's text to stderr, after the log lines that are queued.
 pub fn write_error(text: &str) {
-    match OUTPUT.get() {
-        Some(output) => output.write(Level::ERROR, text),
-        None => drop(io::Write::write_all(&mut io::stderr(), text.as_bytes())),
-    }
+    // There is nowhere to report that logging failed.
+    let _ = match &*lock(&OUTPUT) {
+        Some((output, _)) => output.at_level(Level::ERROR).write_all(text.as_bytes()),
+        None => io::stderr().write_all(text.as_bytes()),
+    };
 }
 
-/// Waits up to a second until the queued log lines are written.
+/// Ends the log, and waits up to a second until the queued lines are written.
 pub fn flush() {
-    OUTPUT.get().inspect(|output| output.flush(FLUSH_TIMEOUT));
+    let Some(output) = lock(&OUTPUT).take() else { return };
+    // If the queue is full, the guard complains on stdout, which may be stalled too.
+    let (done, waiting) = mpsc::channel::<()>();
+    let _ = std::thread::Builder::new().spawn(move || drop((output, done)));
+    let _ = waiting.recv_timeout(FLUSH_TIMEOUT);
 }
 
 /// Parses a log filter, accepting the level names of other logging tools.
@@ -147,61 +156,44 @@ fn normalize_level(level_name: &str) -> Option<&'static str> {
     })
 }
 
-fn layer<S, W>(format: LogFormat, colour: bool, write: W) -> Box<dyn Layer<S> + Send + Sync>
+fn layer<S, W>(format: LogFormat, colour: bool, writer: W) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
-    W: Fn(Level, &str) + Send + Sync + 'static,
+    W: for<'writer> MakeWriter<'writer> + Send + Sync + 'static,
 {
+    let layer = fmt::layer().with_writer(writer);
     match format {
-        LogFormat::Text => fmt::layer().with_ansi(colour).with_writer(TextLines(write)).boxed(),
-        LogFormat::Json => json::JsonLayer(write).boxed(),
+        LogFormat::Text => layer.with_ansi(colour).boxed(),
+        LogFormat::Json => layer.json().flatten_event(true).boxed(),
     }
 }
 
-/// Passes each formatted event to a function, with its level.
-struct TextLines<W>(W);
-
-struct TextLine<'a, W>(&'a W, Level);
-
-impl<'a, W: Fn(Level, &str) + 'a> MakeWriter<'a> for TextLines<W> {
-    type Writer = TextLine<'a, W>;
-
-    fn make_writer(&'a self) -> Self::Writer {
-        TextLine(&self.0, Level::INFO)
-    }
-
-    fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Self::Writer {
-        TextLine(&self.0, *meta.level())
-    }
-}
-
-impl<W: Fn(Level, &str)> io::Write for TextLine<'_, W> {
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        (self.0)(self.1, &String::from_utf8_lossy(event));
-        Ok(event.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+fn report_losses(repeats: &RepeatLimiter, dropped: &ErrorCounter) {
+    let mut reported = 0;
+    loop {
+        std::thread::sleep(REPORT_INTERVAL);
+        repeats.report();
+        // A total, because this line may be dropped too.
+        let total = dropped.dropped_lines();
+        if std::mem::replace(&mut reported, total) < total {
+            tracing::warn!(total, "dropped log lines because stderr was not being read");
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
-
     use super::*;
 
     fn logged(format: LogFormat, filter: &str, log: impl FnOnce()) -> String {
-        let text = Arc::new(Mutex::new(String::new()));
-        let sink = Arc::clone(&text);
-        let layer = layer(format, false, move |_, line| sink.lock().unwrap().push_str(line));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let layer = layer(format, false, file.reopen().unwrap());
         let filter = filter.parse::<Targets>().unwrap();
         tracing::subscriber::with_default(
             tracing_subscriber::registry().with(layer).with(RepeatLimiter::default()).with(filter),
             log,
         );
-        text.lock().unwrap().clone()
+        std::fs::read_to_string(file).unwrap()
     }
 
     #[test]
@@ -251,7 +243,7 @@ mod tests {
             text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!(lines.len(), 2, "{text}");
         assert_eq!(lines[0]["message"], "sealed");
-        assert_eq!(lines[0]["level"], "warn");
+        assert_eq!(lines[0]["level"], "WARN");
         assert_eq!(lines[0]["target"], "cryptorun_raft");
         assert_eq!(lines[0]["index"], 7);
         assert_eq!(lines[0]["by"], "n\"1");
@@ -260,7 +252,7 @@ mod tests {
         assert_eq!(lines[1]["left"], -1);
         assert_eq!(lines[1]["why"], "Some(\"x\")");
         assert_eq!(lines[1]["message"], "broken\nline");
-        let time = lines[0]["time"].as_str().unwrap();
+        let time = lines[0]["timestamp"].as_str().unwrap();
         assert!(cryptorun_core::types::time::WallTime::parse(time).is_ok(), "{time}");
     }
 }

@@ -4,79 +4,58 @@
 //! The queue is bounded. Lines that do not fit are dropped and counted.
 
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
-use tracing::Level;
+use tracing::{Level, Metadata};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::fmt::MakeWriter;
 
 const LINES_MAX: usize = 4096;
-/// How often the logging thread reports suppressed and dropped lines while it is idle.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A writer of whole lines that never blocks.
 #[derive(Clone)]
 pub struct LogOutput {
-    queue: mpsc::SyncSender<Message>,
-    dropped: Arc<AtomicU64>,
-    /// Whether lines start with their syslog priority.
-    is_journal: bool,
-}
-
-enum Message {
-    Text(String),
-    Flush(mpsc::Sender<()>),
+    queue: NonBlocking,
+    /// The syslog priority with which each line starts, if the journal reads the lines.
+    priority: Option<u8>,
 }
 
 impl LogOutput {
-    /// Starts the thread. It calls `housekeeping` whenever the queue is empty, and at least every five seconds.
-    pub fn start(
-        mut sink: impl Write + Send + 'static,
-        is_journal: bool,
-        housekeeping: impl Fn() + Send + 'static,
-    ) -> io::Result<Self> {
-        let (queue, messages) = mpsc::sync_channel(LINES_MAX);
-        let output = Self { queue, dropped: Arc::default(), is_journal };
-        let dropped = Arc::clone(&output.dropped);
-        std::thread::Builder::new().name("log".into()).spawn(move || {
-            loop {
-                let message = messages.try_recv().or_else(|_| {
-                    housekeeping();
-                    if let lines @ 1.. = dropped.swap(0, Ordering::Relaxed) {
-                        tracing::warn!(
-                            lines,
-                            "dropped log lines because stderr was not being read"
-                        );
-                    }
-                    messages.recv_timeout(IDLE_INTERVAL)
-                });
-                match message {
-                    // There is nowhere to report that logging failed.
-                    Ok(Message::Text(text)) => drop(sink.write_all(text.as_bytes())),
-                    Ok(Message::Flush(done)) => drop(done),
-                    Err(mpsc::RecvTimeoutError::Timeout) => {}
-                    Err(mpsc::RecvTimeoutError::Disconnected) => return,
-                }
-            }
-        })?;
-        Ok(output)
+    pub fn start(sink: impl Write + Send + 'static, is_journal: bool) -> (Self, WorkerGuard) {
+        let builder = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX);
+        let (queue, guard) = builder.thread_name("log").finish(sink);
+        (Self { queue, priority: is_journal.then_some(priority(Level::INFO)) }, guard)
     }
 
-    /// Queues whole lines. Never blocks.
-    pub fn write(&self, level: Level, text: &str) {
-        let text = match self.is_journal {
-            true => text.lines().map(|line| format!("<{}>{line}\n", priority(level))).collect(),
-            false => text.to_owned(),
-        };
-        if self.queue.try_send(Message::Text(text)).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
-        }
+    pub fn at_level(&self, level: Level) -> Self {
+        Self { queue: self.queue.clone(), priority: self.priority.and(Some(priority(level))) }
     }
 
-    /// Waits until the queued lines are written, or until `timeout` has passed.
-    pub fn flush(&self, timeout: Duration) {
-        let (done, waiting) = mpsc::channel();
-        if self.queue.try_send(Message::Flush(done)).is_ok() {
-            let _ = waiting.recv_timeout(timeout);
-        }
+    pub fn dropped(&self) -> ErrorCounter {
+        self.queue.error_counter()
+    }
+}
+
+impl MakeWriter<'_> for LogOutput {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        self.clone()
+    }
+
+    fn make_writer_for(&self, meta: &Metadata<'_>) -> Self {
+        self.at_level(*meta.level())
+    }
+}
+
+impl Write for LogOutput {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        let Some(priority) = self.priority else { return self.queue.write(text) };
+        let lines: String =
+            String::from_utf8_lossy(text).lines().map(|it| format!("<{priority}>{it}\n")).collect();
+        self.queue.write_all(lines.as_bytes()).map(|()| text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -103,14 +82,12 @@ mod tests {
     #[test]
     fn a_stalled_reader_blocks_no_writer_and_journal_lines_have_priorities() {
         let (reader, writer) = io::pipe().unwrap();
-        let output = LogOutput::start(writer, true, || ()).unwrap();
-        output.write(Level::ERROR, "first\n  cause\n");
-        (0..100_000)
-            .for_each(|_| output.write(Level::WARN, "more than the pipe and the queue hold\n"));
-        output.flush(Duration::from_millis(1));
-        drop(output);
-        let lines: Vec<String> = BufReader::new(reader).lines().map(Result::unwrap).collect();
-        assert_eq!(lines[..2], ["<3>first", "<3>  cause"]);
-        assert!(lines[2].starts_with("<4>more") && lines.len() < 100_000);
+        let (output, _guard) = LogOutput::start(writer, true);
+        output.at_level(Level::ERROR).write_all(b"first\n  cause\n").unwrap();
+        let mut warnings = output.at_level(Level::WARN);
+        (0..100_000).for_each(|_| warnings.write_all(b"more than fits\n").unwrap());
+        assert!(output.dropped().dropped_lines() > 0);
+        let lines: Vec<_> = BufReader::new(reader).lines().take(3).map(Result::unwrap).collect();
+        assert_eq!(lines, ["<3>first", "<3>  cause", "<4>more than fits"]);
     }
 }
