@@ -8,6 +8,9 @@
 //!
 //! Redirects, cookies, retries and endpoint selection are left to callers, because they depend on the meaning of the
 //! request.
+//!
+//! The pool is our own, because the errors of reqwest and hyper-util mark only a failed connect as unsent. They do not
+//! mark a request that a new connection hands back, or a timeout while connecting.
 
 use crate::{boxed, lock};
 use std::collections::BTreeMap;
@@ -104,8 +107,6 @@ pub enum Cause {
     TooLarge,
     #[error("the request cannot be written: {0}")]
     Request(String),
-    #[error("the event stream cannot be read: {0}")]
-    Events(&'static str),
 }
 
 impl HttpError {

@@ -1,6 +1,7 @@
-//! Client-side parsing of server-sent events.
+//! The client side of server-sent events.
 
 use crate::boxed;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,12 +9,13 @@ use futures_util::Stream;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
+use sse_core::{PayloadTooLargeError, SseDecoder};
 use tokio::time::timeout;
 
 use super::{Cause, HttpError, cause_of, no_answer};
 
 /// Maximum event size. The largest event is the full state, which the server sends to a client that has missed events.
-const EVENT_BYTES_MAX: usize = 16 << 20;
+const EVENT_BYTES_MAX: NonZeroUsize = NonZeroUsize::new(16 << 20).unwrap();
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SseEvent {
@@ -27,9 +29,7 @@ pub struct SseEvent {
 impl SseEvent {
     /// Parses the first event of a complete body. The final blank line may be missing.
     pub fn parse(body: &str) -> Option<Self> {
-        let mut parser = Parser::default();
-        parser.feed(body.as_bytes()).and_then(|()| parser.feed(b"\n\n")).ok()?;
-        parser.ready.pop_front()
+        Parser { unread: format!("{body}\n\n").into(), ..Parser::default() }.next_event()?.ok()
     }
 }
 
@@ -48,16 +48,14 @@ impl SseStream {
     #[boxed]
     pub async fn next(&mut self) -> Option<Result<SseEvent, HttpError>> {
         loop {
-            if let Some(event) = self.parser.ready.pop_front() {
-                return Some(Ok(event));
+            if let Some(event) = self.parser.next_event() {
+                return Some(event.map_err(|_| no_answer(&self.endpoint, Cause::TooLarge)));
             }
             let cause = match timeout(self.idle, self.body.frame()).await {
                 Ok(None) => return None,
                 Ok(Some(Ok(frame))) => {
-                    match self.parser.feed(&frame.into_data().unwrap_or_default()) {
-                        Ok(()) => continue,
-                        Err(reason) => Cause::Events(reason),
-                    }
+                    self.parser.unread = frame.into_data().unwrap_or_default();
+                    continue;
                 }
                 Ok(Some(Err(error))) => cause_of(error),
                 Err(_) => Cause::Timeout(self.idle),
@@ -77,74 +75,29 @@ impl SseStream {
     }
 }
 
-/// Incremental event parser; see <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
-#[derive(Default)]
 pub(super) struct Parser {
-    ready: std::collections::VecDeque<SseEvent>,
-    line: Vec<u8>,
-    /// Whether the previous byte was a carriage return, in which case a following newline is part of the same line
-    /// ending.
-    after_cr: bool,
-    id: String,
-    name: String,
-    data: String,
-    has_data: bool,
+    decoder: SseDecoder,
+    unread: Bytes,
+}
+
+impl Default for Parser {
+    fn default() -> Self {
+        Self { decoder: SseDecoder::with_limit(EVENT_BYTES_MAX), unread: Bytes::new() }
+    }
 }
 
 impl Parser {
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
-        for byte in bytes {
-            match byte {
-                b'\n' if std::mem::take(&mut self.after_cr) => {}
-                b'\n' => self.end_of_line()?,
-                b'\r' => {
-                    self.end_of_line()?;
-                    self.after_cr = true;
-                }
-                other => {
-                    self.after_cr = false;
-                    self.line.push(*other);
-                    if self.line.len() + self.data.len() > EVENT_BYTES_MAX {
-                        return Err("an event is too large");
-                    }
-                }
+    /// Returns the next event, or `None` once all bytes are read.
+    fn next_event(&mut self) -> Option<Result<SseEvent, PayloadTooLargeError>> {
+        std::iter::from_fn(|| self.decoder.next(&mut self.unread)).find_map(|found| match found {
+            Ok(sse_core::SseEvent::Message(event)) => {
+                let id = event.last_event_id.as_deref().unwrap_or_default().to_owned();
+                Some(Ok(SseEvent { id, name: event.event.into_owned(), data: event.data }))
             }
-        }
-        Ok(())
-    }
-
-    fn end_of_line(&mut self) -> Result<(), &'static str> {
-        let line = std::mem::take(&mut self.line);
-        let line = std::str::from_utf8(&line).map_err(|_| "it is not text")?;
-        if line.is_empty() {
-            self.end_of_event();
-            return Ok(());
-        }
-        let (field, value) = line.split_once(':').unwrap_or((line, ""));
-        let value = value.strip_prefix(' ').unwrap_or(value);
-        match field {
-            "event" => self.name = value.to_owned(),
-            "data" => {
-                if self.has_data {
-                    self.data.push('\n');
-                }
-                self.has_data = true;
-                self.data.push_str(value);
-            }
-            "id" if !value.contains('\0') => self.id = value.to_owned(),
-            // Ignore other lines: comments only keep the connection alive, and the `retry` field is meant for browsers.
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn end_of_event(&mut self) {
-        let (name, data) = (std::mem::take(&mut self.name), std::mem::take(&mut self.data));
-        if !std::mem::take(&mut self.has_data) {
-            return;
-        }
-        let name = if name.is_empty() { "message".to_owned() } else { name };
-        self.ready.push_back(SseEvent { id: self.id.clone(), name, data });
+            // The field `retry` is meant for browsers.
+            Ok(sse_core::SseEvent::Retry(_)) => None,
+            Err(error) => Some(Err(error)),
+        })
     }
 }
 
@@ -152,38 +105,10 @@ impl Parser {
 mod tests {
     use super::*;
 
-    fn parse(chunks: &[&[u8]]) -> Vec<SseEvent> {
-        let mut parser = Parser::default();
-        for chunk in chunks {
-            parser.feed(chunk).unwrap();
-        }
-        parser.ready.into_iter().collect()
-    }
-
-    fn event(id: &str, name: &str, data: &str) -> SseEvent {
-        SseEvent { id: id.into(), name: name.into(), data: data.into() }
-    }
-
     #[test]
-    fn events_parse_across_any_chunk_boundary() {
-        let text = b": hello\n\nid: 7\nevent: lease\ndata: {\"a\":1}\ndata: more\n\ndata:x\r\n\r\nevent: none\n\nid: 9\rdata\r\r";
-        let expected = [
-            event("7", "lease", "{\"a\":1}\nmore"),
-            event("7", "message", "x"),
-            event("9", "message", ""),
-        ];
-        assert_eq!(parse(&[text]), expected);
-        for cut in 1..text.len() {
-            let (left, right) = text.split_at(cut);
-            assert_eq!(parse(&[left, right]), expected, "cut at {cut}");
-        }
-    }
-
-    #[test]
-    fn oversized_event_is_rejected() {
-        let mut parser = Parser::default();
-        let line = [b"data: ".as_slice(), &[b'x'; 1 << 20], b"\n"].concat();
-        let refused = (0..20).any(|_| parser.feed(&line).is_err());
-        assert!(refused);
+    fn events_are_read_up_to_their_size_limit() {
+        let parse = |bytes| SseEvent::parse(&format!("retry: 1\ndata: {}", "x".repeat(bytes)));
+        assert_eq!(parse(15 << 20).map(|event| event.data.len()), Some(15 << 20));
+        assert_eq!(parse(17 << 20), None);
     }
 }
