@@ -1,85 +1,54 @@
 # Alerting rules for cryptorun's metrics (docs/metrics.md), tested by `alerts.test.yaml`.
 #
-# Severities: `page` needs action now, `ticket` during working hours, `info` none. A pending decision pages at once.
-# Problems that cryptorun handles itself do not page, and `unless` suppresses their consequences. Alerts for a
-# drained region are suppressed too.
+# The cluster groups its symptoms into incidents, and each incident pages once. Add a rule only for a fault that no
+# incident reports.
 #
-# All nodes export the same replicated state, so rules take the maximum over the scraped nodes.
+# Severities: `page` needs action now, `ticket` during working hours, `info` none. All nodes export the same replicated
+# state, so rules take the maximum over the scraped nodes.
 
 groups:
-  - name: cryptorun-decisions
+  # The cluster's own pages and tickets, and the faults that keep it from reporting them.
+  - name: cryptorun-incidents
     rules:
-      - alert: CryptorunDecisionWaits
-        expr: max by (tier, group) (cryptorun_people_missing) > 0
+      - alert: CryptorunPage
+        # Only nodes with a quorum export the series. The range bridges an election.
+        expr: max by (subject) (max_over_time(cryptorun_open_alerts{severity="page"}[1m]))
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.tier }}/{{ $labels.group }} waits for {{ $value }} more approvals"
-          do: "cryptorun replication approve lists the open requests; they expire after limits.approval"
-          runbook: docs/runbooks/lost-region.md
+          summary: "{{ $labels.subject }}: users are affected, or a request needs a decision"
+          do: "cryptorun status shows the cause, the effect and the next action"
+          runbook: docs/runbooks/README.md
 
-      - alert: CryptorunPageDiagnosis
-        expr: max by (class) (cryptorun_diagnoses{severity="page"}) > 0
-        labels: { severity: page }
-        annotations:
-          summary: "{{ $labels.class }}"
-          do: "cryptorun replication status: its second line has the cause and the next step"
-          runbook: docs/detection.md
-
-      - alert: CryptorunTicketDiagnosis
-        expr: max by (class) (cryptorun_diagnoses{severity="ticket"}) > 0
+      - alert: CryptorunTicket
+        expr: max by (subject) (cryptorun_open_alerts{severity="ticket"})
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.class }}"
-          do: "cryptorun replication status shows the evidence"
-          runbook: docs/detection.md
+          summary: "{{ $labels.subject }}: a fault that has no measured effect on users"
+          do: "cryptorun status shows the cause and the next action"
+          runbook: docs/runbooks/README.md
 
-      - alert: CryptorunNoHolder
-        # A restart is back within the regrant's time; an open request pages by itself.
-        expr: >-
-          max by (tier, group) (cryptorun_lease_remaining_seconds) == 0
-          unless max by (tier, group) (cryptorun_people_missing) > 0
-        for: 2m
-        labels: { severity: page }
-        annotations:
-          summary: "no region holds the lease of {{ $labels.tier }}/{{ $labels.group }}"
-          do: "cryptorun replication explain --tier {{ $labels.tier }} shows which promotion is possible and what blocks it"
-          runbook: docs/runbooks/lost-region.md
-
-      - alert: CryptorunPartition
-        expr: max by (region) (cryptorun_partition_mode) == 1 unless on (region) cryptorun_region_drained == 1
-        # A process that starts has no quorum for a moment.
-        for: 15s
-        labels: { severity: page }
-        annotations:
-          summary: "{{ $labels.region }} has no quorum: its writers stop when their leases expire, and its data is queued"
-          do: "do not restart its processes; query it with cryptorun replication status --local"
-          runbook: docs/runbooks/link-cut.md
-
-      - alert: CryptorunPartitionLong
-        # Pages again, as critical, after half an hour.
-        expr: max by (region) (cryptorun_partition_mode) == 1 unless on (region) cryptorun_region_drained == 1
-        for: 30m
-        labels: { severity: page, critical: "true" }
-        annotations:
-          summary: "{{ $labels.region }} has had no quorum for half an hour"
-          do: "decide whether to fail the region over or recover the cluster"
-          runbook: docs/runbooks/lost-quorum.md
-
-  - name: cryptorun-hosts
-    rules:
-      - alert: CryptorunClusterDown
-        # No node is left that could send a notice.
-        expr: max(up{job=~"cryptorun|cryptorun-node"}) == 0
+      - alert: CryptorunNoQuorum
+        # Also fires if no node responds.
+        expr: absent(cryptorun_partition_mode == 0 and on (instance) cryptorun_signed_approvals)
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "no cryptorun node answers Prometheus"
-          do: "run cryptorun doctor on each host; check for expired certificates and a failed upgrade"
+          summary: "no node that Prometheus reaches has a quorum, so no candles or history are written"
+          do: "cryptorun cluster nodes shows which nodes respond"
           runbook: docs/runbooks/lost-quorum.md
 
+      - alert: CryptorunNotificationsFail
+        expr: max by (driver) (cryptorun_calls_failing) > 0
+        for: 3m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the cluster cannot send notifications through {{ $labels.driver }}"
+          do: "cryptorun notify list shows the cause"
+          runbook: docs/notifications.md
+
       - alert: CryptorunTargetDown
-        # A lost region or holder pages through the nodes that remain.
+        # The other rules cannot see this process. The jobs must have these names.
         expr: up{job=~"cryptorun|cryptorun-node|cryptorun-worker"} == 0 unless on () max(up{job=~"cryptorun|cryptorun-node"}) == 0
         for: 5m
         labels: { severity: ticket }
@@ -88,57 +57,15 @@ groups:
           do: "cryptorun status says whether the cluster misses it too"
           runbook: docs/runbooks/lost-region.md
 
-      - alert: CryptorunDiskFilling
-        expr: >-
-          predict_linear(cryptorun_disk_free_bytes[6h], 7 * 86400) < 0
-          and cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.4
-          or cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.15
-        for: 30m
-        labels: { severity: ticket }
+      - alert: CryptorunSeriesDropped
+        expr: sum by (instance) (increase(cryptorun_metric_series_dropped_total[1h])) > 0
+        labels: { severity: info }
         annotations:
-          summary: "the data volume of {{ $labels.instance }} is 85 % full, or will be full within a week"
-          do: "set a retention, or enlarge the volume in every region: all of them store the same data"
-          runbook: docs/runbooks/full-disk.md
+          summary: "{{ $labels.instance }} drops samples: a label has too many values"
+          do: "report this as a bug"
+          runbook: docs/metrics.md
 
-      - alert: CryptorunBackupOld
-        # One alert for each region whose backups fail, and one for each scope that no region's backup has.
-        expr: >-
-          max by (region) (cryptorun_backup_age_seconds) > 2 * 86400
-          or (
-            min by (tier, group) (cryptorun_scope_backup_age_seconds) == +Inf
-            unless on (tier, group) (cryptorun_scope_backup_age_seconds and on (region) cryptorun_backup_age_seconds == +Inf)
-          ) and on () count(cryptorun_backup_age_seconds)
-        for: 30m
-        labels: { severity: ticket }
-        annotations:
-          summary: "no complete backup in two days of {{ $labels.region }}{{ with $labels.tier }}{{ . }}/{{ $labels.group }}{{ end }}"
-          do: "cryptorun status shows each scope's backup, and the log of the backup job shows why it fails"
-          runbook: docs/runbooks/lost-hosts.md
-
-      - alert: CryptorunBackupDamaged
-        expr: max by (region) (cryptorun_backup_damaged_files) > 0
-        for: 5m
-        labels: { severity: ticket }
-        annotations:
-          summary: "the last backup of {{ $labels.region }} has damaged files"
-          do: "take a new backup, which replaces them, and check the storage of the backups"
-          runbook: docs/runbooks/lost-hosts.md
-
-      - alert: CryptorunDiskAlmostFull
-        expr: >-
-          count(
-            predict_linear(cryptorun_disk_free_bytes[1h], 4 * 3600) < 0
-            and cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.15
-            or cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.05
-          ) > 0
-        for: 5m
-        labels: { severity: page }
-        annotations:
-          summary: "the data volumes of {{ $value }} processes are 95 % full, or will be full within four hours"
-          do: "enlarge them now; cryptorun_disk_free_bytes shows which"
-          runbook: docs/runbooks/full-disk.md
-
-  # Service levels: a warning is a ticket, and critical is a page. Cache misses never page.
+  # The limits of the service levels. They never page, because an effect on users is an incident.
   - name: cryptorun-levels
     rules:
       - alert: CryptorunHotLag
@@ -152,8 +79,9 @@ groups:
       - alert: CryptorunHotLagCritical
         expr: max by (tier, region) (cryptorun_replication_lag_seconds{tier="hot"}) > 5 unless on (region) cryptorun_region_drained == 1
         for: 1m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations: *lag
+
       - alert: CryptorunWarmLag
         expr: max by (tier, region) (cryptorun_replication_lag_seconds{tier="warm"}) > 90 unless on (region) cryptorun_region_drained == 1
         for: 1m
@@ -162,8 +90,9 @@ groups:
       - alert: CryptorunWarmLagCritical
         expr: max by (tier, region) (cryptorun_replication_lag_seconds{tier="warm"}) > 300 unless on (region) cryptorun_region_drained == 1
         for: 1m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations: *lag
+
       - alert: CryptorunColdLag
         expr: max by (tier, region) (cryptorun_replication_lag_seconds{tier="cold"}) > 600 unless on (region) cryptorun_region_drained == 1
         for: 1m
@@ -172,7 +101,7 @@ groups:
       - alert: CryptorunColdLagCritical
         expr: max by (tier, region) (cryptorun_replication_lag_seconds{tier="cold"}) > 1800 unless on (region) cryptorun_region_drained == 1
         for: 1m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations: *lag
 
       - alert: CryptorunGaps
@@ -184,13 +113,14 @@ groups:
           do: "cryptorun hot gaps lists them; no other region or venue has supplied them yet"
           runbook: docs/runbooks/feed-fails.md
       - alert: CryptorunGapsCritical
-        # One trade can be over 1 % of a quiet pair's. CryptorunGaps reports such a gap without a page.
+        # One trade can be over 1 % of a quiet pair's. CryptorunGaps reports such a gap.
         expr: >-
           max by (region) (cryptorun_missing_ratio{tier="hot"}) > 0.01
           unless on (region) (cryptorun_region_drained == 1 or sum by (region) (cryptorun_missing_trades) < 10)
         for: 1m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations: *gaps
+
       - alert: CryptorunCacheMisses
         # The ratio is meaningless at a low read rate.
         expr: >-
@@ -199,10 +129,19 @@ groups:
           and sum by (region) (rate(cryptorun_cache_reads_total[5m])) > 0.3
         for: 5m
         labels: { severity: ticket }
-        annotations:
+        annotations: &cache
           summary: "{{ $value | humanizePercentage }} of the candle reads in {{ $labels.region }} are served from the cache"
           do: "a client keeps reading candles older than ten hours; read them from the cold tables instead"
           runbook: docs/metrics.md
+      - alert: CryptorunCacheMissesCritical
+        expr: >-
+          sum by (region) (rate(cryptorun_cache_reads_total{outcome="hit"}[5m]))
+          / sum by (region) (rate(cryptorun_cache_reads_total[5m])) < 0.7
+          and sum by (region) (rate(cryptorun_cache_reads_total[5m])) > 0.3
+        for: 5m
+        labels: { severity: ticket }
+        annotations: *cache
+
       - alert: CryptorunFilesMissing
         expr: max by (region) (cryptorun_missing_ratio{tier="cold"}) > 0.0001 unless on (region) cryptorun_region_drained == 1
         for: 10m
@@ -214,7 +153,7 @@ groups:
       - alert: CryptorunFilesMissingCritical
         expr: max by (region) (cryptorun_missing_ratio{tier="cold"}) > 0.001 unless on (region) cryptorun_region_drained == 1
         for: 10m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations: *files
 
       - alert: CryptorunRoundTrip
@@ -232,7 +171,7 @@ groups:
           max by (from, to) (cryptorun_cross_region_rtt_seconds) > 0.5
           unless on () max(cryptorun_diagnoses{class=~"link_cut|one_way_link|flapping"}) > 0
         for: 5m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations: *rtt
 
       - alert: CryptorunClock
@@ -246,7 +185,7 @@ groups:
       - alert: CryptorunClockCritical
         expr: max by (region) (cryptorun_clock_offset_seconds) > 1
         for: 1m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations: *clock
 
       - alert: CryptorunRecoveryOverdue
@@ -279,40 +218,131 @@ groups:
           do: "cryptorun replication status shows the round trips; check the link and the receiving worker's load"
           runbook: docs/runbooks/link-cut.md
 
-  # Damage repairs itself where another region has a good copy, so these are tickets. A holder that cannot write
-  # pages through its diagnosis.
-  - name: cryptorun-data
+      - alert: CryptorunPartitionLong
+        expr: max by (region) (cryptorun_partition_mode) == 1 unless on (region) cryptorun_region_drained == 1
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.region }} has had no quorum for half an hour"
+          do: "decide whether to fail the region over or recover the cluster"
+          runbook: docs/runbooks/lost-quorum.md
+
+  # Harm that is still to come, and so is no incident yet. It pages while there is just time to act.
+  - name: cryptorun-upkeep
     rules:
-      - alert: CryptorunCheckFailing
-        # Staleness has the lag alerts.
+      - alert: CryptorunSpaceLow
+        # The event log skips the backlog of a slow consumer once it is half full.
         expr: >-
-          max by (tier, group, region, check) (cryptorun_check_failing{check!="staleness"}) == 1
-          unless on (region) cryptorun_region_drained == 1
+          max by (instance) (
+            cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.15
+            or cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.4
+            and predict_linear(cryptorun_disk_free_bytes[6h], 7 * 86400) < 0
+            or cryptorun_event_log_fill_ratio > 0.4
+          )
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the data volume or the event log of {{ $labels.instance }} is filling"
+          do: "set a retention or enlarge the volume; cryptorun_event_log_backlog_bytes names a consumer that is behind"
+          runbook: docs/runbooks/full-disk.md
+
+      - alert: CryptorunDiskAlmostFull
+        expr: >-
+          count(
+            predict_linear(cryptorun_disk_free_bytes[1h], 4 * 3600) < 0
+            and cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.15
+            or cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.05
+          ) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "the data volumes of {{ $value }} processes are 95 % full, or will be full within four hours"
+          do: "enlarge them now; cryptorun_disk_free_bytes shows which"
+          runbook: docs/runbooks/full-disk.md
+
+      - alert: CryptorunCredentialsDue
+        expr: count(cryptorun_credential_renewal_due == 1 or cryptorun_roster_approvers_missing > 0)
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "certificates are due for renewal, or too few approvers can sign"
+          do: "cryptorun status names them"
+          runbook: docs/runbooks/renew-certificates.md
+
+      - alert: CryptorunCertificateEndsSoon
+        expr: min(cryptorun_certificate_expiry_seconds) - time() < 86400
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "the certificate of a node or worker expires in {{ $value | humanizeDuration }}"
+          do: "cryptorun cluster certs names it; renew it now, because its process is rejected once it expires"
+          runbook: docs/runbooks/rotate-certificates.md
+
+      - alert: CryptorunBackupMissing
+        # One alert for each region whose backups fail, and one for each scope that no region's backup has.
+        expr: >-
+          max by (region) (cryptorun_backup_age_seconds) > 2 * 86400
+          or (
+            min by (tier, group) (cryptorun_scope_backup_age_seconds) == +Inf
+            unless on (tier, group) (cryptorun_scope_backup_age_seconds and on (region) cryptorun_backup_age_seconds == +Inf)
+          ) and on () count(cryptorun_backup_age_seconds)
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "no complete backup in two days of {{ $labels.region }}{{ with $labels.tier }}{{ . }}/{{ $labels.group }}{{ end }}"
+          do: "cryptorun status shows each scope's backup, and the log of the backup job shows why it fails"
+          runbook: docs/runbooks/lost-hosts.md
+
+      - alert: CryptorunBackupDamaged
+        expr: max by (region) (cryptorun_backup_damaged_files) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.tier }}/{{ $labels.group }} in {{ $labels.region }} keeps failing the {{ $labels.check }} check"
-          do: "cryptorun data checks shows the cause; cryptorun data coverage shows the missing trades"
-          runbook: docs/runbooks/lost-copy.md
+          summary: "the last backup of {{ $labels.region }} has damaged files"
+          do: "take a new backup, which replaces them, and check the storage of the backups"
+          runbook: docs/runbooks/lost-hosts.md
 
-      - alert: CryptorunCheckFailingAfterSplitBrain
-        # A copy that is still fetching what it missed fails `coverage` for some seconds.
-        expr: >-
-          max by (tier, group, region, check) (
-            cryptorun_check_failing{check!~"staleness|anomaly|writable"} == 1
-            and on (tier, group, region) cryptorun_enhanced_alerting == 1
-          )
-          unless on (region) cryptorun_region_drained == 1
-        for: 30s
-        labels: { severity: page }
+      - alert: CryptorunReviewWaits
+        expr: max by (tier, group) (cryptorun_review_age_seconds) > 86400
+        labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.tier }}/{{ $labels.group }} in {{ $labels.region }} fails the {{ $labels.check }} check after a rejoin or a merge"
-          do: "cryptorun data checks shows the cause; cryptorun replication forks list shows what was cut off"
+          summary: "the review of diverged writes in {{ $labels.tier }}/{{ $labels.group }} has been open for {{ $value | humanizeDuration }}"
+          do: "cryptorun reviews list"
           runbook: docs/runbooks/forks.md
 
+  # Refusals, which do not affect readers.
+  - name: cryptorun-access
+    rules:
+      - alert: CryptorunAuthorityInDoubt
+        expr: >-
+          count(
+            increase(cryptorun_forwards_refused_total[10m]) > 0
+            or cryptorun_move_refused == 1
+            or cryptorun_roster_refused == 1
+          )
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "a node or a worker refuses an order that the roster does not allow"
+          do: "run cryptorun audit verify; a node may be compromised"
+          runbook: docs/runbooks/users.md
+
+      - alert: CryptorunStrangers
+        # A legitimate client that gives up during a stall or a cut counts as `other` or `timeout`, so those must repeat.
+        expr: >
+          sum by (reason) (increase(cryptorun_tls_refused_total{reason!~"other|timeout"}[10m])) > 0
+          or sum by (reason) (increase(cryptorun_tls_refused_total{reason=~"other|timeout"}[10m])) > 10
+        labels: { severity: ticket }
+        annotations:
+          summary: "connections were refused: {{ $labels.reason }}"
+          do: "cryptorun audit list --subject login shows the rejected certificates"
+          runbook: docs/runbooks/rotate-certificates.md
+
+  # Damage that is repaired before it becomes an incident, but shows that a disk is failing.
+  - name: cryptorun-damage
+    rules:
       - alert: CryptorunCopyDamaged
-        # Also reports damage that was repaired between two scrapes. Only workers have an event log: on nodes,
-        # `corrupt` counts order books.
+        # Only workers have an event log: on nodes, `corrupt` counts order books.
         expr: >-
           sum by (instance, check) (
             increase(cryptorun_data_consistency_errors_total{check=~"chain|schema|corrupt|digest|recompute|cache"}[10m])
@@ -332,58 +362,9 @@ groups:
           do: "cryptorun cold verify shows whether all are repaired; check the disk or bucket"
           runbook: docs/runbooks/lost-history.md
 
-      - alert: CryptorunCorruptBooks
-        # An order book with a wrong checksum is fetched again, and a few of those are normal.
-        expr: max(increase(cryptorun_data_consistency_errors_total{check="corrupt"}[10m])) > 100
-        labels: { severity: ticket }
-        annotations:
-          summary: "{{ $value | humanize }} order book checksums were wrong in ten minutes"
-          do: "cryptorun hot feeds shows the venue and pair"
-          runbook: docs/runbooks/feed-fails.md
-
-      - alert: CryptorunRowsQuarantined
-        expr: max by (tier, region, kind) (increase(cryptorun_quarantine_total{kind!="undecodable"}[10m])) > 0
-        labels: { severity: ticket }
-        annotations:
-          summary: "{{ $labels.tier }} rows in {{ $labels.region }} are quarantined: {{ $labels.kind }}"
-          do: "correct the host's clock; cryptorun replication status shows its offset"
-          runbook: docs/runbooks/clock-drift.md
-
-      - alert: CryptorunUndecodableFrames
-        # The trades of a single bad frame are refetched. A steady stream means that a venue changed its format.
-        expr: max by (region) (increase(cryptorun_quarantine_total{kind="undecodable"}[5m])) > 0
-        for: 15m
-        labels: { severity: ticket }
-        annotations:
-          summary: "{{ $labels.region }} keeps receiving frames that it cannot decode"
-          do: "cryptorun hot feeds shows the venue"
-          runbook: docs/runbooks/feed-fails.md
-
-  - name: cryptorun-event-log
+  # Incidents do not cover a broker's consumers.
+  - name: cryptorun-brokers
     rules:
-      - alert: CryptorunEventLogFilling
-        # Warns before one half, where the log skips the backlog of a consumer that is alone in being behind.
-        expr: max by (region) (cryptorun_event_log_fill_ratio) > 0.4
-        for: 5m
-        labels: { severity: ticket }
-        annotations: &fill
-          summary: "the event log in {{ $labels.region }} is {{ $value | humanizePercentage }} full"
-          do: "cryptorun_event_log_backlog_bytes names the scope or broker that is behind"
-          runbook: docs/runbooks/full-disk.md
-      - alert: CryptorunEventLogFull
-        expr: max by (region) (cryptorun_event_log_fill_ratio) > 0.9
-        for: 1m
-        labels: { severity: page }
-        annotations: *fill
-
-      - alert: CryptorunEventsSkipped
-        expr: sum by (region, consumer) (increase(cryptorun_event_log_skipped_bytes_total[10m])) > 0
-        labels: { severity: page }
-        annotations:
-          summary: "{{ $labels.consumer }} in {{ $labels.region }} fell too far behind and skipped events"
-          do: "cryptorun data coverage shows what a scope is refilling; a broker is not sent the skipped trades again"
-          runbook: docs/runbooks/full-disk.md
-
       - alert: CryptorunBrokerLag
         expr: max by (region, broker) (cryptorun_fanout_lag_seconds) > 120 unless on (region) cryptorun_region_drained == 1
         labels: { severity: ticket }
@@ -396,8 +377,15 @@ groups:
         labels: { severity: page }
         annotations: *broker
 
-  # Faults of single pairs and of a venue's REST API. A whole venue that fails is the diagnosis
-  # `provider_outage`.
+      - alert: CryptorunEventsSkipped
+        expr: sum by (region, consumer) (increase(cryptorun_event_log_skipped_bytes_total[10m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.consumer }} in {{ $labels.region }} fell too far behind and skipped events"
+          do: "cryptorun data coverage shows what a scope is refilling; a broker is not sent the skipped trades again"
+          runbook: docs/runbooks/full-disk.md
+
+  # Faults of single pairs and of a venue's REST API, which are too small for an incident.
   - name: cryptorun-venues
     rules:
       - alert: CryptorunPairSetAside
@@ -440,135 +428,22 @@ groups:
           do: "cryptorun hot gaps names their ids"
           runbook: docs/runbooks/feed-fails.md
 
-  - name: cryptorun-upkeep
-    rules:
-      - alert: CryptorunNobodyIsRung
-        expr: max by (driver) (cryptorun_calls_failing) > 0
-        for: 3m
-        labels: { severity: page }
-        annotations:
-          summary: "the cluster cannot send notifications through {{ $labels.driver }}"
-          do: cryptorun notify list shows the cause, and cryptorun status the open requests
-          runbook: docs/notifications.md
-      - alert: CryptorunStateDiverged
-        # Two nodes that applied the same log must have the same state.
-        expr: sum by (instance) (increase(cryptorun_state_divergence_total[10m])) > 0
-        labels: { severity: page, critical: "true" }
-        annotations:
-          summary: "a node's history contradicts that of {{ $labels.instance }}"
-          do: "cryptorun status names the node; save both histories as in docs/runbooks/diverged-nodes.md"
-          runbook: docs/runbooks/diverged-nodes.md
-
-      - alert: CryptorunForwardRefused
-        # A cluster member sent a command that no correct node sends.
-        expr: sum by (reason) (increase(cryptorun_forwards_refused_total[10m])) > 0
-        labels: { severity: page }
-        annotations:
-          summary: "a node forwarded a forbidden command: {{ $labels.reason }}"
-          do: "cryptorun audit list shows the node and the claimed user; revoke the node's certificate"
-          runbook: docs/runbooks/rotate-certificates.md
-
-      - alert: CryptorunStrangers
-        # A legitimate client that gives up during a stall or a cut counts as `other` or `timeout`, so those must repeat.
-        expr: >
-          sum by (reason) (increase(cryptorun_tls_refused_total{reason!~"other|timeout"}[10m])) > 0
-          or sum by (reason) (increase(cryptorun_tls_refused_total{reason=~"other|timeout"}[10m])) > 10
+      - alert: CryptorunUndecodableFrames
+        # The trades of a single bad frame are refetched. A steady stream means that a venue changed its format.
+        expr: max by (region) (increase(cryptorun_quarantine_total{kind="undecodable"}[5m])) > 0
+        for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "connections were refused: {{ $labels.reason }}"
-          do: "cryptorun audit list --subject login shows the rejected certificates"
-          runbook: docs/runbooks/rotate-certificates.md
+          summary: "{{ $labels.region }} keeps receiving frames that it cannot decode"
+          do: "cryptorun hot feeds shows the venue"
+          runbook: docs/runbooks/feed-fails.md
 
-      - alert: CryptorunRecoveryPending
-        expr: max(cryptorun_roster_recoveries_pending) > 0
-        labels: { severity: page }
-        annotations:
-          summary: "a recovery will replace a user's signing keys unless an approver denies it"
-          do: "ask that user; unless the keys are really lost, run the deny command that cryptorun status shows"
-          runbook: docs/runbooks/users.md
-
-      - alert: CryptorunApproversMissing
-        expr: max(cryptorun_roster_approvers_missing) > 0
-        for: 30m
-        labels: { severity: ticket }
-        annotations:
-          summary: "too few approvers can sign: {{ $value }} missing"
-          do: "cryptorun status names the users to invite or reinstate"
-          runbook: docs/runbooks/users.md
-
-      - alert: CryptorunMoveRefused
-        expr: max by (instance, scope) (cryptorun_move_refused) == 1
-        for: 1m
-        labels: { severity: page }
-        annotations:
-          summary: "{{ $labels.instance }} refuses the move of {{ $labels.scope }}: the roster does not allow it"
-          do: "read that worker's log, and run cryptorun audit verify; a node may be compromised"
-          runbook: docs/runbooks/users.md
-
-      - alert: CryptorunRosterRefused
-        expr: max by (instance) (cryptorun_roster_refused) == 1
+      - alert: CryptorunCheckFailing
+        # The other data checks open an incident.
+        expr: max by (tier, group, check) (cryptorun_check_failing{check="anomaly"}) == 1
         for: 5m
-        labels: { severity: page }
-        annotations:
-          summary: "{{ $labels.instance }} refuses the cluster's roster"
-          do: "read that worker's log, and compare its roster with cryptorun roster show"
-          runbook: docs/runbooks/users.md
-
-      - alert: CryptorunFencedWrites
-        expr: sum by (tier, region) (increase(cryptorun_fenced_writes_total[10m])) > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.region }} tried to write {{ $labels.tier }} with a stale token; the writes were rejected"
-          do: "expected around a promotion or a restart; otherwise read that worker's log"
-          runbook: docs/runbooks/worker-restart.md
-
-      - alert: CryptorunReviewWaits
-        expr: max by (tier, group) (cryptorun_review_age_seconds) > 86400
-        labels: { severity: ticket }
-        annotations:
-          summary: "the review of diverged writes in {{ $labels.tier }}/{{ $labels.group }} has been open for {{ $value | humanizeDuration }}"
-          do: "cryptorun reviews list"
-          runbook: docs/runbooks/forks.md
-
-      - alert: CryptorunStepFailed
-        expr: sum by (tier, from, to, reason) (increase(cryptorun_replication_step_failures_total[10m])) > 0
-        labels: { severity: ticket }
-        annotations:
-          summary: "step {{ $labels.reason }} of {{ $labels.tier }} from {{ $labels.from }} to {{ $labels.to }} failed"
-          do: "cryptorun replication history P-n shows the cause"
-          runbook: docs/runbooks/switchover.md
-
-      - alert: CryptorunRenewalDue
-        expr: max by (instance, kind) (cryptorun_credential_renewal_due) == 1
-        for: 10m
-        labels: { severity: ticket }
-        annotations:
-          summary: "the {{ $labels.kind }} of {{ $labels.instance }} is due for renewal"
-          do: "cryptorun pki renew, then install the bundles"
-          runbook: docs/runbooks/rotate-certificates.md
-
-      - alert: CryptorunCertificateEnds
-        expr: min by (instance, class) (cryptorun_certificate_expiry_seconds) - time() < 7 * 86400
-        for: 1h
-        labels: { severity: ticket }
-        annotations:
-          summary: "the {{ $labels.class }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          do: "cryptorun cluster certs lists the certificates in use"
-          runbook: docs/runbooks/rotate-certificates.md
-
-      - alert: CryptorunCertificateEndsSoon
-        expr: min by (instance, class) (cryptorun_certificate_expiry_seconds) - time() < 86400
-        for: 5m
-        labels: { severity: page }
-        annotations:
-          summary: "the {{ $labels.class }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          do: "renew it now; the process is rejected once it expires"
-          runbook: docs/runbooks/rotate-certificates.md
-
-      - alert: CryptorunSeriesDropped
-        expr: sum by (instance) (increase(cryptorun_metric_series_dropped_total[1h])) > 0
-        labels: { severity: info }
-        annotations:
-          summary: "{{ $labels.instance }} drops samples: a label has too many values"
-          do: "report this as a bug"
-          runbook: docs/metrics.md
+          summary: "the prices of two venues keep differing in {{ $labels.tier }}/{{ $labels.group }}"
+          do: "cryptorun data checks names the pair and the venues"
+          runbook: docs/data-integrity.md

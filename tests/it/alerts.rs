@@ -24,24 +24,25 @@ fn shows_alert_firing_and_clearing(test: &Value, alert: &str) -> bool {
 
 #[test]
 fn every_alert_is_tested_silent_firing_and_cleared() {
-    assert_life_cycles(RULES, TESTS);
-    assert_life_cycles(
-        include_str!("../../config/prometheus/recommended.yaml"),
-        include_str!("../../config/prometheus/recommended.test.yaml"),
-    );
-}
-
-fn assert_life_cycles(rules_text: &str, tests: &str) {
-    let [rules, tests] =
-        [rules_text, tests].map(|text| serde_yaml_ng::from_str::<Value>(text).unwrap());
+    let [rules, tests] = [RULES, TESTS].map(|text| serde_yaml_ng::from_str::<Value>(text).unwrap());
     let rules = items(&rules["groups"]).iter().flat_map(|group| items(&group["rules"]));
     let alerts: Vec<&str> = rules.filter_map(|rule| rule["alert"].as_str()).collect();
-    assert_eq!(alerts.len(), rules_text.matches("- alert:").count());
+    assert_eq!(alerts.len(), RULES.matches("- alert:").count());
     let is_tested = |alert: &str| {
         items(&tests["tests"]).iter().any(|test| shows_alert_firing_and_clearing(test, alert))
     };
     let untested: Vec<_> = alerts.into_iter().filter(|alert| !is_tested(alert)).collect();
     assert!(untested.is_empty(), "add a life cycle to the rules' tests for {untested:?}");
+}
+
+#[test]
+fn the_limits_of_service_levels_never_page() {
+    let rules = serde_yaml_ng::from_str::<Value>(RULES).unwrap();
+    let levels =
+        items(&rules["groups"]).iter().find(|it| it["name"] == "cryptorun-levels").unwrap();
+    for rule in levels["rules"].as_sequence().unwrap() {
+        assert_eq!(rule["labels"]["severity"], "ticket", "{:?}", rule["alert"]);
+    }
 }
 
 #[test]

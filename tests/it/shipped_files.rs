@@ -54,8 +54,7 @@ fn the_dashboard_is_json_and_uses_declared_metrics() {
 #[test]
 fn alerts_use_declared_metrics_and_existing_runbooks() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let rules = read_and_check_metrics("config/prometheus/alerts.yaml")
-        + &read_and_check_metrics("config/prometheus/recommended.yaml");
+    let rules = read_and_check_metrics("config/prometheus/alerts.yaml");
     let links: Vec<&str> =
         rules.lines().filter_map(|l| l.trim().strip_prefix("runbook: ")).collect();
     assert!(links.len() > 15, "{links:?}");

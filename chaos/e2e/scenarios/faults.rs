@@ -132,8 +132,8 @@ impl Fault {
         Self { paging, ..self }
     }
 
-    fn alerting(mut self, alert: &'static str) -> Self {
-        self.alerts.must_fire = Some(alert);
+    fn alerting(mut self, alert: impl Into<String>) -> Self {
+        self.alerts.must_fire = Some(alert.into());
         self
     }
 

@@ -26,7 +26,6 @@ const SYSTEMD_UNITS: [&str; 2] = [
     include_str!("../../../packaging/cryptorun-worker.service"),
 ];
 pub(super) const ALERTING_RULES: &str = include_str!("../../../config/prometheus/alerts.yaml");
-const RECOMMENDED_RULES: &str = include_str!("../../../config/prometheus/recommended.yaml");
 /// The region written into the identity of a user who has no region. Such a user cannot read data that must stay in one
 /// region.
 pub const NO_REGION: &str = "any";
@@ -169,7 +168,6 @@ impl<'a> Bundles<'a> {
         }
         let folder = self.user_folder(PROMETHEUS);
         self.write_public(folder.join("alerts.yaml"), ALERTING_RULES)?;
-        self.write_public(folder.join("recommended.yaml"), RECOMMENDED_RULES)?;
         self.write_public(folder.join("prometheus.yaml"), &prometheus_config(deployment))?;
         // The hosts come last, because a region's Secrets include the contexts of services.
         for (host, settings) in deployment.read_hosts.iter().zip(&rendered.hosts) {

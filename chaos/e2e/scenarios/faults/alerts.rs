@@ -19,8 +19,8 @@ const ALERTS_CLEAR_TIMEOUT: Millis = Millis::mins(7);
 
 #[derive(Default)]
 pub struct ExpectedAlerts {
-    /// The alert that must fire: its name, followed by its class, venue and cause where it has them.
-    pub must_fire: Option<&'static str>,
+    /// The alert that must fire: its name, followed by its subject, venue and cause where it has them.
+    pub must_fire: Option<String>,
     /// Other alerts that are allowed to fire, because the fault causes them in some runs.
     pub may_fire: &'static [&'static str],
     /// The venues and pairs whose quotes may become stale. `None` means all pairs of the venue.
@@ -51,11 +51,12 @@ pub async fn check_alerts(
     watch.check_clears(watch.elapsed(), ALERTS_CLEAR_TIMEOUT).await;
     let samples = format!("{} samples", watch.samples);
     if prometheus.is_some() {
-        for alert in expected().filter_map(|it| it.must_fire) {
+        for alert in expected().filter_map(|it| it.must_fire.as_deref()) {
             check_ok(&format!("{alert} fires"), watch.alerts.get(alert).or_fail("never"));
         }
         let is_other = |name: &str| {
-            !expected().any(|it| it.must_fire == Some(name) || it.may_fire.contains(&name))
+            !expected()
+                .any(|it| it.must_fire.as_deref() == Some(name) || it.may_fire.contains(&name))
         };
         check_empty("no other alert fires", format_problems(&watch.alerts, is_other), &samples);
     } else {

@@ -280,7 +280,6 @@ fn venue_rounds() -> Vec<Vec<Fault>> {
         rest_only: false,
     };
     let stall = VenueFault::Stall { ms: LONG_FAULT_MS, client: Some("us-west-2/kraken".into()) };
-    let degraded = "CryptorunTicketDiagnosis provider_degraded_local";
     let tick_size = Fault::at_venue("tick size", at_all("ETH/USD", TickSize, SHORT_FAULT_MS / 2));
     let tick_size = Exchange::ALL
         .into_iter()
@@ -295,7 +294,7 @@ fn venue_rounds() -> Vec<Vec<Fault>> {
         ],
         vec![
             long_fault("refused region", [blocked])
-                .alerting(degraded)
+                .alerting("CryptorunTicket provider_degraded_local binance in eu-west-1")
                 .allowing_stale(Binance, None),
             set_aside("bad book", Kraken, "BTC/USD", BadBook)
                 .alerting("CryptorunPairSetAside kraken book"),
@@ -307,7 +306,7 @@ fn venue_rounds() -> Vec<Vec<Fault>> {
             rate_limit("429", false),
             long_fault("silent connection in one region", [stall])
                 .diagnosed_as(ProviderDegradedLocal)
-                .alerting(degraded)
+                .alerting("CryptorunTicket provider_degraded_local kraken in us-west-2")
                 .allowing_stale(Kraken, None),
         ],
         vec![
@@ -350,7 +349,7 @@ fn rate_limit(name: &'static str, ban: bool) -> Fault {
     let lose = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
     let mut fault = long_fault(name, once(limit).chain(clients_of(Binance).map(lose)));
     // The gap stays open until the rate limit ends, and its relative size depends on the affected pair.
-    fault.alerts.may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue"];
+    fault.alerts.may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue", "CryptorunPage binance"];
     // Without the REST API, the candles of quiet pairs cannot be proven.
     fault
         .paging(Paging::Allowed)
@@ -361,7 +360,7 @@ fn rate_limit(name: &'static str, ban: bool) -> Fault {
 fn maintenance(name: &'static str, venue: Exchange) -> Fault {
     Fault::at_venue(name, [VenueFault::Maintenance { venue, ms: MAINTENANCE_MS }])
         .lasting(MAINTENANCE_MS)
-        .alerting("CryptorunPageDiagnosis provider_outage")
+        .alerting(format!("CryptorunPage {}", venue.name()))
         .allowing_stale(venue, None)
         .paging(Paging::Required)
 }

@@ -3,7 +3,7 @@
 
 use super::run_soak;
 use super::watch::SoakMonitor;
-use crate::verdict::{begin_part, check, note};
+use crate::verdict::{begin_part, check};
 use crate::world::{cold_scope, is_done};
 use crate::{Arguments, stored};
 use cryptorun_core::model::plan::Step;
@@ -38,7 +38,16 @@ pub async fn run(arguments: &Arguments) -> Result {
         watch.sample_for(DOWN_FOR).await;
         world.heal()?;
         watch.check_clears(DOWN_FOR, ALERTS_CLEAR_TIMEOUT).await;
-        note(format!("alerts: {:?}", watch.alerts.keys()));
+        if prometheus.is_some() {
+            let pages: Vec<_> =
+                watch.alerts.keys().filter(|it| it.starts_with("CryptorunPage ")).collect();
+            let alerts = format!("{:?}", watch.alerts.keys());
+            check(
+                "the lost region pages once",
+                pages == [&format!("CryptorunPage {PRIMARY}")],
+                alerts,
+            );
+        }
 
         let span = world.ready_at..SystemClock.wall();
         stored::check_event_logs(world, &span).await?;

@@ -56,13 +56,13 @@ impl Prometheus {
         Ok(prometheus)
     }
 
-    /// Returns each firing alert's name, followed by its class, venue and cause where it has them.
+    /// Returns each firing alert's name, followed by its subject, venue and cause where it has them.
     pub async fn firing(&self) -> Result<BTreeSet<String>> {
         let data = self.get("/api/v1/alerts").await?;
         let alerts = data["alerts"].as_array().or_fail("Prometheus lists no alerts")?;
         let name = |alert: &Value| {
             let label = |key| alert["labels"][key].as_str();
-            let words = ["alertname", "class", "venue", "cause"].into_iter().filter_map(label);
+            let words = ["alertname", "subject", "venue", "cause"].into_iter().filter_map(label);
             words.collect::<Vec<_>>().join(" ")
         };
         Ok(alerts.iter().filter(|alert| alert["state"] == "firing").map(name).collect())
